@@ -27,7 +27,8 @@ COMPILED_VARIABLE: Final = "REDAN_COMPILED"
 NO_SETTINGS: Final = frozenset({CONFIG_VARIABLE, CRASH_POINT_VARIABLE, COMPILED_VARIABLE})
 # Their parsers say what is wrong, and not only that something is.
 EXPLAINED_KINDS: Final = frozenset(
-    {"listening", "optional address", "addresses", "members", "name", "directory", "file", "permissions"}
+    {"listening", "optional listening", "optional address", "addresses", "host names", "members"}
+    | {"name", "label", "directory", "file", "permissions"}
 )
 # A file that holds a password needs no more.
 SECRET_FILE_BYTES_MAX: Final = 4096
