@@ -1,0 +1,1 @@
+"""The health of the cluster as each node knows it: members, samples, events, alarms, activity."""
