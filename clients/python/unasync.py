@@ -25,7 +25,7 @@ WORDS: Final = (
     ("; made without a connection, inside of a running event loop", "; made without a connection"),
     (" Whoever cancels a call may have it applied nevertheless.", ""),
     ("            for entry in entries:\n                yield entry\n", "            yield from entries\n"),
-    ("grpc.aio.", "grpc."),
+    ("grpc.aio", "grpc"),
     ("asyncio.sleep", "time.sleep"),
     ("__aenter__", "__enter__"),
     ("__aexit__", "__exit__"),

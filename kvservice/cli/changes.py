@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from kvservice.cli.complaint import complain
-from kvservice.cli.ctl import DEFAULT_ENDPOINT, Endpoints, Output, PasswordFile
-from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, refuse, with_client
+from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.ctl import Output
+from kvservice.cli.help_text import examples
+from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, with_client
 from kvservice.cli.ranges import From, To, app, between, held
 from kvservice.cli.typed import Escapes
 
@@ -25,12 +27,13 @@ if TYPE_CHECKING:
 
 __all__ = ["app"]
 
-_ENDPOINTS: Final = [DEFAULT_ENDPOINT]
 PLACE: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,9})")
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl watch greeting", "redan ctl watch --prefix config/ --previous --json"))
+@connects
 def watch(
+    connection: Connection,
     key: Annotated[str | None, typer.Argument(metavar="KEY", help="One key.", show_default=False)] = None,
     prefix: Annotated[
         str | None, typer.Option("--prefix", metavar="PREFIX", help="All keys that begin so.", show_default=False)
@@ -46,9 +49,7 @@ def watch(
     as_lines: Annotated[bool, typer.Option("--json", help="A JSON document a line, as -o json.")] = False,
     escapes: Escapes = False,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show changes of a key, a prefix or a range as they happen, until interrupted."""
@@ -79,7 +80,7 @@ def watch(
                     complain(f"no node answers, trying on: {error}")
 
     try:
-        with_client(endpoint, password_file, timeout, database, follow)
+        with_client(connection, timeout, database, follow)
     except KeyboardInterrupt:
         return
 

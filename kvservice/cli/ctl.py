@@ -10,56 +10,44 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
+from dataclasses import replace
+from typing import Annotated, Any, Literal
 
 import typer
 
 from kvservice.cli.complaint import complain
-from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.connection import Connection, checked, connects
+from kvservice.cli.help_text import examples
+from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.settings.printable import printable
-from kvservice.settings.sources import SECRET_FILE_BYTES_MAX
 from kvservice.settings.values import parse_member_name, parse_reachable_address
-from kvservice.settings.written_text import read_written
 
-if TYPE_CHECKING:
-    from kvservice.cluster.client import ClusterClient
-
-app = typer.Typer(help="See and change a running cluster.", no_args_is_help=True)
-
-DEFAULT_ENDPOINT: Final = "127.0.0.1:7400"
+app = typer.Typer(
+    help="See and change a running cluster.",
+    no_args_is_help=True,
+    epilog=examples("redan ctl status", "redan ctl get greeting --endpoint db1:7443 --cacert ca.pem"),
+)
 
 Form = Literal["table", "json"]
-Endpoints = Annotated[
-    list[str],
-    typer.Option(
-        "--endpoint", metavar="HOST:PORT", help="grpc_addr of a node; may be given several times, the next is tried."
-    ),
-]
 Output = Annotated[Form, typer.Option("-o", "--output", help="Form.")]
-PasswordFile = Annotated[
-    Path | None, typer.Option("--password-file", metavar="FILE", help="A file that holds the password (requirepass).")
-]
 Timeout = Annotated[
     float,
     typer.Option("--timeout", metavar="SECONDS", min=0.1, max=3600, help="For all attempts; 5 at most for a leader."),
 ]
 NodeName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node.", show_default=False)]
 
-_ENDPOINTS: Final = [DEFAULT_ENDPOINT]
 
-
-@app.command()
+@app.command(epilog=examples("redan ctl status", "redan ctl status --endpoint db1:7443 --cacert ca.pem -o json"))
+@connects
 def status(
-    endpoint: Endpoints = _ENDPOINTS,
+    connection: Connection,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: Timeout = 10.0,
 ) -> None:
     """Show every member, as it sees itself and as the leader sees it; exit code 1 if something is wrong."""
     from kvservice.cluster.overview import HEADINGS, overview
 
-    seen = _attempt(lambda: overview(_client(endpoint, password_file, timeout), endpoint))
+    seen = _attempt(lambda: overview(connection.cluster_client(timeout), connection.endpoints))
     if output == "json":
         print(json.dumps(seen.as_json(), indent=2))
     else:
@@ -71,27 +59,27 @@ def status(
         raise typer.Exit(EXIT_FAILURE)
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl members", "redan ctl members --user admin --password-file admin.password"))
+@connects
 def members(
-    endpoint: Endpoints = _ENDPOINTS,
+    connection: Connection,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: Timeout = 10.0,
 ) -> None:
     """List the members."""
     from redan.cluster.v1 import cluster_pb2
 
-    client = _client(endpoint, password_file, timeout)
+    client = connection.cluster_client(timeout)
     _print_members(_attempt(lambda: client.call("ListMembers", cluster_pb2.ListMembersRequest())).members, output)
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl add n4 10.0.0.4:7401"))
+@connects
 def add(
+    connection: Connection,
     name: NodeName,
     address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Its peer address.", show_default=False)],
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: Timeout = 20.0,
 ) -> None:
     """Add a node as a learner, without a vote; or change the peer address of a member."""
@@ -99,16 +87,16 @@ def add(
 
     request = cluster_pb2.AddMemberRequest(name=checked(parse_member_name, name), peer_address=address)
     checked(parse_reachable_address, address)
-    client = _client(endpoint, password_file, timeout)
+    client = connection.cluster_client(timeout)
     _print_members(_attempt(lambda: client.call("AddMember", request)).members, output)
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl promote n4"))
+@connects
 def promote(
+    connection: Connection,
     name: NodeName,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: Timeout = 60.0,
 ) -> None:
     """Give a learner a vote, once it has caught up."""
@@ -119,44 +107,44 @@ def promote(
     # The node gives up a little earlier, so that its own words are what is shown.
     catch_up = Duration(nanos=int(timeout * 0.8e9) % 1_000_000_000, seconds=int(timeout * 0.8))
     request = cluster_pb2.PromoteMemberRequest(name=checked(parse_member_name, name), catch_up_timeout=catch_up)
-    client = _client(endpoint, password_file, timeout)
+    client = connection.cluster_client(timeout)
     _print_members(_attempt(lambda: client.call("PromoteMember", request)).members, output)
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl remove n2"))
+@connects
 def remove(
+    connection: Connection,
     name: NodeName,
     force: Annotated[
         bool, typer.Option("--force", help="Even if the members that answer would be no majority of the rest.")
     ] = False,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: Timeout = 20.0,
 ) -> None:
     """Remove a member; a leader hands over first. Stop its process afterwards."""
     from redan.cluster.v1 import cluster_pb2
 
     request = cluster_pb2.RemoveMemberRequest(name=checked(parse_member_name, name), force=force)
-    client = _client(endpoint, password_file, timeout)
+    client = connection.cluster_client(timeout)
     _print_members(_attempt(lambda: client.call("RemoveMember", request)).members, output)
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl transfer", "redan ctl transfer n3"))
+@connects
 def transfer(
+    connection: Connection,
     name: Annotated[
         str, typer.Argument(metavar="[NAME]", help="The next leader; by default the one that is furthest.")
     ] = "",
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: Timeout = 20.0,
 ) -> None:
     """Make another voter the leader."""
     from redan.cluster.v1 import cluster_pb2
 
     request = cluster_pb2.TransferLeadershipRequest(name=checked(parse_member_name, name) if name else "")
-    client = _client(endpoint, password_file, timeout)
+    client = connection.cluster_client(timeout)
     response = _attempt(lambda: client.call("TransferLeadership", request))
     if output == "json":
         print(json.dumps({"leader": response.leader, "term": response.term}))
@@ -164,61 +152,25 @@ def transfer(
         print(printable(f"{response.leader} leads"))
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl snapshot --endpoint db1:7400,db2:7400"))
+@connects
 def snapshot(
-    endpoint: Endpoints = _ENDPOINTS,
+    connection: Connection,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: Timeout = 600.0,
 ) -> None:
     """Write a snapshot on the node of each endpoint."""
     from redan.cluster.v1 import cluster_pb2
 
     taken = []
-    for one in endpoint:
-        client = _client([one], password_file, timeout)
+    for one in connection.endpoints:
+        client = replace(connection, endpoints=(one,)).cluster_client(timeout)
         response = _attempt(lambda client=client: client.call("TakeSnapshot", cluster_pb2.TakeSnapshotRequest()))
         taken.append((one, response.last_index, response.bytes))
     if output == "json":
         print(json.dumps([{"endpoint": one, "last_index": index, "bytes": size} for one, index, size in taken]))
     else:
         print(table(("ENDPOINT", "INDEX", "BYTES"), [(one, str(index), str(size)) for one, index, size in taken]))
-
-
-def _client(endpoints: Sequence[str], password_file: Path | None, timeout_seconds: float) -> ClusterClient:
-    from kvservice.cluster.client import ClusterClient
-
-    for endpoint in endpoints:
-        checked(parse_reachable_address, endpoint)
-    return ClusterClient(endpoints, password=read_password(password_file), timeout_seconds=timeout_seconds)
-
-
-def read_password(file: Path | None) -> str:
-    """Return the password in a file, "" without one; end with the exit code for usage if it is of no use."""
-    if file is None:
-        return ""
-    try:
-        password = read_written(file, SECRET_FILE_BYTES_MAX)
-    except OSError as error:
-        complain(f"{file} cannot be read: {error}")
-        raise typer.Exit(EXIT_USAGE) from error
-    except ValueError as error:
-        complain(f"{file} does not hold a password: {error}")
-        raise typer.Exit(EXIT_USAGE) from error
-    if not (password.isascii() and password.isprintable()):
-        complain(f"{file} has characters that gRPC cannot carry: it takes printable ASCII")
-        raise typer.Exit(EXIT_USAGE)
-    return password
-
-
-def checked(parse: Any, text: str) -> str:
-    """Return the text if it parses; end with the exit code for usage if not."""
-    try:
-        parse(text)
-    except ValueError as error:
-        complain(f"{text!r} is {error}")
-        raise typer.Exit(EXIT_USAGE) from error
-    return text
 
 
 def _attempt(call: Any) -> Any:

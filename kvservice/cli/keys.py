@@ -17,25 +17,17 @@ from collections.abc import Callable, Sequence
 from itertools import islice
 from math import isfinite
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 
 import typer
 
 from kvservice.cli.complaint import complain
-from kvservice.cli.ctl import (
-    DEFAULT_ENDPOINT,
-    Endpoints,
-    Output,
-    PasswordFile,
-    app,
-    checked,
-    read_password,
-    table,
-)
-from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
+from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.ctl import Output, app, table
+from kvservice.cli.help_text import examples
+from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.cli.typed import Escapes, typed
 from kvservice.settings.printable import printable
-from kvservice.settings.values import parse_reachable_address
 
 if TYPE_CHECKING:
     from redan_client import Client, Entry
@@ -51,7 +43,6 @@ KeyTimeout = Annotated[
 ]
 Keys = Annotated[list[str], typer.Argument(metavar="KEY...", show_default=False)]
 KeysOrNone = Annotated[list[str] | None, typer.Argument(metavar="[KEY...]", show_default=False)]
-_ENDPOINTS: Final = [DEFAULT_ENDPOINT]
 TTL_SECONDS_MIN: Final = 0.001
 TTL_SECONDS_MAX: Final = 315_576_000_000
 """10,000 years: the bound that google.protobuf.Duration sets."""
@@ -61,21 +52,20 @@ ABSENT: Final = "(none)"
 """What a table has in the place of a value that is not there."""
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl get greeting", "redan ctl get user:1 user:2 -o json"))
+@connects
 def get(
+    connection: Connection,
     key: Keys,
     escapes: Escapes = False,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show the strings at keys; exit code 1 if one has none."""
     keys = [meant(one, escapes) for one in key]
     values = with_client(
-        endpoint,
-        password_file,
+        connection,
         timeout,
         database,
         lambda client: client.get_many(*keys) if keys[1:] else [client.get(keys[0])],
@@ -95,8 +85,10 @@ def get(
         raise typer.Exit(EXIT_FAILURE)
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl put greeting hello --ttl 60", "redan ctl put logo --file logo.png --if-absent"))
+@connects
 def put(
+    connection: Connection,
     key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
     value: Annotated[str | None, typer.Argument(metavar="[VALUE]", show_default=False)] = None,
     file: Annotated[
@@ -112,9 +104,7 @@ def put(
     if_present: Annotated[bool, typer.Option("--if-present", help="Only if the key exists.")] = False,
     escapes: Escapes = False,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Store a string at a key; exit code 1 if the condition does not hold."""
@@ -129,8 +119,7 @@ def put(
     name = meant(key, escapes)
     stored = meant(value, escapes) if value is not None else read_file(file or Path("-"))
     applied = with_client(
-        endpoint,
-        password_file,
+        connection,
         timeout,
         database,
         lambda client: client.set(
@@ -149,8 +138,10 @@ def put(
         raise typer.Exit(EXIT_FAILURE)
 
 
-@app.command("del")
+@app.command("del", epilog=examples("redan ctl del greeting", "redan ctl del --prefix cache/"))
+@connects
 def delete(
+    connection: Connection,
     key: KeysOrNone = None,
     prefix: Annotated[
         str | None,
@@ -158,9 +149,7 @@ def delete(
     ] = None,
     escapes: Escapes = False,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Remove keys, all in one step; exit code 0 also if there were none.
@@ -173,8 +162,7 @@ def delete(
         refuse("--prefix is empty, which would mean every key; FLUSHDB removes those")
     keys = [meant(one, escapes) for one in key or [prefix or ""]]
     deleted = with_client(
-        endpoint,
-        password_file,
+        connection,
         timeout,
         database,
         lambda client: client.delete(*keys) if key else _delete_prefix(client, keys[0]),
@@ -182,8 +170,10 @@ def delete(
     print(json.dumps({"deleted": deleted}) if output == "json" else f"{deleted} deleted")
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl scan 'user:*' --values"))
+@connects
 def scan(
+    connection: Connection,
     match: Annotated[
         str,
         typer.Argument(metavar="[PATTERN]", help="Glob that keys must match, such as 'user:*'.", show_default=False),
@@ -191,9 +181,7 @@ def scan(
     values: Annotated[bool, typer.Option("--values", help="Show the strings too.")] = False,
     limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="At most so many keys; 0 for all.")] = 1000,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List keys."""
@@ -202,7 +190,7 @@ def scan(
         entries = client.scan(os.fsencode(match), with_values=values)
         return list(islice(entries, limit + 1) if limit else entries)
 
-    found = with_client(endpoint, password_file, timeout, database, read)
+    found = with_client(connection, timeout, database, read)
     shown = found[:limit] if limit else found
     if output == "json":
         print(json.dumps([_entry_as_json(entry, values) for entry in shown], indent=2))
@@ -215,23 +203,23 @@ def scan(
         complain(f"there are more than {limit} keys; --limit 0 lists all")
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl show queue --limit 10"))
+@connects
 def show(
+    connection: Connection,
     key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
     limit: Annotated[
         int, typer.Option("--limit", metavar="N", min=0, help="At most so many elements; 0 for all.")
     ] = 1000,
     escapes: Escapes = False,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show what a key holds: a string, hash, list, set, sorted set or stream; exit code 1 if it does not exist."""
     name = meant(key, escapes)
     kind, headings, elements = with_client(
-        endpoint, password_file, timeout, database, lambda client: _content_of(client, name, limit + 1 if limit else 0)
+        connection, timeout, database, lambda client: _content_of(client, name, limit + 1 if limit else 0)
     )
     shown = elements[:limit] if limit else elements
     if output == "json":
@@ -317,24 +305,19 @@ def _entry_as_json(entry: Entry, with_value: bool) -> dict[str, Any]:
 
 
 def with_client(
-    endpoints: Sequence[str],
-    password_file: Path | None,
+    connection: Connection,
     timeout_seconds: float,
     database: int,
     call: Callable[[Client], T],
 ) -> T:
     """Return what a call returns; print why it failed and end if it does."""
-    from redan_client import Client, RedanError, Settings
+    from redan_client import RedanError
 
-    for endpoint in endpoints:
-        checked(parse_reachable_address, endpoint)
-    password = read_password(password_file)
-    settings = Settings(timeout=timeout_seconds, attempt_timeout=min(3.0, timeout_seconds))
-    with Client(endpoints, password=password, database=database, settings=settings) as client:
+    with connection.client(timeout_seconds, database) as client:
         try:
             return call(client)
         except RedanError as error:
-            where = "" if error.reason else f"{', '.join(endpoints)}: {error.code}: "
+            where = "" if error.reason else f"{', '.join(connection.endpoints)}: {error.code}: "
             complain(f"{where}{error}")
             raise typer.Exit(EXIT_FAILURE) from error
 
@@ -352,9 +335,3 @@ def meant(text: str, escapes: bool) -> bytes:
         return typed(text, escapes)
     except ValueError as error:
         refuse(str(error))
-
-
-def refuse(text: str) -> NoReturn:
-    """Say what is wrong with the arguments, and end with the exit code for usage."""
-    complain(text)
-    raise typer.Exit(EXIT_USAGE)

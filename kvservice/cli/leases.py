@@ -15,7 +15,9 @@ from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import typer
 
-from kvservice.cli.ctl import DEFAULT_ENDPOINT, Endpoints, Output, PasswordFile, table
+from kvservice.cli.connection import Connection, connects
+from kvservice.cli.ctl import Output, table
+from kvservice.cli.help_text import examples
 from kvservice.cli.keys import KeyTimeout, app, as_json, escaped, with_client
 
 if TYPE_CHECKING:
@@ -26,38 +28,41 @@ __all__ = ["app"]
 
 T = TypeVar("T")
 LeaseNumber = Annotated[int, typer.Argument(metavar="LEASE", min=1, help="Number of the lease.", show_default=False)]
-lease_app = typer.Typer(help="Make leases, keep them alive, and end them.", no_args_is_help=True)
+lease_app = typer.Typer(
+    help="Make leases, keep them alive, and end them.",
+    no_args_is_help=True,
+    epilog=examples("redan ctl lease grant 30"),
+)
 app.add_typer(lease_app, name="lease")
 
-_ENDPOINTS: Final = [DEFAULT_ENDPOINT]
 KEPT_SHARE: Final = 3
 """A lease is kept alive so many times in its ttl."""
 
 
-@lease_app.command()
+@lease_app.command(epilog=examples("redan ctl lease grant 30"))
+@connects
 def grant(
+    connection: Connection,
     ttl: Annotated[
         float, typer.Argument(metavar="SECONDS", min=1, max=30 * 86_400, help="How long it lives.", show_default=False)
     ],
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Make a lease, and show its number."""
     number, seconds = with_client(
-        endpoint, password_file, timeout, 0, lambda client: _call(client, client._requests.grant_lease(ttl))
+        connection, timeout, 0, lambda client: _call(client, client._requests.grant_lease(ttl))
     )
     print(json.dumps({"lease": number, "ttl": seconds}) if output == "json" else f"{number} lives for {seconds:g} s")
 
 
-@lease_app.command()
+@lease_app.command(epilog=examples("redan ctl lease keep-alive 17", "redan ctl lease keep-alive 17 --once"))
+@connects
 def keep_alive(
+    connection: Connection,
     lease: LeaseNumber,
     once: Annotated[bool, typer.Option("--once", help="Only now, and not until it is told to stop.")] = False,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Keep a lease alive until it has ended."""
@@ -72,34 +77,32 @@ def keep_alive(
             time.sleep(seconds / KEPT_SHARE)
 
     with suppress(KeyboardInterrupt):
-        with_client(endpoint, password_file, timeout, 0, keep)
+        with_client(connection, timeout, 0, keep)
 
 
-@lease_app.command()
+@lease_app.command(epilog=examples("redan ctl lease revoke 17"))
+@connects
 def revoke(
+    connection: Connection,
     lease: LeaseNumber,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """End a lease, with its keys and locks."""
-    deleted = with_client(
-        endpoint, password_file, timeout, 0, lambda client: _call(client, client._requests.revoke_lease(lease))
-    )
+    deleted = with_client(connection, timeout, 0, lambda client: _call(client, client._requests.revoke_lease(lease)))
     print(json.dumps({"lease": lease, "deleted": deleted}) if output == "json" else f"{deleted} deleted")
 
 
-@lease_app.command()
+@lease_app.command(epilog=examples("redan ctl lease get 17"))
+@connects
 def get(
+    connection: Connection,
     lease: LeaseNumber,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show how long a lease still lives, and its keys and locks."""
-    found = with_client(endpoint, password_file, timeout, 0, lambda client: client.get_lease(lease))
+    found = with_client(connection, timeout, 0, lambda client: client.get_lease(lease))
     if output == "json":
         keys = [{"database": database, **as_json("key", key)} for database, key in found.keys]
         locks = [as_json("name", name) for name in found.locks]
@@ -113,15 +116,15 @@ def get(
         print(table(("HOLDS", "DATABASE", "NAME"), rows))
 
 
-@lease_app.command("list")
+@lease_app.command("list", epilog=examples("redan ctl lease list -o json"))
+@connects
 def list_(
-    endpoint: Endpoints = _ENDPOINTS,
+    connection: Connection,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List all leases, the oldest first."""
-    numbers = with_client(endpoint, password_file, timeout, 0, lambda client: list(client.list_leases()))
+    numbers = with_client(connection, timeout, 0, lambda client: list(client.list_leases()))
     print(json.dumps(numbers) if output == "json" else table(("LEASE",), [(str(number),) for number in numbers]))
 
 

@@ -25,7 +25,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from kvservice.cli.complaint import complain
-from kvservice.cli.ctl import DEFAULT_ENDPOINT, Endpoints, Output, PasswordFile
+from kvservice.cli.connection import Connection, connects
+from kvservice.cli.ctl import Output
+from kvservice.cli.help_text import examples
 from kvservice.cli.keys import KeyTimeout, as_json, escaped, with_client
 from kvservice.cli.leases import app
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
@@ -35,7 +37,6 @@ if TYPE_CHECKING:
 
 __all__ = ["app"]
 
-_ENDPOINTS: Final = [DEFAULT_ENDPOINT]
 TOKEN_NAME: Final = "REDAN_LOCK_TOKEN"
 GRACE_SECONDS: Final = 5.0
 """What a command gets to end by itself once the lock is lost: others may hold it already."""
@@ -47,8 +48,10 @@ class Stopped(BaseException):
     """The program was told to stop."""
 
 
-@app.command()
+@app.command(epilog=examples("redan ctl lock deploy", "redan ctl lock deploy --wait 60 -- ./deploy.sh"))
+@connects
 def lock(
+    connection: Connection,
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the lock.", show_default=False)],
     command: Annotated[
         list[str] | None,
@@ -61,9 +64,7 @@ def lock(
     wait: Annotated[
         float | None, typer.Option("--wait", metavar="SECONDS", min=0, help="Give up after this; by default never.")
     ] = None,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Hold a lock until Ctrl-C, or while a command runs that gets the token in REDAN_LOCK_TOKEN."""
@@ -84,7 +85,7 @@ def lock(
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _stop)
     try:
-        code = with_client(endpoint, password_file, timeout, 0, hold)
+        code = with_client(connection, timeout, 0, hold)
     except (KeyboardInterrupt, Stopped):
         code = EXIT_CLEAN if command is None else EXIT_FAILURE
     raise typer.Exit(code)

@@ -6,13 +6,15 @@ Guarantees and what is left to the caller: as kvservice.cli.keys.
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from kvservice.cli.complaint import complain
-from kvservice.cli.ctl import DEFAULT_ENDPOINT, Endpoints, Output, PasswordFile, table
-from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, refuse, with_client
+from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.ctl import Output, table
+from kvservice.cli.help_text import examples
+from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, with_client
 from kvservice.cli.locks import app
 from kvservice.cli.typed import Escapes
 
@@ -23,11 +25,12 @@ __all__ = ["app"]
 
 From = Annotated[str | None, typer.Option("--from", metavar="KEY", help="From this key on.", show_default=False)]
 To = Annotated[str | None, typer.Option("--to", metavar="KEY", help="Before this key.", show_default=False)]
-_ENDPOINTS: Final = [DEFAULT_ENDPOINT]
 
 
-@app.command("range")
+@app.command("range", epilog=examples("redan ctl range config/", "redan ctl range --from a --to m --keys-only"))
+@connects
 def range_(
+    connection: Connection,
     prefix: Annotated[
         str | None,
         typer.Argument(metavar="PREFIX", help="What keys begin with; all if left out.", show_default=False),
@@ -39,16 +42,13 @@ def range_(
     limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="At most so many keys; 0 for all.")] = 1000,
     escapes: Escapes = False,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List keys in order."""
     keys = between(prefix, start, end, escapes)
     found = with_client(
-        endpoint,
-        password_file,
+        connection,
         timeout,
         database,
         lambda client: list(

@@ -27,8 +27,10 @@ import typer
 
 from kvservice.cli.changes import app
 from kvservice.cli.complaint import complain
-from kvservice.cli.ctl import DEFAULT_ENDPOINT, Endpoints, Output, PasswordFile, table
-from kvservice.cli.keys import ABSENT, Database, KeyTimeout, escaped, read_file, refuse, with_client
+from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.ctl import Output, table
+from kvservice.cli.help_text import examples
+from kvservice.cli.keys import ABSENT, Database, KeyTimeout, escaped, read_file, with_client
 from kvservice.cli.settings import EXIT_FAILURE
 from kvservice.cli.typed import words_of
 from kvservice.settings.printable import printable_json
@@ -38,7 +40,6 @@ if TYPE_CHECKING:
 
 __all__ = ["app"]
 
-_ENDPOINTS: Final = [DEFAULT_ENDPOINT]
 COMPARISONS: Final = {b"=": "equal", b"!=": "not_equal", b">": "greater", b"<": "less"}
 HOW: Final = "a line begins with if, then or else"
 
@@ -51,8 +52,12 @@ class Statement(NamedTuple):
     words: list[bytes]
 
 
-@app.command()
+@app.command(
+    epilog=examples("redan ctl txn 'if a = 1' 'then SET a 2' 'else GET a'", "redan ctl txn --file transfer.txt")
+)
+@connects
 def txn(
+    connection: Connection,
     line: Annotated[
         list[str] | None,
         typer.Argument(metavar="LINE...", help="Such as 'if a = 1' 'then SET a 2' 'else GET a'.", show_default=False),
@@ -64,9 +69,7 @@ def txn(
         ),
     ] = None,
     database: Database = 0,
-    endpoint: Endpoints = _ENDPOINTS,
     output: Output = "table",
-    password_file: PasswordFile = None,
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Run commands together if keys are as expected, and others if not; exit code 1 if they are not.
@@ -80,7 +83,7 @@ def txn(
         complain("type lines that begin with if, then or else, and end with Ctrl-D")
     lines = list(map(os.fsencode, line)) if line else read_file(file or Path("-")).splitlines()
     statements = _statements_in(lines)
-    result = with_client(endpoint, password_file, timeout, database, lambda client: _run(client, statements))
+    result = with_client(connection, timeout, database, lambda client: _run(client, statements))
     ran = [one for one in statements if one.is_for == (b"then" if result.succeeded else b"else")]
     replies = [_plain(reply) for reply in result.results]
     if output == "json":

@@ -10,7 +10,7 @@ Leaves to the caller: printing, and exit codes (cli/ctl).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from time import monotonic, sleep
 from typing import Any, Final
 
@@ -41,21 +41,33 @@ class CallFailed(Exception):  # noqa: N818 - it says what happened
         super().__init__(text)
 
 
+def _plain_channel(endpoint: str) -> grpc.Channel:
+    # No proxy of the environment stands between a person and a node.
+    return grpc.insecure_channel(endpoint, options=[("grpc.enable_http_proxy", 0)])
+
+
 class ClusterClient:
     """Calls ClusterService at one of several endpoints."""
 
-    def __init__(self, endpoints: Sequence[str], *, password: str = "", timeout_seconds: float = 10.0) -> None:
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        *,
+        open_channel: Callable[[str], grpc.Channel] = _plain_channel,
+        metadata: tuple[tuple[str, str], ...] = (),
+        timeout_seconds: float = 10.0,
+    ) -> None:
         assert endpoints
         self._endpoints = list(dict.fromkeys(endpoints))
         self._timeout_seconds = timeout_seconds
-        self._metadata = (("authorization", f"Bearer {password}"),) if password else ()
+        self._metadata = metadata
+        self._open_channel = open_channel
 
     def ask(self, endpoint: str, method: str, request: Message, timeout_seconds: float) -> Any:
         """Call one endpoint. Raises grpc.RpcError."""
         described = _SERVICE.methods_by_name[method]
         response = getattr(cluster_pb2, described.output_type.name)
-        # No proxy of the environment stands between a person and a node.
-        with grpc.insecure_channel(endpoint, options=[("grpc.enable_http_proxy", 0)]) as channel:
+        with self._open_channel(endpoint) as channel:
             call = channel.unary_unary(
                 f"/{_SERVICE.full_name}/{method}",
                 request_serializer=type(request).SerializeToString,

@@ -25,6 +25,7 @@ from redan_client.range_requests import Change, Position, RangeEntry, Swap
 from redan_client.requests import NEVER, Entry
 from redan_client.stubs.kv_pb2 import RankRange, ScoreRange, TextRange
 from redan_client.sync import Client, Pipeline, Transaction
+from redan_client.tls import Tls
 from redan_client.transactions import TransactionResult
 from redan_client.watches_aio import AsyncWatch
 from redan_client.watches_sync import Watch
@@ -61,6 +62,7 @@ __all__ = [
     "Settings",
     "Swap",
     "TextRange",
+    "Tls",
     "Transaction",
     "TransactionResult",
     "Watch",

@@ -9,10 +9,33 @@ Reference: gRPC core, grpc_types.h (channel arguments).
 from __future__ import annotations
 
 from base64 import b64encode
-from typing import Final
+from typing import Any, Final, Protocol, TypeVar
 
+import grpc
+
+from redan_client.tls import Tls
+
+Channel_co = TypeVar("Channel_co", covariant=True)
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB."""
+
+
+class Grpc(Protocol[Channel_co]):
+    """The module grpc or grpc.aio."""
+
+    def insecure_channel(self, target: str, options: Any) -> Channel_co:
+        """Return a channel in plain text."""
+
+    def secure_channel(self, target: str, credentials: grpc.ChannelCredentials, options: Any) -> Channel_co:
+        """Return a channel with TLS."""
+
+
+def open_channel(module: Grpc[Channel_co], address: str, tls: Tls | None) -> Channel_co:
+    """Return a channel to a node; it connects at its first call."""
+    if tls is None:
+        return module.insecure_channel(address, channel_options())
+    named = [("grpc.ssl_target_name_override", tls.server_name)] if tls.server_name else []
+    return module.secure_channel(address, tls.credentials, [*channel_options(), *named])
 
 
 def channel_options() -> list[tuple[str, int]]:
@@ -32,7 +55,7 @@ def channel_options() -> list[tuple[str, int]]:
 def credentials_of(password: str | None, user: str | None = None) -> tuple[tuple[str, str], ...]:
     """Return the metadata that prove who asks. Raise ValueError, without it, for a password that gRPC cannot carry."""
     if user is not None:
-        named = b64encode(f"{user}:{password or ''}".encode()).decode()
+        named = b64encode(f"{user}:{password or ''}".encode(errors="surrogateescape")).decode()
         return (("authorization", f"Basic {named}"),)
     if password and not (password.isascii() and password.isprintable()):
         raise ValueError("the password has characters that gRPC cannot carry: it takes printable ASCII")

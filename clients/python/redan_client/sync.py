@@ -22,7 +22,7 @@ import grpc
 
 from redan_client.batches import Batches, Commands
 from redan_client.calls import Argument, Call, ReadMode, Text, encoded, expiry
-from redan_client.channels import channel_options, credentials_of
+from redan_client.channels import credentials_of, open_channel
 from redan_client.collections_sync import Collections
 from redan_client.coordination_requests import LeaseInfo, LockInfo
 from redan_client.errors import RedanError, RequestError, error_of_failure, unless_failed
@@ -32,6 +32,7 @@ from redan_client.range_requests import PAGE_KEYS_MAX, Position, RangeEntry, Swa
 from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition
 from redan_client.routes import Routes
 from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, kv_pb2_grpc
+from redan_client.tls import Tls
 from redan_client.transactions import Expectations, TransactionResult
 from redan_client.watches_sync import Watch
 
@@ -48,19 +49,21 @@ class Client(Collections):
         *,
         user: str | None = None,
         password: str | None = None,
+        tls: Tls | None = None,
         database: int = 0,
         request_ids: bool = True,
         settings: Settings = DEFAULT_SETTINGS,
     ) -> None:
         """Take the addresses of some nodes, host:port; ValueError for what is none, or for a password not in ASCII.
 
-        Without a user the password is that of the default user.
+        Without a user the password is that of the default user. With tls every connection uses TLS.
         Without request_ids no write is repeated whose outcome is unknown: it raises OutcomeUnknownError.
         """
         self._routes = Routes(addresses)
         self._requests = Requests(database, request_ids=request_ids)
         self._settings = settings
         self._metadata = credentials_of(password, user)
+        self._tls = tls
         self._channels: dict[str, grpc.Channel] = {}
         self._opened: set[Lease | Watch] = set()
         """What is closed with the client."""
@@ -353,7 +356,9 @@ class Client(Collections):
             except grpc.RpcError as failure:
                 error = error_of_failure(failure)
                 if isinstance(error, RequestError):
-                    return address  # the call itself will be told why
+                    # A user may lack the right to Status. Any node passes calls on to the leader.
+                    self._routes.use(address)
+                    return address
                 self._routes.failed(address, monotonic())
             else:
                 return self._routes.target()
@@ -369,7 +374,7 @@ class Client(Collections):
     def _channel(self, address: str) -> grpc.Channel:
         channel = self._channels.get(address)
         if channel is None:
-            made = grpc.insecure_channel(address, options=channel_options())
+            made = open_channel(grpc, address, self._tls)
             channel = self._channels.setdefault(address, made)
             if channel is not made:
                 made.close()  # another thread was first

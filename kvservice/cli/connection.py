@@ -1,0 +1,207 @@
+"""The options that say how a command reaches a cluster: endpoints, user, password and TLS.
+
+A command under ``@connects`` gets all of them as its parameter ``connection``. Each option has a variable that begins
+with REDANCTL_, because REDAN_ is the prefix of a node's settings.
+
+Guarantees: a wrong option or an unusable file ends the command with the exit code for usage, before it connects. A
+password is never printed. With TLS, no call is made in plain text.
+Leaves to the caller: time limits, and closing clients and channels. grpc is imported only when a command runs.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
+
+import typer
+
+from kvservice.api.grpc_poller import keep_quiet
+from kvservice.cli.complaint import complain
+from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
+from kvservice.settings.sources import SECRET_FILE_BYTES_MAX
+from kvservice.settings.values import parse_reachable_address
+from kvservice.settings.written_text import bare, read_written
+
+if TYPE_CHECKING:
+    import grpc
+
+    from kvservice.cluster.client import ClusterClient
+    from redan_client import Client, Tls
+
+DEFAULT_ENDPOINT: Final = "127.0.0.1:7400"
+PASSWORD_VARIABLE: Final = "REDANCTL_PASSWORD"
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """Where a cluster is, and who calls it."""
+
+    endpoints: tuple[str, ...]
+    user: str | None = None
+    password: str = field(default="", repr=False)
+    tls: Tls | None = None
+
+    @property
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        """The metadata that every call on a channel needs."""
+        from redan_client.channels import credentials_of
+
+        return credentials_of(self.password, self.user)
+
+    def channel(self, endpoint: str) -> grpc.Channel:
+        """Return a channel to one node."""
+        import grpc
+
+        from redan_client.channels import open_channel
+
+        return open_channel(grpc, endpoint, self.tls)
+
+    def aio_channel(self, endpoint: str) -> grpc.aio.Channel:
+        """Return a channel to one node for asyncio."""
+        import grpc.aio
+
+        from redan_client.channels import open_channel
+
+        return open_channel(grpc.aio, endpoint, self.tls)
+
+    def check(self) -> None:
+        """End the command with the cause if TLS keeps it from the endpoints: waiting would not help."""
+        from kvservice.cli.handshakes import tls_problems
+
+        if problems := tls_problems(self.endpoints, self.channel, self.tls):
+            for problem in problems:
+                complain(problem)
+            raise typer.Exit(EXIT_FAILURE)
+
+    def cluster_client(self, timeout_seconds: float) -> ClusterClient:
+        """Return a client of ClusterService, after ``check``."""
+        from kvservice.cluster.client import ClusterClient
+
+        self.check()
+        return ClusterClient(
+            self.endpoints, open_channel=self.channel, metadata=self.metadata, timeout_seconds=timeout_seconds
+        )
+
+    def client(self, timeout_seconds: float, database: int = 0) -> Client:
+        """Return a client for keys, after ``check``."""
+        from redan_client import Client, Settings
+
+        self.check()
+        settings = Settings(timeout=timeout_seconds, attempt_timeout=min(3.0, timeout_seconds))
+        return Client(
+            self.endpoints, user=self.user, password=self.password, tls=self.tls, database=database, settings=settings
+        )
+
+
+def _option(name: str, metavar: str | None, text: str) -> Any:
+    variable = "REDANCTL_" + name.upper().replace("-", "_")
+    return typer.Option(
+        f"--{name}", metavar=metavar, help=text, envvar=variable, show_default=False, rich_help_panel="Connection"
+    )
+
+
+def connection_of(
+    endpoint: Annotated[
+        list[str] | None,
+        _option(
+            "endpoint",
+            "HOST:PORT",
+            f"grpc_addr of a node, or grpc_tls_addr with TLS; by default {DEFAULT_ENDPOINT}. "
+            "For several nodes, repeat it or use commas.",
+        ),
+    ] = None,
+    user: Annotated[str | None, _option("user", "NAME", "Call as this ACL user instead of `default`.")] = None,
+    password_file: Annotated[
+        Path | None, _option("password-file", "FILE", f"A file that holds the password; or set {PASSWORD_VARIABLE}.")
+    ] = None,
+    tls: Annotated[bool, _option("tls", None, "Connect by TLS. Each option below implies it.")] = False,
+    cacert: Annotated[
+        Path | None, _option("cacert", "FILE", "Authorities (PEM) to trust; by default those of the system.")
+    ] = None,
+    cert: Annotated[Path | None, _option("cert", "FILE", "Client certificate (PEM); with --key.")] = None,
+    key: Annotated[Path | None, _option("key", "FILE", "Private key (PEM) of the client certificate.")] = None,
+    server_name: Annotated[
+        str | None, _option("server-name", "NAME", "The name in the nodes' certificates; by default their host.")
+    ] = None,
+) -> Connection:
+    """Return what the options say; end with the exit code for usage if they cannot be used."""
+    named = [part.strip() for given in endpoint or [DEFAULT_ENDPOINT] for part in given.split(",") if part.strip()]
+    if not named:
+        refuse("--endpoint is empty; write HOST:PORT")
+    endpoints = tuple(checked(parse_reachable_address, one) for one in named)
+    user = bare(user or "") or None
+    if user is not None and ":" in user:
+        refuse(f"--user takes only a name; give the password in --password-file or {PASSWORD_VARIABLE}")
+    password = bare(os.environ.get(PASSWORD_VARIABLE, "")) if password_file is None else read_password(password_file)
+    # The password of a named user travels in base64, so it may have any character.
+    if user is None and not (password.isascii() and password.isprintable()):
+        refuse(f"{password_file or PASSWORD_VARIABLE} has characters that gRPC cannot carry: it takes printable ASCII")
+    is_tls = any((tls, cacert, cert, key, server_name))
+    return Connection(endpoints, user, password, _tls_of(cacert, cert, key, server_name) if is_tls else None)
+
+
+# The prefix keeps these apart from a command's own parameters, such as `key`.
+_OPTIONS: Final = {
+    name: option.replace(name=f"connection_{name}", kind=option.KEYWORD_ONLY)
+    for name, option in inspect.signature(connection_of, eval_str=True).parameters.items()
+}
+
+
+def connects(command: Callable[..., None]) -> Callable[..., None]:
+    """Show typer the options of ``connection_of`` in place of a command's parameter ``connection``."""
+
+    @wraps(command)
+    def run(**arguments: Any) -> None:
+        options = {name: arguments.pop(option.name) for name, option in _OPTIONS.items()}
+        command(connection=connection_of(**options), **arguments)
+
+    own = inspect.signature(command, eval_str=True).parameters.values()
+    parameters = [*(one for one in own if one.name != "connection"), *_OPTIONS.values()]
+    run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    run.__annotations__ = {one.name: one.annotation for one in parameters}
+    return run
+
+
+def _tls_of(cacert: Path | None, cert: Path | None, key: Path | None, server_name: str | None) -> Tls:
+    # gRPC would print a line of its own for every failed handshake. It reads this setting when it is imported.
+    keep_quiet(os.environ)
+    from redan_client import Tls
+
+    if (cert is None) != (key is None):
+        refuse("--cert and --key are given together, or not at all")
+    try:
+        return Tls(cacert, cert=cert, key=key, server_name=bare(server_name or "") or None)
+    except OSError as error:
+        refuse(f"{error.filename} cannot be read: {error.strerror}")
+    except ValueError as error:
+        refuse(str(error))
+
+
+def read_password(file: Path) -> str:
+    """Return the password in a file; end with the exit code for usage if it cannot be read."""
+    try:
+        return read_written(file, SECRET_FILE_BYTES_MAX)
+    except OSError as error:
+        refuse(f"{file} cannot be read: {error.strerror}")
+    except ValueError as error:
+        refuse(f"{file} does not hold a password: {error}")
+
+
+def checked(parse: Callable[[str], object], text: str) -> str:
+    """Return the text if it parses; end with the exit code for usage if not."""
+    try:
+        parse(text)
+    except ValueError as error:
+        refuse(f"{text!r} is {error}")
+    return text
+
+
+def refuse(text: str) -> NoReturn:
+    """Say what is wrong with the arguments, and end with the exit code for usage."""
+    complain(text)
+    raise typer.Exit(EXIT_USAGE)

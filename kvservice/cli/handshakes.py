@@ -1,0 +1,114 @@
+"""Why TLS keeps a command from its endpoints, in words that say what to change.
+
+gRPC reports most failed handshakes as a closed socket, and clients retry those until their time is up. So an endpoint
+that gRPC cannot reach gets one more handshake, by the standard library, whose errors name the cause.
+
+Guarantees: no password is sent. A node that is down or slow is not reported: the command waits for it as usual.
+Leaves to the caller: printing, and the exit code.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from queue import SimpleQueue
+from time import time
+from typing import Any, Final
+
+import grpc
+
+from kvservice.cluster.client import PROBE_SECONDS
+from kvservice.security.client_tls import end_of
+from kvservice.settings.values import parse_reachable_address
+from redan_client import Tls
+
+HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
+HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
+"""What a client sends first, with an empty SETTINGS frame (RFC 9113, section 3.4)."""
+# OpenSSL's X509_V_ERR_ codes.
+OUT_OF_DATE: Final = (9, 10)
+OTHER_NAME: Final = (62, 64)
+
+
+def tls_problems(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel], tls: Tls | None) -> list[str]:
+    """Return a line for each endpoint that fails because of TLS, or no line if some endpoint may work."""
+    if not _are_all_unavailable(endpoints, open_channel):
+        return []
+    causes = {one: _cause_without_tls(one) if tls is None else _cause_with_tls(one, tls) for one in endpoints}
+    return [f"{endpoint}: {cause}" for endpoint, cause in causes.items() if cause]
+
+
+def _are_all_unavailable(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel]) -> bool:
+    """Ask all endpoints at once, so that one that hangs delays nothing when another answers."""
+    ended: SimpleQueue[Any] = SimpleQueue()
+    with ExitStack() as channels:
+        for endpoint in endpoints:
+            check: Any = channels.enter_context(open_channel(endpoint)).unary_unary(HEALTH_CHECK)
+            check.future(b"", timeout=PROBE_SECONDS).add_done_callback(ended.put)
+        return all(ended.get().code() is grpc.StatusCode.UNAVAILABLE for _ in endpoints)
+
+
+def _cause_without_tls(endpoint: str) -> str:
+    try:
+        # This context trusts nobody, so every server that speaks TLS fails its verification.
+        _handshake(endpoint, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None).close()
+    except ssl.SSLCertVerificationError:
+        return "this port speaks TLS; add --tls, or --cacert with the authority of the node's certificate"
+    except (OSError, ValueError):
+        pass
+    return ""
+
+
+def _cause_with_tls(endpoint: str, tls: Tls) -> str:
+    try:
+        connection = _handshake(endpoint, tls.ssl_context(), tls.server_name)
+    except ssl.SSLCertVerificationError as error:
+        return _why_not_trusted(error)
+    except (ssl.SSLError, ConnectionResetError) as error:
+        reason = getattr(error, "reason", None) or ""
+        if "ALERT" in reason:
+            return f"the server refused the TLS handshake ({reason})"
+        return "this port does not speak TLS; use the node's grpc_tls_addr, or leave out the TLS options"
+    except (OSError, ValueError):
+        return ""
+    with connection:
+        if connection.selected_alpn_protocol() != "h2":
+            return "this port speaks TLS, but not gRPC; use the node's grpc_tls_addr"
+        return _why_not_admitted(tls) if _is_closed_by_node(connection) else ""
+
+
+def _handshake(endpoint: str, context: ssl.SSLContext, server_name: str | None) -> ssl.SSLSocket:
+    host, port = parse_reachable_address(endpoint)
+    context.set_alpn_protocols(["h2"])
+    with socket.create_connection((host, port), PROBE_SECONDS) as plain:
+        return context.wrap_socket(plain, server_hostname=server_name or host)
+
+
+def _is_closed_by_node(connection: ssl.SSLSocket) -> bool:
+    """Tell whether the node refuses the client, which TLS 1.3 shows only after the handshake."""
+    try:
+        connection.sendall(HTTP2_PREFACE)
+        return not connection.recv(1)
+    except OSError as error:
+        return not isinstance(error, TimeoutError)
+
+
+def _why_not_trusted(error: ssl.SSLCertVerificationError) -> str:
+    if error.verify_code in OUT_OF_DATE:
+        advice = "renew it, or check the clock of this machine"
+    elif error.verify_code in OTHER_NAME:
+        advice = "give a name that it has in --endpoint or --server-name"
+    else:
+        advice = "give the authority that signed it in --cacert"
+    return f"the node's certificate is not trusted: {error.verify_message.rstrip('.')}; {advice}"
+
+
+def _why_not_admitted(tls: Tls) -> str:
+    if tls.cert is None:
+        return "the node requires a client certificate; give one in --cert and --key"
+    if end_of(Path(tls.cert).read_text(encoding="utf-8-sig", errors="replace")) < time():
+        return f"the client certificate {tls.cert} has expired"
+    return f"the node refused the client certificate {tls.cert}; it must be signed for clients by the node's tls_ca"
