@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands import (
+    backups,
     cluster_reads,
     debug_reads,
     dump,
@@ -95,7 +96,7 @@ TABLE.add_internal(txn.rows(TABLE))
 TABLE.add_internal(waiting.rows(TABLE))
 TABLE.add_internal(scripts.INTERNAL + functions.INTERNAL + pubsub.INTERNAL)
 TABLE.add_internal(levels.ROWS)
-TABLE.add_internal(settings.ROWS + users.ROWS)
+TABLE.add_internal(settings.ROWS + users.ROWS + backups.ROWS)
 TABLE.add_internal(debug_reads.ROWS)
 TABLE.add_internal(cluster_reads.ROWS)
 TABLE.add_internal(news.ROWS)
