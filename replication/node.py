@@ -132,7 +132,7 @@ class Node:
         self.bytes_pending = 0
         """Payload bytes proposed here whose fate is not known."""
         self._storage = storage
-        self._reader = reader
+        self.reader = reader
         self._on_damage = on_damage
         self._kept_bytes = kept_bytes
         self._large_bytes = large_bytes
@@ -552,7 +552,7 @@ class Node:
         if snapshot is not None:
             self._restore(snapshot)
         for fetch in fetches:
-            self._reader.read(
+            self.reader.read(
                 fetch.from_index, fetch.to_index, FETCH_BYTES_MAX, partial(self._fetched, self.raft.term, fetch)
             )
 

@@ -37,6 +37,8 @@ class Introduction(NamedTuple):
     election_timeout_ms: int = 0
     cluster_level: int = 0
     """The feature level of the cluster, as far as it knows."""
+    resp_tls_address: str = ""
+    grpc_tls_address: str = ""
 
 
 class NodeIdentity:
@@ -47,11 +49,13 @@ class NodeIdentity:
         "cluster_level",
         "election_timeout_ms",
         "grpc_address",
+        "grpc_tls_address",
         "incarnation",
         "name",
         "peer_address",
         "read_mode",
         "resp_address",
+        "resp_tls_address",
     )
 
     def __init__(
@@ -73,6 +77,7 @@ class NodeIdentity:
         self.peer_address = peer_address
         self.resp_address = resp_address
         self.grpc_address = grpc_address
+        self.resp_tls_address = self.grpc_tls_address = ""
         self.read_mode = read_mode
         self.election_timeout_ms = election_timeout_ms
         self.cluster_level: Callable[[], int] = lambda: OLDEST_LEVEL
@@ -93,6 +98,8 @@ class NodeIdentity:
             read_mode=self.read_mode,
             election_timeout_ms=self.election_timeout_ms,
             cluster_level=self.cluster_level(),
+            resp_tls_address=self.resp_tls_address,
+            grpc_tls_address=self.grpc_tls_address,
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
@@ -125,6 +132,8 @@ class NodeIdentity:
             greeting.read_mode,
             greeting.election_timeout_ms,
             greeting.cluster_level,
+            greeting.resp_tls_address,
+            greeting.grpc_tls_address,
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:

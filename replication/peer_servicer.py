@@ -115,6 +115,8 @@ class PeerServicer:
         self._secret = secret
         self.bytes_received = self.messages_received = 0
         """Bytes and number of the messages of peers so far; snapshots are counted by their receiver."""
+        self.topics: dict[str, Callable[[], Awaitable[bytes]]] = {}
+        """What Inspect answers, by topic."""
         self._attached: Attached | None = None
         self._inbound: dict[str, _Inbound] = {}
         self._incarnations: dict[str, int] = {}
@@ -148,6 +150,7 @@ class PeerServicer:
             "Forward": grpc.stream_stream_rpc_method_handler(self._forward),
             "Introduce": grpc.unary_unary_rpc_method_handler(self._answer_introduce),
             "Join": grpc.unary_unary_rpc_method_handler(self._answer_join),
+            "Inspect": grpc.unary_unary_rpc_method_handler(self._answer_inspect),
             "Challenge": grpc.unary_unary_rpc_method_handler(self._challenge),
         }
         service = raft_pb2.DESCRIPTOR.services_by_name["RaftService"]
@@ -283,6 +286,15 @@ class PeerServicer:
         except RpcRefused as error:
             await context.abort(error.code, str(error))
         return response.SerializeToString()
+
+    async def _answer_inspect(self, raw: bytes, context: RawContext) -> bytes:
+        await self._require_proof(context)
+        await self._require_attached(context)
+        request = _parsed(raft_pb2.InspectRequest, raw) or raft_pb2.InspectRequest()
+        await self._accepted(context, request)
+        if request.topic not in self.topics:
+            await context.abort(grpc.StatusCode.UNIMPLEMENTED, "this version does not know the topic")
+        return raft_pb2.InspectResponse(content=await self.topics[request.topic]()).SerializeToString()
 
     async def _challenge(self, raw: bytes, context: RawContext) -> bytes:
         request = _parsed(raft_pb2.ChallengeRequest, raw)

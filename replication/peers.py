@@ -185,27 +185,28 @@ class Peers:
         self, address: str, request: raft_pb2.IntroduceRequest, timeout_seconds: float
     ) -> raft_pb2.IntroduceResponse:
         """Ask the node at ``host:port`` who it is. Raises grpc.aio.AioRpcError, OSError."""
-        channel = await self._dialer.channel(address)
-        try:
-            proof = await self._dialer.proof(channel)
-            call = raft_pb2_grpc.RaftServiceStub(channel).Introduce(
-                request, timeout=timeout_seconds, metadata=proof.metadata
-            )
-            response: raft_pb2.IntroduceResponse = await call
-            await proof.check(call)
-            return response
-        finally:
-            await channel.close()
+        response: raft_pb2.IntroduceResponse = await self._call(address, "Introduce", request, timeout_seconds)
+        return response
 
     async def join(self, address: str, request: raft_pb2.JoinRequest, timeout_seconds: float) -> raft_pb2.JoinResponse:
         """Ask the node at ``host:port`` to add a member. Raises grpc.aio.AioRpcError, OSError."""
+        response: raft_pb2.JoinResponse = await self._call(address, "Join", request, timeout_seconds)
+        return response
+
+    async def inspect(self, peer: str, topic: str, timeout_seconds: float) -> bytes:
+        """Ask a member about itself. Raises grpc.aio.AioRpcError, OSError."""
+        request = raft_pb2.InspectRequest(greeting=self._identity.greeting(peer), topic=topic)
+        response = await self._call(self.address_of(peer), "Inspect", request, timeout_seconds)
+        return bytes(response.content)
+
+    async def _call(self, address: str, method: str, request: object, timeout_seconds: float) -> Any:
+        """Make one unary call, on a connection of its own."""
         channel = await self._dialer.channel(address)
         try:
             proof = await self._dialer.proof(channel)
-            call = raft_pb2_grpc.RaftServiceStub(channel).Join(
-                request, timeout=timeout_seconds, metadata=proof.metadata
-            )
-            response: raft_pb2.JoinResponse = await call
+            begin = getattr(raft_pb2_grpc.RaftServiceStub(channel), method)
+            call = begin(request, timeout=timeout_seconds, metadata=proof.metadata)
+            response = await call
             await proof.check(call)
             return response
         finally:

@@ -237,6 +237,8 @@ class Storage:
         terms = TermRuns()
         terms.runs = list(self._terms.runs)
         written = min(to_index, self.wal.last_index)
+        if from_index <= written and (from_index < self.wal.first_index or terms.term_of(from_index) is None):
+            raise self._damaged(f"the entry {from_index} is not there: the log begins later")
         wanted = from_index
         for record in self.wal.records(from_index):
             # An index may be there several times, replaced and even put back: index and term name one content.

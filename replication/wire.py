@@ -60,6 +60,8 @@ class StateDigest(NamedTuple):
 
     covered_index: int
     digest: int
+    report: bytes = b""
+    """What the node reports of its health. It travels with the digest, so that it costs no message of its own."""
 
 
 class Batch(NamedTuple):
@@ -95,7 +97,7 @@ def encode_request(messages: Sequence[Message], digest: StateDigest | None = Non
         if type(message) is AppendEntries and message.entries:
             payloads.append([entry.payload for entry in message.entries])
     if digest is not None:
-        request.state_digest.index, request.state_digest.digest = digest
+        request.state_digest.index, request.state_digest.digest, request.state_digest.report = digest
     rest = request.SerializeToString()
     if not payloads:
         return rest
@@ -226,7 +228,8 @@ def decode_request(content: bytes) -> Batch:
         raise WireError(f"{end - position} bytes of payload belong to no entry")
     digest: StateDigest | None = None
     if request.HasField("state_digest"):
-        digest = StateDigest(_checked("index", request.state_digest.index), request.state_digest.digest)
+        told = request.state_digest
+        digest = StateDigest(_checked("index", told.index), told.digest, told.report)
     return Batch(messages, digest)
 
 

@@ -9,16 +9,19 @@ Reference: redan/cluster/v1/cluster.proto.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from time import time
 from typing import TYPE_CHECKING, Final
 
 from google.protobuf.duration_pb2 import Duration
 
+from kvservice.api.callers import is_tls
 from kvservice.api.calls import CallContext
 from kvservice.api.commands import check_duration
 from kvservice.api.status import InvalidField
-from kvservice.cluster.admin import CATCH_UP_SECONDS, AdministeredNode, Administration
+from kvservice.cluster.admin import CATCH_UP_SECONDS, Administration
+from kvservice.cluster.errors import NotTheLeader
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.service import Service
@@ -29,6 +32,7 @@ from kvservice.node_commands.starting import StartingNode
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 from redan.cluster.v1 import cluster_pb2
+from redan.kv.v1 import kv_pb2
 from replication.core.progress import Progress, ProgressState
 from replication.core.raft import Role
 
@@ -56,7 +60,7 @@ CATCH_UP_SECONDS_MAX: Final = 3600
 class ClusterService:
     """Calls of redan.cluster.v1.ClusterService; methods have the names of the calls."""
 
-    def __init__(self, service: Service, health: NodeHealth, members: Members) -> None:
+    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: object = None) -> None:
         self._service = service
         self._health = health
         self._members = members
@@ -69,12 +73,13 @@ class ClusterService:
             raise Loading
         return node
 
-    async def status(self, _request: cluster_pb2.StatusRequest, _context: CallContext) -> cluster_pb2.StatusResponse:
+    async def status(self, _request: cluster_pb2.StatusRequest, context: CallContext) -> cluster_pb2.StatusResponse:
         """Describe this node, the members that it knows, and its peers if it leads."""
         seen = self._service.this_node
         node = self._node()
         raft = node.raft
         return cluster_pb2.StatusResponse(
+            header=self._header(),
             cluster_id=self._members.cluster_id,
             node=seen.config.name,
             version=redan_version(),
@@ -85,7 +90,7 @@ class ClusterService:
             last_index=node.last_index,
             commit_index=node.commit_index,
             applied_index=node.applied_index,
-            members=self._member_rows(node),
+            members=self._member_rows(context),
             peers=self._peer_rows(getattr(raft, "progress", {}), node.last_index) if node.is_leader else [],
             not_ready=self._health.reasons_not_ready(),
             quarantined=getattr(raft, "is_quarantined", False),
@@ -94,26 +99,29 @@ class ClusterService:
         )
 
     async def list_members(
-        self, _request: cluster_pb2.ListMembersRequest, _context: CallContext
+        self, _request: cluster_pb2.ListMembersRequest, context: CallContext
     ) -> cluster_pb2.ListMembersResponse:
         """List the members of the last configuration that is applied here."""
         return cluster_pb2.ListMembersResponse(
-            members=self._member_rows(self._node()), configuration_index=self._members.configuration_index
+            header=self._header(),
+            members=self._member_rows(context),
+            configuration_index=self._members.configuration_index,
         )
 
     async def add_member(
-        self, request: cluster_pb2.AddMemberRequest, _context: CallContext
+        self, request: cluster_pb2.AddMemberRequest, context: CallContext
     ) -> cluster_pb2.AddMemberResponse:
         """Add a learner."""
         try:
             address = parse_reachable_address(request.peer_address)
         except ValueError as error:
             raise InvalidField("peer_address", str(error)) from error
-        await self._administration.add(_checked_name(request.name), str(address))
-        return cluster_pb2.AddMemberResponse(members=self._member_rows(self._node()))
+        with self._leader_hint(context):
+            await self._administration.add(_checked_name(request.name), str(address))
+        return cluster_pb2.AddMemberResponse(header=self._header(), members=self._member_rows(context))
 
     async def promote_member(
-        self, request: cluster_pb2.PromoteMemberRequest, _context: CallContext
+        self, request: cluster_pb2.PromoteMemberRequest, context: CallContext
     ) -> cluster_pb2.PromoteMemberResponse:
         """Give a learner a vote."""
         check_duration(request.catch_up_timeout, "catch_up_timeout")
@@ -121,22 +129,25 @@ class ClusterService:
         if not 0 < seconds <= CATCH_UP_SECONDS_MAX:
             description = f"is {seconds:g} s, allowed are more than 0 and not more than {CATCH_UP_SECONDS_MAX}"
             raise InvalidField("catch_up_timeout", description)
-        await self._administration.promote(_checked_name(request.name), seconds)
-        return cluster_pb2.PromoteMemberResponse(members=self._member_rows(self._node()))
+        with self._leader_hint(context):
+            await self._administration.promote(_checked_name(request.name), seconds)
+        return cluster_pb2.PromoteMemberResponse(header=self._header(), members=self._member_rows(context))
 
     async def remove_member(
-        self, request: cluster_pb2.RemoveMemberRequest, _context: CallContext
+        self, request: cluster_pb2.RemoveMemberRequest, context: CallContext
     ) -> cluster_pb2.RemoveMemberResponse:
         """Remove a member."""
-        await self._administration.remove(_checked_name(request.name), is_forced=request.force)
-        return cluster_pb2.RemoveMemberResponse(members=self._member_rows(self._node()))
+        with self._leader_hint(context):
+            await self._administration.remove(_checked_name(request.name), is_forced=request.force)
+        return cluster_pb2.RemoveMemberResponse(header=self._header(), members=self._member_rows(context))
 
     async def transfer_leadership(
-        self, request: cluster_pb2.TransferLeadershipRequest, _context: CallContext
+        self, request: cluster_pb2.TransferLeadershipRequest, context: CallContext
     ) -> cluster_pb2.TransferLeadershipResponse:
         """Make another voter the leader."""
-        leader = await self._administration.transfer(_checked_name(request.name) if request.name else "")
-        return cluster_pb2.TransferLeadershipResponse(leader=leader, term=self._node().term)
+        with self._leader_hint(context):
+            leader = await self._administration.transfer(_checked_name(request.name) if request.name else "")
+        return cluster_pb2.TransferLeadershipResponse(header=self._header(), leader=leader, term=self._node().term)
 
     async def take_snapshot(
         self, _request: cluster_pb2.TakeSnapshotRequest, _context: CallContext
@@ -149,16 +160,36 @@ class ClusterService:
         if isinstance(reply, ErrorReply):
             raise reply.cause
         snapshots = self._service.this_node.snapshots
-        return cluster_pb2.TakeSnapshotResponse(last_index=snapshots.taken_index, bytes=snapshots.last_bytes)
+        return cluster_pb2.TakeSnapshotResponse(
+            header=self._header(), last_index=snapshots.taken_index, bytes=snapshots.last_bytes
+        )
 
-    def _member_rows(self, node: AdministeredNode) -> list[cluster_pb2.Member]:
+    def _header(self) -> kv_pb2.ResponseHeader:
+        service, members = self._service, self._members
+        return kv_pb2.ResponseHeader(
+            cluster_id=members.cluster_id, node=members.name, term=service.node.term, index=service.machine.index
+        )
+
+    @contextmanager
+    def _leader_hint(self, context: CallContext) -> Iterator[None]:
+        """Send a caller that came by TLS to the leader's TLS port."""
+        try:
+            yield
+        except NotTheLeader as error:
+            if not is_tls(context):
+                raise
+            leader = error.metadata["leader"]
+            raise NotTheLeader(leader, self._members.addresses_of(leader).grpc_tls) from error
+
+    def _member_rows(self, context: CallContext) -> list[cluster_pb2.Member]:
+        node, by_tls = self._node(), is_tls(context)
         return [
             cluster_pb2.Member(
                 name=row.name,
                 voter=row.is_voter,
                 peer_address=row.addresses.peer,
-                resp_address=row.addresses.resp,
-                grpc_address=row.addresses.grpc,
+                resp_address=row.addresses.for_caller(is_tls=by_tls).resp,
+                grpc_address=row.addresses.for_caller(is_tls=by_tls).grpc,
                 leader=row.name == node.leader_id,
             )
             for row in self._members.rows()

@@ -14,15 +14,43 @@ Leaves to the caller: members that all move at once. They cannot find each other
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
+from kvservice.cluster.members import Addresses, Members
+from kvservice.settings.config import Config
 from kvservice.settings.values import ANY_HOSTS, HostPort, is_reachable, parse_address
 from replication.core.membership import Change, ChangeKind
 
 if TYPE_CHECKING:
-    from kvservice.cluster.members import Members
     from kvservice.cluster.peer_plane import PeerPlane
     from replication.node import Node
+
+
+class ClientPorts(NamedTuple):
+    """Where a node listens for clients, with the ports that the system has chosen."""
+
+    resp: HostPort
+    grpc: HostPort
+    resp_tls: HostPort | None = None
+    grpc_tls: HostPort | None = None
+
+
+def own_addresses(config: Config, ports: ClientPorts, peer: str) -> Addresses:
+    """Return where a node tells others that it is reached."""
+
+    def by_tls(chosen: HostPort | None, plain: HostPort | None, bound: HostPort | None) -> str:
+        if bound is None:
+            return ""
+        # The host that was chosen for the plain port is the name that clients know, and that a certificate has.
+        return str(advertised(chosen or (plain and HostPort(plain.host, bound.port)), bound, peer))
+
+    return Addresses(
+        peer,
+        str(advertised(config.advertise_resp_addr, ports.resp, peer)),
+        str(advertised(config.advertise_grpc_addr, ports.grpc, peer)),
+        by_tls(config.advertise_resp_tls_addr, config.advertise_resp_addr, ports.resp_tls),
+        by_tls(config.advertise_grpc_tls_addr, config.advertise_grpc_addr, ports.grpc_tls),
+    )
 
 
 def advertised(chosen: HostPort | None, bound: HostPort, peer_address: str) -> HostPort:

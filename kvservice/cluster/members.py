@@ -19,6 +19,12 @@ class Addresses(NamedTuple):
     peer: str
     resp: str = ""
     grpc: str = ""
+    resp_tls: str = ""
+    grpc_tls: str = ""
+
+    def for_caller(self, *, is_tls: bool) -> Addresses:
+        """Return the addresses that a caller can use: one that came by TLS goes on by TLS."""
+        return self._replace(resp=self.resp_tls, grpc=self.grpc_tls) if is_tls else self
 
 
 class Member(NamedTuple):
@@ -60,11 +66,13 @@ class Members:
         self.problems = {name: problem for name, problem in self.problems.items() if name in present}
 
     def met(self, name: str, addresses: Addresses) -> None:
-        """Remember where a member says it is reached; empty addresses leave what is known."""
+        """Remember where a member says it is reached; empty plain addresses leave what is known."""
         if name == self.name or name not in self.configuration.members:
             return
         known = self._met.get(name, Addresses(""))
-        self._met[name] = Addresses(*(new or old for new, old in zip(addresses, known, strict=True)))
+        self._met[name] = addresses._replace(
+            peer=addresses.peer or known.peer, resp=addresses.resp or known.resp, grpc=addresses.grpc or known.grpc
+        )
 
     def addresses_of(self, name: str) -> Addresses:
         """Return where a member is reached; the peer address is the configuration's."""

@@ -75,10 +75,10 @@ class GroupView:
     def members(self) -> list[MemberView]:
         """Return every member, voters first; this node alone before any are known."""
         rows = [
-            MemberView(row.name, row.is_voter, row.addresses.resp, row.addresses.peer) for row in self._members.rows()
+            MemberView(name, is_voter, at.resp, at.peer, at.resp_tls) for name, is_voter, at in self._members.rows()
         ]
         own = self._members.own
-        return rows or [MemberView(self._members.name, True, own.resp, own.peer)]
+        return rows or [MemberView(self._members.name, True, own.resp, own.peer, own.resp_tls)]
 
     def sighting(self, name: str) -> Sighting:
         """Return what this node knows of another member by itself, whether it leads or not."""

@@ -293,15 +293,15 @@ class Runner:
         latency_us = (perf_counter_ns() - call.arrived_ns) // 1000
         stats = self.stats
         for row, args in zip(call.rows, call.commands, strict=True):
-            if row.inside is not None:
-                stats.ran_inside([(self.machine.table.row_for(one), 1) for one in row.inside(args)], 0, latency_us)
+            for one in row.inside(args) if row.inside is not None else ():
+                stats.ran_elsewhere(self.machine.table.row_for(one), 1, latency_us)
         if call.row is not None:
             if call.row is not ANSWERED:
-                stats.ran(call.row, len(replies), 0, latency_us)
+                stats.ran_elsewhere(call.row, len(replies), latency_us)
         else:
             for row in call.rows:
                 if row is not ANSWERED:
-                    stats.ran(row, 1, 0, latency_us)
+                    stats.ran_elsewhere(row, 1, latency_us)
         session = call.session
         was_in_doubt = session.is_in_doubt
         for row, reply in zip(call.rows, replies, strict=True):

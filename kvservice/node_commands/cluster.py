@@ -33,16 +33,16 @@ _REASONS: Final = {
 """Why a subcommand is refused that would change nothing."""
 
 
-def _shape(node: ThisNode) -> Shape:
-    if not is_clustered(node):
+def _shape(call: ServerCall) -> Shape:
+    if not is_clustered(call.node):
         raise RequestError(DISABLED)
-    return shape_of(node)
+    return shape_of(call.node, is_tls=call.session.is_tls)
 
 
 def info(call: ServerCall, _args: Args) -> Reply:
     """Answer whether all slots are served, which a leader decides, and how many members there are."""
     node = call.node
-    _shape(node)
+    _shape(call)
     consensus = node.consensus
     is_served = consensus.leader_id is not None
     # Not since CONFIG RESETSTAT: Redis counts these from the start.
@@ -67,14 +67,14 @@ def info(call: ServerCall, _args: Args) -> Reply:
 def nodes(call: ServerCall, _args: Args) -> Reply:
     """Answer a line for each member, in the form of Redis's nodes.conf."""
     node = call.node
-    shape = _shape(node)
+    shape = _shape(call)
     return Verbatim("".join(_line(node, shape, member) + "\n" for member in [shape.master, *shape.replicas]).encode())
 
 
 def replicas(call: ServerCall, args: Args) -> Reply:
     """Answer a line for each replica of a master."""
     node = call.node
-    shape = _shape(node)
+    shape = _shape(call)
     ids = {node_id(node.group, member.name) for member in (shape.master, *shape.replicas)}
     wanted = args[2].decode("utf-8", "replace")
     if wanted not in ids:
@@ -115,7 +115,7 @@ def _sighting(node: ThisNode, member: MemberView) -> Sighting:
 def slots(call: ServerCall, _args: Args) -> Reply:
     """Answer one range with all slots: master first, then the replicas that can be reached."""
     node = call.node
-    shape = _shape(node)
+    shape = _shape(call)
     members: list[Reply] = []
     for member in (shape.master, *shape.replicas):
         host, port = endpoint_of(member.resp_address)
@@ -131,14 +131,17 @@ def shards(call: ServerCall, _args: Args) -> Reply:
     has said that it committed, and what the rest say of themselves once a second; 0 if nothing is known.
     """
     node = call.node
-    shape = _shape(node)
+    shape = _shape(call)
     members: list[Reply] = []
+    plain = {member.name: endpoint_of(member.resp_address) for member in node.group.members()}
     for member in (shape.master, *shape.replicas):
-        host, port = endpoint_of(member.resp_address)
+        host = endpoint_of(member.resp_address).host or plain[member.name].host
+        tls_port = endpoint_of(member.resp_tls_address).port
         members.append(
             {
                 b"id": node_id(node.group, member.name).encode(),
-                b"port": port,
+                b"port": plain[member.name].port,
+                **({b"tls-port": tls_port} if tls_port else {}),
                 b"ip": host.encode(),
                 b"endpoint": host.encode(),
                 b"role": b"master" if member is shape.master else b"replica",
@@ -151,25 +154,25 @@ def shards(call: ServerCall, _args: Args) -> Reply:
 
 def myid(call: ServerCall, _args: Args) -> Reply:
     """Answer the id of this node."""
-    _shape(call.node)
+    _shape(call)
     return node_id(call.node.group, call.node.config.name).encode()
 
 
 def myshardid(call: ServerCall, _args: Args) -> Reply:
     """Answer the id of the shard."""
-    _shape(call.node)
+    _shape(call)
     return shard_id(call.node.group).encode()
 
 
 def accepted(call: ServerCall, _args: Args) -> Reply:
     """Answer OK: every node reads and writes, so that nothing is to be turned on."""
-    _shape(call.node)
+    _shape(call)
     return OK
 
 
 def refused(call: ServerCall, args: Args) -> Reply:
     """Refuse to change what only the members' log can change, and to tell what is not there."""
-    _shape(call.node)
+    _shape(call)
     name = args[1].decode("utf-8", "surrogateescape").upper()
     raise RequestError(f"CLUSTER {name} is not supported: {_REASONS.get(name, UNCHANGEABLE)}")
 
@@ -181,7 +184,7 @@ def keyslot(_call: ServerCall, args: Args) -> Reply:
 
 def count_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     """Answer how many keys of the database a slot has."""
-    _shape(call.node)
+    _shape(call)
     slot = integer(args[2])
     if not 0 <= slot < SLOTS:
         raise RequestError("Invalid slot")
@@ -190,7 +193,7 @@ def count_keys_in_slot(call: ServerCall, args: Args) -> Pending:
 
 def get_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     """Answer keys of the database that a slot has, at most so many."""
-    _shape(call.node)
+    _shape(call)
     slot, count = integer(args[2]), integer(args[3])
     if not 0 <= slot < SLOTS or count < 0:
         raise RequestError("Invalid slot or number of keys")

@@ -42,9 +42,11 @@ def endpoint_of(address: str) -> Endpoint:
     return Endpoint(host.strip("[]"), int(port)) if port.isdigit() else Endpoint("", 0)
 
 
-def shape_of(node: ThisNode) -> Shape:
-    """Return who serves all slots, and everybody else."""
+def shape_of(node: ThisNode, *, is_tls: bool = False) -> Shape:
+    """Return who serves all slots, and everybody else. A caller by TLS gets TLS addresses, as in Redis 7.2."""
     members = list(node.group.members())
+    if is_tls:
+        members = [member._replace(resp_address=member.resp_tls_address) for member in members]
     leader, own = node.consensus.leader_id, node.config.name
     reachable = {member.name: member for member in members if member.resp_address}
     master = next((reachable[name] for name in (leader, own) if name in reachable), members[0])

@@ -290,9 +290,12 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
                "redan_authentications_failed_total", "Logins with a wrong user or password."),
         Figure("", lambda r: int(r.node.client_tls.ends_s) if r.node.client_tls is not None else 0,
                "redan_tls_certificate_end_seconds", "End of the certificate for clients, since the epoch; 0 = none."),
-        Figure("acl_access_denied_cmd", lambda r: r.node.rights.log.counts[COMMAND]),
-        Figure("acl_access_denied_key", lambda r: r.node.rights.log.counts[KEY]),
-        Figure("acl_access_denied_channel", lambda r: r.node.rights.log.counts[OF_CHANNEL]),
+        Figure("acl_access_denied_cmd", lambda r: r.node.rights.log.counts[COMMAND],
+               "redan_acl_denied_commands_total", "Commands refused because the user has no right to the command."),
+        Figure("acl_access_denied_key", lambda r: r.node.rights.log.counts[KEY],
+               "redan_acl_denied_keys_total", "Commands refused because the user has no right to a key."),
+        Figure("acl_access_denied_channel", lambda r: r.node.rights.log.counts[OF_CHANNEL],
+               "redan_acl_denied_channels_total", "Commands refused because the user has no right to a channel."),
     ],
     # The offset is the position in the log. A node that was removed from its cluster says what a replica without a
     # master says, so that who looks for a node that takes writes goes elsewhere.

@@ -103,6 +103,7 @@ class MemberView(NamedTuple):
     is_voter: bool
     resp_address: str
     peer_address: str
+    resp_tls_address: str = ""
 
 
 class PeerView(NamedTuple):

@@ -60,6 +60,12 @@ class Event(StrEnum):
     )
     SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
     CERTIFICATE_TAKEN = "certificate_taken", "The files of the certificate for clients were replaced, and are in use."
+    USERS_LOADED = "users_loaded", "The users of `aclfile` are those of the cluster now."
+    USERS_NOT_LOADED = "users_not_loaded", "A file of users cannot be read or used. The users stay as they were."
+    USERS_NOT_KEPT = (
+        "users_not_kept",
+        "The file `USERS` cannot be written. While it loads, the next start knows older users.",
+    )
 
     DATA_DIRECTORY_OPENED = "data_directory_opened", "The log was found, or made."
     DATA_DIRECTORY_REFUSED = (
@@ -147,11 +153,17 @@ class Event(StrEnum):
         "A client sent what is no command, or a value longer than `value_bytes_max`. It was told so and disconnected.",
     )
     AUTHENTICATION_FAILED = "authentication_failed", "A wrong password, from this address."
+    HANDSHAKE_FAILED = "handshake_failed", "A caller of a TLS port was not let in; `error` says why."
     CERTIFICATE_REFUSED = (
         "certificate_refused",
         "The certificate for clients was replaced by files that cannot be used. The one from before stays in use.",
     )
-    CERTIFICATE_ENDS = "certificate_ends", "The certificate for clients ends within 30 days. Replace its files."
+    CERTIFICATE_ENDS = (
+        "certificate_ends",
+        "The certificate for clients or for peers (`purpose`) ends within 30 days. Replace its files. Once a day.",
+    )
+    ALARM_RAISED = "alarm_raised", "One of the [alarms](#alarms) has begun."
+    ALARM_ENDED = "alarm_ended", "The cause of an alarm is gone."
     CRASH_POINT_ARMED = (
         "crash_point_armed",
         "`REDAN_CRASH_POINT` is set, for tests: the process will kill itself there.",

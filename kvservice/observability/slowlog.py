@@ -71,15 +71,21 @@ def redacted(args: Args) -> Args:
     if name == b"AUTH":
         return [args[0], *[REDACTED] * (len(args) - 1)]
     kept = list(args)
-    upper = [arg.upper() if len(arg) < 16 else arg for arg in args]
+    upper = [arg.upper() if len(arg) < 32 else arg for arg in args]
     if name == b"ACL" and upper[1:2] == [b"SETUSER"]:
         kept[2:] = [REDACTED] * len(kept[2:])
     if name == b"HELLO" and b"AUTH" in upper:
         first = upper.index(b"AUTH") + 1
         kept[first : first + 2] = [REDACTED] * len(kept[first : first + 2])
+    if name == b"MIGRATE":
+        for word, count in ((b"AUTH", 1), (b"AUTH2", 2)):
+            # Options follow host, port, key, database and timeout.
+            if word in upper[6:]:
+                first = upper.index(word, 6) + 1
+                kept[first : first + count] = [REDACTED] * len(kept[first : first + count])
     if name == b"CONFIG" and upper[1:2] == [b"SET"]:
         for at in range(2, len(args) - 1, 2):
-            if upper[at] in (b"REQUIREPASS", b"MASTERAUTH"):
+            if upper[at] in (b"REQUIREPASS", b"MASTERAUTH", b"TLS-KEY-FILE-PASS"):
                 kept[at + 1] = REDACTED
     return kept
 

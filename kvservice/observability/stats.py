@@ -57,7 +57,7 @@ def _nothing() -> tuple[int, int]:
 class CommandStats:
     """Counts of one command or subcommand."""
 
-    __slots__ = ("buckets", "calls", "failed", "nanoseconds", "rejected")
+    __slots__ = ("buckets", "calls", "failed", "forwarded", "forwarded_buckets", "nanoseconds", "rejected")
 
     def __init__(self) -> None:
         self.calls = 0
@@ -70,6 +70,10 @@ class CommandStats:
         """Executions that answered an error."""
         self.buckets = new_histogram()
         """Time from arrival to answer, the wait for the log included (kvservice.observability.latency_buckets)."""
+        self.forwarded = 0
+        """The part of ``calls`` that the leader ran for this node. The leader counts these too."""
+        self.forwarded_buckets = new_histogram()
+        """Their part of ``buckets``."""
 
 
 class Rate:
@@ -218,6 +222,19 @@ class Stats:
         self.commands_processed += count
         if self._config.latency_tracking:
             stats.buckets[bucket_of(latency_us)] += count
+
+    def ran_elsewhere(self, row: Command, count: int, latency_us: int) -> None:
+        """Count commands that the leader ran for callers of this node; hot."""
+        stats = self.commands.get(row)
+        if stats is None:
+            stats = self.of(row)
+        stats.calls += count
+        stats.forwarded += count
+        self.commands_processed += count
+        if self._config.latency_tracking:
+            bucket = bucket_of(latency_us)
+            stats.buckets[bucket] += count
+            stats.forwarded_buckets[bucket] += count
 
     def ran_together(self, row: Command, count: int, spent_ns: int, waits: list[tuple[int, int]]) -> None:
         """Do what ``ran`` does for several callers; ``waits`` has, for each, its commands and their latency in us."""

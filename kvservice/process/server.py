@@ -42,7 +42,7 @@ from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.observability.loop_meter import LoopMeter
 from kvservice.observability.stats import Stats
-from kvservice.process import gc_policy
+from kvservice.process import gc_policy, systemd
 from kvservice.process.defects import watch_loop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.planes import Planes
@@ -113,6 +113,7 @@ class Server:
         self._stop = asyncio.Event()
         self._failed = asyncio.Event()
         watch_loop(self.loop, self._broken)
+        systemd.start_watchdog(self.loop)
         for number in (signal.SIGTERM, signal.SIGINT):
             self.loop.add_signal_handler(number, self._stop.set)
         log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir), hot_path=twin())
@@ -231,6 +232,8 @@ class Server:
         self.lag.stop()
         self.housekeeping.start()
         self.is_started = True
+        # Not only once there is a leader: `systemctl start` would hang until a majority runs.
+        systemd.notify("READY=1")
         gc_policy.settle()
         self._announce()
 
@@ -313,6 +316,7 @@ class Server:
     async def _drain(self) -> None:
         self._is_draining = True
         log.info(Event.DRAIN_STARTED)
+        systemd.notify("STOPPING=1")
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self._failed.wait(), self.config.shutdown_delay_seconds)
         deadline_s = self.loop.time() + self.config.shutdown_timeout_seconds

@@ -32,6 +32,9 @@ class ClusterServiceStub:
     node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
     (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
     was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+
+    A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
+    has no TLS port.
     """
 
     def __init__(self, channel):
@@ -84,6 +87,9 @@ class ClusterServiceServicer:
     node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
     (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
     was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+
+    A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
+    has no TLS port.
     """
 
     def Status(self, request, context):
@@ -194,6 +200,9 @@ class ClusterService:
     node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
     (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
     was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+
+    A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
+    has no TLS port.
     """
 
     @staticmethod

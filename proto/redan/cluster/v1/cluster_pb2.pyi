@@ -2,6 +2,7 @@
 import datetime
 
 from google.protobuf import duration_pb2 as _duration_pb2
+from redan.kv.v1 import kv_pb2 as _kv_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf.internal import enum_type_wrapper as _enum_type_wrapper
 from google.protobuf import descriptor as _descriptor
@@ -49,7 +50,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("cluster_id", "node", "version", "uptime", "role", "term", "leader", "last_index", "commit_index", "applied_index", "members", "peers", "not_ready", "quarantined", "snapshot_index", "log_bytes")
+    __slots__ = ("cluster_id", "node", "version", "uptime", "role", "term", "leader", "last_index", "commit_index", "applied_index", "members", "peers", "not_ready", "quarantined", "snapshot_index", "log_bytes", "header", "verdict")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -66,6 +67,8 @@ class StatusResponse(_message.Message):
     QUARANTINED_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_INDEX_FIELD_NUMBER: _ClassVar[int]
     LOG_BYTES_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
+    VERDICT_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     node: str
     version: str
@@ -82,7 +85,43 @@ class StatusResponse(_message.Message):
     quarantined: bool
     snapshot_index: int
     log_bytes: int
-    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., version: _Optional[str] = ..., uptime: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., last_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., not_ready: _Optional[_Iterable[str]] = ..., quarantined: _Optional[bool] = ..., snapshot_index: _Optional[int] = ..., log_bytes: _Optional[int] = ...) -> None: ...
+    header: _kv_pb2.ResponseHeader
+    verdict: Verdict
+    def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., version: _Optional[str] = ..., uptime: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., term: _Optional[int] = ..., leader: _Optional[str] = ..., last_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., not_ready: _Optional[_Iterable[str]] = ..., quarantined: _Optional[bool] = ..., snapshot_index: _Optional[int] = ..., log_bytes: _Optional[int] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ..., verdict: _Optional[_Union[Verdict, _Mapping]] = ...) -> None: ...
+
+class Verdict(_message.Message):
+    __slots__ = ("state", "headline", "spare", "speed", "may_fail", "alarms")
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    HEADLINE_FIELD_NUMBER: _ClassVar[int]
+    SPARE_FIELD_NUMBER: _ClassVar[int]
+    SPEED_FIELD_NUMBER: _ClassVar[int]
+    MAY_FAIL_FIELD_NUMBER: _ClassVar[int]
+    ALARMS_FIELD_NUMBER: _ClassVar[int]
+    state: str
+    headline: str
+    spare: str
+    speed: str
+    may_fail: int
+    alarms: _containers.RepeatedCompositeFieldContainer[Alarm]
+    def __init__(self, state: _Optional[str] = ..., headline: _Optional[str] = ..., spare: _Optional[str] = ..., speed: _Optional[str] = ..., may_fail: _Optional[int] = ..., alarms: _Optional[_Iterable[_Union[Alarm, _Mapping]]] = ...) -> None: ...
+
+class Alarm(_message.Message):
+    __slots__ = ("kind", "node", "level", "title", "text", "commands", "since_seconds")
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    TITLE_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    COMMANDS_FIELD_NUMBER: _ClassVar[int]
+    SINCE_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    kind: str
+    node: str
+    level: str
+    title: str
+    text: str
+    commands: _containers.RepeatedScalarFieldContainer[str]
+    since_seconds: int
+    def __init__(self, kind: _Optional[str] = ..., node: _Optional[str] = ..., level: _Optional[str] = ..., title: _Optional[str] = ..., text: _Optional[str] = ..., commands: _Optional[_Iterable[str]] = ..., since_seconds: _Optional[int] = ...) -> None: ...
 
 class Member(_message.Message):
     __slots__ = ("name", "voter", "peer_address", "resp_address", "grpc_address", "leader")
@@ -123,12 +162,14 @@ class ListMembersRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ListMembersResponse(_message.Message):
-    __slots__ = ("members", "configuration_index")
+    __slots__ = ("members", "configuration_index", "header")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     CONFIGURATION_INDEX_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
     members: _containers.RepeatedCompositeFieldContainer[Member]
     configuration_index: int
-    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., configuration_index: _Optional[int] = ...) -> None: ...
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., configuration_index: _Optional[int] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class AddMemberRequest(_message.Message):
     __slots__ = ("name", "peer_address")
@@ -139,10 +180,12 @@ class AddMemberRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., peer_address: _Optional[str] = ...) -> None: ...
 
 class AddMemberResponse(_message.Message):
-    __slots__ = ("members",)
+    __slots__ = ("members", "header")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
     members: _containers.RepeatedCompositeFieldContainer[Member]
-    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class PromoteMemberRequest(_message.Message):
     __slots__ = ("name", "catch_up_timeout")
@@ -153,10 +196,12 @@ class PromoteMemberRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., catch_up_timeout: _Optional[_Union[datetime.timedelta, _duration_pb2.Duration, _Mapping]] = ...) -> None: ...
 
 class PromoteMemberResponse(_message.Message):
-    __slots__ = ("members",)
+    __slots__ = ("members", "header")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
     members: _containers.RepeatedCompositeFieldContainer[Member]
-    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class RemoveMemberRequest(_message.Message):
     __slots__ = ("name", "force")
@@ -167,10 +212,12 @@ class RemoveMemberRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., force: _Optional[bool] = ...) -> None: ...
 
 class RemoveMemberResponse(_message.Message):
-    __slots__ = ("members",)
+    __slots__ = ("members", "header")
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
     members: _containers.RepeatedCompositeFieldContainer[Member]
-    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ...) -> None: ...
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class TransferLeadershipRequest(_message.Message):
     __slots__ = ("name",)
@@ -179,21 +226,25 @@ class TransferLeadershipRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ...) -> None: ...
 
 class TransferLeadershipResponse(_message.Message):
-    __slots__ = ("leader", "term")
+    __slots__ = ("leader", "term", "header")
     LEADER_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
     leader: str
     term: int
-    def __init__(self, leader: _Optional[str] = ..., term: _Optional[int] = ...) -> None: ...
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, leader: _Optional[str] = ..., term: _Optional[int] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...
 
 class TakeSnapshotRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
 class TakeSnapshotResponse(_message.Message):
-    __slots__ = ("last_index", "bytes")
+    __slots__ = ("last_index", "bytes", "header")
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
     BYTES_FIELD_NUMBER: _ClassVar[int]
+    HEADER_FIELD_NUMBER: _ClassVar[int]
     last_index: int
     bytes: int
-    def __init__(self, last_index: _Optional[int] = ..., bytes: _Optional[int] = ...) -> None: ...
+    header: _kv_pb2.ResponseHeader
+    def __init__(self, last_index: _Optional[int] = ..., bytes: _Optional[int] = ..., header: _Optional[_Union[_kv_pb2.ResponseHeader, _Mapping]] = ...) -> None: ...

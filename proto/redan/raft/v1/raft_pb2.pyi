@@ -38,7 +38,7 @@ class ExchangeResponse(_message.Message):
     def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ...) -> None: ...
 
 class Greeting(_message.Message):
-    __slots__ = ("cluster_id", "sender", "receiver", "feature_level", "incarnation", "peer_address", "resp_address", "grpc_address", "in_return", "read_mode", "election_timeout_ms", "cluster_level")
+    __slots__ = ("cluster_id", "sender", "receiver", "feature_level", "incarnation", "peer_address", "resp_address", "grpc_address", "in_return", "read_mode", "election_timeout_ms", "cluster_level", "resp_tls_address", "grpc_tls_address")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     SENDER_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_FIELD_NUMBER: _ClassVar[int]
@@ -51,6 +51,8 @@ class Greeting(_message.Message):
     READ_MODE_FIELD_NUMBER: _ClassVar[int]
     ELECTION_TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    RESP_TLS_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    GRPC_TLS_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     sender: str
     receiver: str
@@ -63,15 +65,19 @@ class Greeting(_message.Message):
     read_mode: str
     election_timeout_ms: int
     cluster_level: int
-    def __init__(self, cluster_id: _Optional[str] = ..., sender: _Optional[str] = ..., receiver: _Optional[str] = ..., feature_level: _Optional[int] = ..., incarnation: _Optional[int] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., in_return: _Optional[bool] = ..., read_mode: _Optional[str] = ..., election_timeout_ms: _Optional[int] = ..., cluster_level: _Optional[int] = ...) -> None: ...
+    resp_tls_address: str
+    grpc_tls_address: str
+    def __init__(self, cluster_id: _Optional[str] = ..., sender: _Optional[str] = ..., receiver: _Optional[str] = ..., feature_level: _Optional[int] = ..., incarnation: _Optional[int] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., in_return: _Optional[bool] = ..., read_mode: _Optional[str] = ..., election_timeout_ms: _Optional[int] = ..., cluster_level: _Optional[int] = ..., resp_tls_address: _Optional[str] = ..., grpc_tls_address: _Optional[str] = ...) -> None: ...
 
 class StateDigest(_message.Message):
-    __slots__ = ("index", "digest")
+    __slots__ = ("index", "digest", "report")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
+    REPORT_FIELD_NUMBER: _ClassVar[int]
     index: int
     digest: int
-    def __init__(self, index: _Optional[int] = ..., digest: _Optional[int] = ...) -> None: ...
+    report: bytes
+    def __init__(self, index: _Optional[int] = ..., digest: _Optional[int] = ..., report: _Optional[bytes] = ...) -> None: ...
 
 class Message(_message.Message):
     __slots__ = ("group", "term", "append_entries", "append_entries_reply", "request_vote", "request_vote_reply", "timeout_now", "heartbeat", "heartbeat_reply")
@@ -351,6 +357,20 @@ class JoinResponse(_message.Message):
     leader_address: str
     configuration: bytes
     def __init__(self, accepted: _Optional[bool] = ..., cluster_id: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., configuration: _Optional[bytes] = ...) -> None: ...
+
+class InspectRequest(_message.Message):
+    __slots__ = ("greeting", "topic")
+    GREETING_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    greeting: Greeting
+    topic: str
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., topic: _Optional[str] = ...) -> None: ...
+
+class InspectResponse(_message.Message):
+    __slots__ = ("content",)
+    CONTENT_FIELD_NUMBER: _ClassVar[int]
+    content: bytes
+    def __init__(self, content: _Optional[bytes] = ...) -> None: ...
 
 class ChallengeRequest(_message.Message):
     __slots__ = ("name", "nonce")

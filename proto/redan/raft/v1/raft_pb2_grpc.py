@@ -60,6 +60,11 @@ class RaftServiceStub:
                 request_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.JoinRequest.SerializeToString,
                 response_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.JoinResponse.FromString,
                 _registered_method=True)
+        self.Inspect = channel.unary_unary(
+                '/redan.raft.v1.RaftService/Inspect',
+                request_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectRequest.SerializeToString,
+                response_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectResponse.FromString,
+                _registered_method=True)
         self.Challenge = channel.unary_unary(
                 '/redan.raft.v1.RaftService/Challenge',
                 request_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.ChallengeRequest.SerializeToString,
@@ -110,6 +115,13 @@ class RaftServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Inspect(self, request, context):
+        """Asks a member for something that only it knows, for the console. An earlier version answers UNIMPLEMENTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Challenge(self, request, context):
         """Begins the proof of the cluster secret. Where nodes have one, every other call carries in its metadata the number
         that this answered (redan-nonce-bin) and a proof (redan-proof-bin), and its answer begins with a proof of the other
@@ -146,6 +158,11 @@ def add_RaftServiceServicer_to_server(servicer, server):
                     servicer.Join,
                     request_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.JoinRequest.FromString,
                     response_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.JoinResponse.SerializeToString,
+            ),
+            'Inspect': grpc.unary_unary_rpc_method_handler(
+                    servicer.Inspect,
+                    request_deserializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectRequest.FromString,
+                    response_serializer=redan_dot_raft_dot_v1_dot_raft__pb2.InspectResponse.SerializeToString,
             ),
             'Challenge': grpc.unary_unary_rpc_method_handler(
                     servicer.Challenge,
@@ -289,6 +306,33 @@ class RaftService:
             '/redan.raft.v1.RaftService/Join',
             redan_dot_raft_dot_v1_dot_raft__pb2.JoinRequest.SerializeToString,
             redan_dot_raft_dot_v1_dot_raft__pb2.JoinResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Inspect(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/redan.raft.v1.RaftService/Inspect',
+            redan_dot_raft_dot_v1_dot_raft__pb2.InspectRequest.SerializeToString,
+            redan_dot_raft_dot_v1_dot_raft__pb2.InspectResponse.FromString,
             options,
             channel_credentials,
             insecure,
