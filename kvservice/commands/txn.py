@@ -13,6 +13,7 @@ Reference: etcd's Txn.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from hashlib import sha256
 from operator import eq, gt, lt, ne
 from typing import Final, NamedTuple
 
@@ -37,6 +38,9 @@ GREATER: Final = b">"
 LESS: Final = b"<"
 HELD: Final = b"#"
 """The key is the name of a lock, and the text its token."""
+DIGEST: Final = b"~"
+"""A read of the key has a reply with a digest. The text is: digest, command, and its argument if any, with blanks."""
+DIGEST_DIGITS: Final = 32
 OPERATORS: Final[dict[bytes, Callable[[bytes, bytes], bool]]] = {EQUAL: eq, OTHER: ne, GREATER: gt, LESS: lt}
 
 
@@ -46,6 +50,22 @@ class Comparison(NamedTuple):
     word: bytes
     key: bytes
     text: bytes = b""
+
+
+def digest_of(value: bytes | float) -> str:
+    """Return the digest of a string or a score."""
+    return sha256(repr(value).encode() if isinstance(value, float) else value).hexdigest()[:DIGEST_DIGITS]
+
+
+def has_digest(read: Args, digest: str | None) -> Comparison:
+    """Return the comparison that GET, HGET, LINDEX or ZSCORE finds a value with a digest; for None, no value."""
+    name, key, *argument = read
+    return Comparison(DIGEST, key, b" ".join([(digest or "").encode(), name, *argument]))
+
+
+def _digest_and_read(key: bytes, text: bytes) -> tuple[str, Args]:
+    digest, name, *argument = text.split(b" ", 2)
+    return digest.decode(), [name, key, *argument]
 
 
 def composed(
@@ -83,6 +103,10 @@ def holds(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
     if word == HELD:
         held = context.tables.of(LeaseTable).holder(key, context.db.is_expired)
         return held is not None and held.token == int(text)
+    if word == DIGEST:
+        digest, read = _digest_and_read(key, text)
+        found = context.call(read)
+        return digest_of(found) == digest if isinstance(found, (bytes, float)) else found is None and not digest
     value = context.db.get(key)
     if word in (PRESENT, ABSENT):
         return (value is None) == (word == ABSENT)
@@ -116,6 +140,16 @@ def compared_keys(args: Args) -> Sequence[bytes]:
     end = _commands_at(args)
     words, keys = args[COMPARISONS_AT:end:3], args[COMPARISONS_AT + 1 : end : 3]
     return keys if HELD not in words else [key for word, key in zip(words, keys, strict=True) if word != HELD]
+
+
+def compared_reads(args: Args) -> list[Args]:
+    """Return the reads that the comparisons amount to: a user needs the right to them."""
+    comparisons = (args[start : start + 3] for start in range(COMPARISONS_AT, _commands_at(args), 3))
+    return [
+        _digest_and_read(key, text)[1] if word == DIGEST else [b"GET", key]
+        for word, key, text in comparisons
+        if word != HELD
+    ]
 
 
 def rows(table: CommandTable) -> list[Command]:
