@@ -100,7 +100,7 @@ def _row(node: LocalNode) -> tuple[str, ...]:
         f"pid {node.pid}",
         f"redis {HOST}:{ports['resp']}",
         f"gRPC {HOST}:{ports['grpc']}",
-        f"http://{HOST}:{ports['admin']}/metrics",
+        f"console http://{HOST}:{ports['admin']}/",
     )
 
 

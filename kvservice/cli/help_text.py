@@ -1,6 +1,21 @@
 """The examples at the end of a command's help, in one form for all commands."""
 
+import re
+from typing import Final
+
+COLUMNS_MAX: Final = 76
+"""A terminal of 80 columns, less the margins of the help and a backslash."""
+_WORD: Final = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
+
 
 def examples(*command_lines: str) -> str:
-    """Return an epilog for Typer that shows each command line on a line of its own."""
-    return "\n\n".join(("Examples:", *command_lines))
+    """Return an epilog for Typer. A long command line is continued with backslashes, so that it can be pasted."""
+    lines = ["Examples:"]
+    for command_line in command_lines:
+        lines.append(" ")
+        for word in _WORD.findall(command_line):
+            if len(lines[-1]) + len(word) >= COLUMNS_MAX:
+                lines[-1] += " \\"
+                lines.append("   ")
+            lines[-1] += f" {word}"
+    return "\n".join(lines)

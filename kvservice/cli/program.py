@@ -10,19 +10,24 @@ import os
 import sys
 from collections.abc import Sequence
 from importlib.metadata import version as distribution_version
+from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Literal
 
 import typer
 
 from kvservice.cli.complaint import complain
+from kvservice.cli.completion import COMPLETE_VARIABLE, stand_in
+from kvservice.cli.help_text import examples
 from kvservice.cli.settings import (
     EXIT_CLEAN,
     EXIT_DATA_DIRECTORY,
     EXIT_FAILURE,
     EXIT_USAGE,
     config_print_command,
+    config_print_parser,
     serve_command,
+    serve_parser,
 )
 from kvservice.cli.txn import app as ctl_app
 from kvservice.settings.printable import printable
@@ -31,10 +36,15 @@ app = typer.Typer(
     name="redan",
     help="A key-value service with the Redis API and the guarantees of a consensus log.",
     no_args_is_help=True,
-    add_completion=False,
+    context_settings={"help_option_names": ["-h", "--help"]},
+    epilog=examples("redan serve --data-dir ./data", "redan dev --nodes 3", "redan ctl status", "redan help ctl put"),
     pretty_exceptions_enable=False,
 )
-config_app = typer.Typer(help="Show settings and examples of them.", no_args_is_help=True)
+config_app = typer.Typer(
+    help="Show settings and examples of them.",
+    no_args_is_help=True,
+    epilog=examples("redan config print --origin", "redan config example"),
+)
 app.add_typer(config_app, name="config")
 app.add_typer(ctl_app, name="ctl")
 
@@ -46,11 +56,30 @@ DataDirectory = Annotated[Path, typer.Argument(metavar="DIR", help="Data directo
 
 def run_command(arguments: Sequence[str]) -> int:
     """Run one command line without the program's name; return its exit code."""
+    if COMPLETE_VARIABLE in os.environ:
+        app.command("serve")(stand_in(serve_parser()))
+        config_app.command("print")(stand_in(config_print_parser()))
     try:
         code = app(args=list(arguments), prog_name="redan", standalone_mode=True)
     except SystemExit as stopped:
         code = stopped.code
     return code if isinstance(code, int) else EXIT_CLEAN
+
+
+def _print_version(is_asked: bool) -> None:
+    if is_asked and COMPLETE_VARIABLE not in os.environ:
+        version()
+        raise typer.Exit
+
+
+@app.callback()
+def _options(
+    _version: Annotated[
+        bool,
+        typer.Option("--version", "-v", help="Print the version and exit.", callback=_print_version, is_eager=True),
+    ] = False,
+) -> None:
+    """Declare the options that stand before a command."""
 
 
 @app.command(context_settings=_TAKES_SETTINGS, add_help_option=False)
@@ -59,7 +88,10 @@ def serve(context: typer.Context) -> None:
     raise typer.Exit(serve_command(context.args, os.environ))
 
 
-@app.command(context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
+@app.command(
+    context_settings={"ignore_unknown_options": True, "allow_extra_args": True},
+    epilog=examples("redan dev", "redan dev --nodes 5 --dir ./cluster --maxmemory 100mb"),
+)
 def dev(
     context: typer.Context,
     nodes: Annotated[
@@ -76,7 +108,7 @@ def dev(
     raise typer.Exit(dev_command(nodes, directory, context.args))
 
 
-@app.command()
+@app.command(epilog=examples("redan recover ./data --name n1", "redan recover ./data --name n1 --yes"))
 def recover(
     directory: DataDirectory,
     name: Annotated[str, typer.Option("--name", metavar="NAME", help="Name of the node.", show_default=False)],
@@ -89,7 +121,7 @@ def recover(
     raise typer.Exit(recover_command(directory, name, is_confirmed=yes))
 
 
-@app.command()
+@app.command(epilog=examples("redan simulate --seed 7", "redan simulate --seed 1000 --runs 100"))
 def simulate(
     seed: Annotated[
         int | None, typer.Option("--seed", metavar="N", min=0, help="What the run follows from; by default any.")
@@ -114,7 +146,9 @@ def config_print(context: typer.Context) -> None:
     raise typer.Exit(config_print_command(context.args, os.environ))
 
 
-@config_app.command("example")
+@config_app.command(
+    "example", epilog=examples("redan config example > redan.toml", "redan config example --format env > .env")
+)
 def config_example(
     form: Annotated[Literal["env", "toml"], typer.Option("--format", help="Form of the example.")] = "toml",
 ) -> None:
@@ -124,13 +158,13 @@ def config_example(
     sys.stdout.write(example_environment() if form == "env" else example_toml())
 
 
-@app.command()
+@app.command(epilog=examples("redan version"))
 def version() -> None:
     """Print the version."""
     print(f"redan {distribution_version('redan')}")
 
 
-@app.command()
+@app.command(epilog=examples("redan verify ./data"))
 def verify(directory: DataDirectory) -> None:
     """Check every byte of a data directory; exit code 3 when something is damaged."""
     from kvservice.cli.verify import verify_directory
@@ -150,7 +184,7 @@ def verify(directory: DataDirectory) -> None:
         raise typer.Exit(EXIT_DATA_DIRECTORY)
 
 
-@app.command()
+@app.command(epilog=examples("redan log ./data", "redan log ./data --from 1000 --json"))
 def log(
     directory: DataDirectory,
     first_index: Annotated[int, typer.Option("--from", metavar="INDEX", min=0, help="First index to print.")] = 0,
@@ -181,6 +215,30 @@ def log(
         sys.stdout.flush()
         complain(error)
         raise typer.Exit(EXIT_FAILURE if isinstance(error, DiskFailed) else EXIT_DATA_DIRECTORY) from error
+
+
+@app.command("help", epilog=examples("redan help", "redan help ctl put"))
+def help_of(
+    command: Annotated[list[str] | None, typer.Argument(help="The command, in one or more words.")] = None,
+) -> None:
+    """Show the help of a command."""
+    # Only names are passed on. Behind `--` or an option, --help would be a value, and the command would run.
+    names = takewhile(lambda word: not word.startswith("-"), command or ())
+    raise typer.Exit(run_command([*names, "--help"]))
+
+
+@app.command(
+    epilog=examples(
+        "source <(redan completion bash)",
+        "source <(redan completion zsh)",
+        "redan completion fish > ~/.config/fish/completions/redan.fish",
+    )
+)
+def completion(shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(help="The shell.")]) -> None:
+    """Print a script with which a shell completes commands, flags and their values."""
+    from typer.completion import get_completion_script  # type: ignore[attr-defined]
+
+    print(get_completion_script(prog_name="redan", complete_var=COMPLETE_VARIABLE, shell=shell))
 
 
 def _require_directory(directory: Path) -> None:

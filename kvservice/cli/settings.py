@@ -17,13 +17,34 @@ from kvservice.api.grpc_poller import keep_quiet, prefer_poller
 from kvservice.cli.complaint import complain
 from kvservice.settings.config import SECTIONS, SETTINGS
 from kvservice.settings.rows import Setting
-from kvservice.settings.sources import CONFIG_VARIABLE, ConfigError, Loaded, load_config, unknown_name
+from kvservice.settings.sources import CONFIG_VARIABLE, NAMES, ConfigError, Loaded, load_config, unknown_name
 from kvservice.settings.written_text import bare
 
 EXIT_CLEAN: Final = 0
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_DATA_DIRECTORY: Final = 3
+
+COMMON_SETTINGS: Final = (
+    *("data_dir", "resp_addr", "grpc_addr", "admin_addr", "requirepass"),
+    *("maxmemory", "maxmemory_policy", "name", "peer_addr", "initial_cluster"),
+)
+"""The settings with which the help begins."""
+_SERVE: Final = """\
+Serve one node of a cluster until SIGTERM or SIGINT.
+
+Examples:
+  redan serve --data-dir ./data --maxmemory 1gb
+  redan serve --resp-addr 0.0.0.0:6379 --requirepass-file ./password
+  redan serve /etc/redis/redis.conf
+"""
+_CONFIG_PRINT: Final = """\
+Show the settings that `redan serve` would use with the same arguments.
+
+Examples:
+  redan config print --origin
+  redan config print /etc/redis/redis.conf
+"""
 
 _METAVARS: Final[Mapping[str, str]] = {
     "size": "SIZE",
@@ -55,9 +76,8 @@ def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     """Run `redan serve`; return the exit code."""
     from kvservice.security.certificates import check_certificates  # with OpenSSL, which no other command needs
 
-    parser = _parser("redan serve", "Serve one node of a cluster until SIGTERM or SIGINT.")
     try:
-        loaded, _ = _parse(parser, arguments, environ)
+        loaded, _ = _parse(serve_parser(), arguments, environ)
         check_certificates(loaded)
     except ConfigError as error:
         return report(error)
@@ -73,11 +93,8 @@ def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
 
 def config_print_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     """Run `redan config print`; return the exit code."""
-    parser = _parser("redan config print", "Show the settings that `redan serve` would use with the same arguments.")
-    parser.add_argument("--origin", action="store_true", default=False, help="also say where each value came from")
-    parser.add_argument("-o", "--output", choices=("toml", "json"), default="toml", help="form (default: toml)")
     try:
-        loaded, chosen = _parse(parser, arguments, environ)
+        loaded, chosen = _parse(config_print_parser(), arguments, environ)
     except ConfigError as error:
         return report(error)
     from kvservice.settings.examples import print_json, print_toml
@@ -94,22 +111,41 @@ def report(error: ConfigError) -> int:
     return EXIT_USAGE
 
 
+def serve_parser() -> argparse.ArgumentParser:
+    """Return the parser of `redan serve`."""
+    return _parser("redan serve", _SERVE)
+
+
+def config_print_parser() -> argparse.ArgumentParser:
+    """Return the parser of `redan config print`."""
+    parser = _parser("redan config print", _CONFIG_PRINT)
+    parser.add_argument("--origin", action="store_true", default=False, help="also say where each value came from")
+    parser.add_argument("-o", "--output", choices=("toml", "json"), default="toml", help="form (default: toml)")
+    return parser
+
+
 def _parser(program: str, description: str) -> argparse.ArgumentParser:
     parser = _SettingsParser(
         prog=program,
-        usage=f"{program} [--config FILE] [--SETTING VALUE]...",
+        usage=f"{program} [FILE] [--SETTING VALUE]...",
         description=description,
-        epilog="Precedence: flag, then REDAN_… variable, then TOML file, then default. Sizes take kb, mb, gb.",
+        epilog="Precedence: flag, then REDAN_… variable, then file, then default.\nSizes take kb, mb, gb.",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
         allow_abbrev=False,
         argument_default=argparse.SUPPRESS,
         add_help=False,
     )
-    parser.add_argument("-h", "--help", action="help", help="show this and exit")
-    parser.add_argument("--config", metavar="FILE", help=f"TOML file of settings (also: {CONFIG_VARIABLE})")
+    common = parser.add_argument_group("The ten settings that most nodes need")
+    for field in COMMON_SETTINGS:
+        _add_flags(common, SETTINGS[field])
+    files = parser.add_argument_group("Files of settings, and help")
+    files.add_argument("file", nargs="?", default=None, metavar="FILE", help="a redis.conf, or a file named *.toml")
+    files.add_argument("--config", metavar="FILE", help=f"TOML file of settings (also: {CONFIG_VARIABLE})")
+    files.add_argument("-h", "--help", action="help", help="show this and exit")
     for section, title in SECTIONS.items():
         group = parser.add_argument_group(title)
         for setting in SETTINGS.values():
-            if setting.section == section:
+            if setting.section == section and setting.field not in COMMON_SETTINGS:
                 _add_flags(group, setting)
     return parser
 
@@ -132,7 +168,7 @@ def _parse(
 ) -> tuple[Loaded, argparse.Namespace]:
     """Split the arguments and load the settings; raise ConfigError for either."""
     chosen, rest = parser.parse_known_args(arguments)
-    flags = {name: value for name, value in vars(chosen).items() if name not in ("config", "origin", "output")}
+    flags = {name: value for name, value in vars(chosen).items() if name in NAMES}
     problems: list[str] = []
     known = [option for action in parser._actions for option in action.option_strings if option.startswith("--")]
     for argument in rest:
@@ -143,5 +179,24 @@ def _parse(
             problems.append(f"unexpected argument '{argument}'")
     if problems:
         raise ConfigError(problems)
-    config_file = Path(bare(chosen.config)) if "config" in chosen else None
-    return load_config(flags, environ, config_file), chosen
+    if chosen.file is None:
+        return load_config(flags, environ, Path(bare(chosen.config)) if "config" in chosen else None), chosen
+    if "config" in chosen:
+        raise ConfigError([f"unexpected argument '{chosen.file}': --config names the file of settings already"])
+    return _load_file(Path(bare(chosen.file)), flags, environ), chosen
+
+
+def _load_file(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> Loaded:
+    """Load the settings with the file that was given without a flag."""
+    if not path.suffix and not os.path.exists(path):
+        raise ConfigError([f"unexpected argument '{path}'"])
+    if environ.get(CONFIG_VARIABLE):
+        complain(f"{path} is read instead of the file that {CONFIG_VARIABLE} names")
+    if path.suffix.lower() == ".toml":
+        return load_config(flags, environ, path)
+    from kvservice.cli.redis_conf import load_redis_conf
+
+    loaded, notes = load_redis_conf(path, flags, environ)
+    for note in notes:
+        complain(note)
+    return loaded

@@ -32,8 +32,8 @@ EXPLAINED_KINDS: Final = frozenset(
 )
 # A file that holds a password needs no more.
 SECRET_FILE_BYTES_MAX: Final = 4096
-# Far above a file with every setting and its comments (about 10 KiB).
-TOML_FILE_BYTES_MAX: Final = 1024 * 1024
+# Far above a file with every setting and its comments (ours has about 10 KiB, that of Redis 100).
+CONFIG_FILE_BYTES_MAX: Final = 1024 * 1024
 
 # Kubernetes puts variables of this form into each pod for a Service named "redan…"; they are not meant for us.
 _SERVICE_LINK = re.compile(
@@ -88,12 +88,17 @@ def load_config(flags: Mapping[str, str], environ: Mapping[str, str], config_fil
     `flags` maps names with '_' for '-' and without the leading dashes to text.
     """
     problems: list[str] = []
-    # What reads a file of variables may take its byte-order mark for the beginning of the first name.
-    environ = {variable.removeprefix(BYTE_ORDER_MARK): value for variable, value in environ.items()}
-    if config_file is None and environ.get(CONFIG_VARIABLE):
-        config_file = Path(bare(environ[CONFIG_VARIABLE]))
+    if config_file is None and (named := _unmarked(environ).get(CONFIG_VARIABLE)):
+        config_file = Path(bare(named))
+    return load_sources(flags, environ, _from_file(config_file, problems), problems)
+
+
+def load_sources(
+    flags: Mapping[str, str], environ: Mapping[str, str], from_file: Iterable[Given], problems: list[str]
+) -> Loaded:
+    """Build the config with the values of a file in any format; `problems` has those of the file, and is added to."""
     chosen: dict[str, Given] = {}
-    for source in (_from_flags(flags), _from_environment(environ), _from_file(config_file, problems)):
+    for source in (_from_flags(flags), _from_environment(_unmarked(environ)), from_file):
         for field, given in _resolve(source, problems).items():
             chosen.setdefault(field, given)
     values = {field: given.value for field, given in chosen.items()}
@@ -118,6 +123,11 @@ def unknown_name(where: str, name: str, known: Iterable[str]) -> str:
 def flag_of(name: str) -> str:
     """Write the flag for a name of a setting."""
     return "--" + name.replace("_", "-")
+
+
+def _unmarked(environ: Mapping[str, str]) -> Mapping[str, str]:
+    # What reads a file of variables may take its byte-order mark for the beginning of the first name.
+    return {variable.removeprefix(BYTE_ORDER_MARK): value for variable, value in environ.items()}
 
 
 def _variable_of(name: str) -> str:
@@ -145,18 +155,19 @@ def _from_file(path: Path | None, problems: list[str]) -> Iterator[Given]:
     if path is None:
         return
     try:
-        table = tomllib.loads(read_written(path, TOML_FILE_BYTES_MAX))
+        table = tomllib.loads(read_written(path, CONFIG_FILE_BYTES_MAX))
     except OSError as error:
         problems.append(f"{path}: cannot be read: {error.strerror}")
         return
     except ValueError as error:  # not UTF-8, not TOML, too long
-        problems.append(f"{path}: not a TOML file of settings: {error}")
+        hint = f"; a redis.conf is given as `redan serve {path}`" if path.suffix == ".conf" else ""
+        problems.append(f"{path}: not a TOML file of settings: {error}{hint}")
         return
     for name, value in table.items():
         yield Given(name.replace("-", "_"), value, f"{path}: {name}", f"file {path}", str)
 
 
-def _resolve(source: Iterator[Given], problems: list[str]) -> dict[str, Given]:
+def _resolve(source: Iterable[Given], problems: list[str]) -> dict[str, Given]:
     """Map one source's values to fields; report names that are no setting and settings that stand twice."""
     found: dict[str, Given] = {}
     for given in source:

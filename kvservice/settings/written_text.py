@@ -22,12 +22,21 @@ _MARKS: Final = (
 
 def read_written(path: str | PathLike[str], bytes_max: int) -> str:
     """Return the text of a file; raise OSError, or ValueError if it is longer than that or no UTF-8."""
+    return bare(_read(path, bytes_max))
+
+
+def read_lines(path: str | PathLike[str], bytes_max: int) -> list[str]:
+    """Return the lines of a file as an editor counts them; raises as `read_written` does."""
+    return _read(path, bytes_max).removeprefix(BYTE_ORDER_MARK).replace("\r", "\n").split("\n")
+
+
+def _read(path: str | PathLike[str], bytes_max: int) -> str:
     # The bound keeps a mistaken path (/dev/zero) from filling memory.
     with open(path, "rb") as file:
         raw = file.read(bytes_max + 1)
     if len(raw) > bytes_max:
         raise ValueError(f"longer than {bytes_max} bytes")
-    return bare(_decoded(raw))
+    return _decoded(raw)
 
 
 def bare(text: str) -> str:

@@ -1,0 +1,240 @@
+"""Takes a node's settings from a redis.conf.
+
+Guarantees: every directive is taken, named in a note, or refused. A directive that restricts access and cannot be
+    followed is refused, and so is a misspelt one. The last line of a name wins, as in Redis. No password is shown.
+Leaves to the caller: printing the notes. Values are checked like those of any other source (settings/sources).
+"""
+
+import difflib
+import os
+import socket
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from kvservice.cli.redis_conf_syntax import Directive, RedisConf
+from kvservice.node_commands.config_names import FIXED, OLD_NAMES, TUNING
+from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.redis_names import REDIS_SETTINGS
+from kvservice.settings.sources import ConfigError, Given, Loaded, load_sources
+from kvservice.settings.values import HostPort, parse_size
+from kvservice.settings.written_text import bare
+
+REDIS_PORT: Final = 6379
+MISSPELT_SIMILARITY_MIN: Final = 0.75
+"""Two swapped letters of the shortest name, `bind`."""
+MISSPELT_LETTERS_MAX: Final = 4
+"""How much longer or shorter a misspelt name is: `requirepassword`."""
+_OUTPUT_LIMITS: Final = "client-output-buffer-limit"
+_WORDS: Final[Mapping[str, Mapping[str, str]]] = {
+    "loglevel": {"verbose": "info", "notice": "info", "nothing": "error"},
+    "appendfsync": {"everysec": "interval", "no": "os"},
+}
+_ANY_HOSTS: Final[Mapping[str, str]] = {"*": "0.0.0.0", "::*": "::"}
+_NO_REPLICA: Final = "this node would take writes and follow nobody; `redan import redis://…` follows a Redis"
+_NO_CIPHERS: Final = "ciphers cannot be chosen; remove the line to accept the defaults"
+_REFUSED: Final[Mapping[str, str]] = {
+    "rename-command": "commands cannot be renamed or hidden; deny them to users in an aclfile (-flushall)",
+    "user": "users are not read from this file; move these lines to a file that `aclfile` names",
+    "replicaof": _NO_REPLICA,
+    "slaveof": _NO_REPLICA,
+    "sentinel": "this is the file of a Sentinel; a cluster elects its leader without one",
+    "tls-protocols": "TLS 1.2 and 1.3 are both served; remove the line to accept that",
+    "tls-ciphers": _NO_CIPHERS,
+    "tls-ciphersuites": _NO_CIPHERS,
+    "tls-key-file-pass": "the key has to be stored without a passphrase",
+    "tls-ca-cert-dir": "put the authorities into one file, and name it in tls-ca-cert-file",
+    "unixsocketgroup": "the socket gets the group of the process; start the node with that group",
+}
+_PEER_TLS: Final = "nodes talk TLS to each other only with --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
+_MAJORITY: Final = "a write is answered when a majority of the members has it, so one node alone answers too"
+_NOTED: Final[Mapping[str, str]] = {
+    "daemonize": "the node stays in the foreground",
+    "logfile": "the log goes to standard error",
+    "loadmodule": "there are no modules",
+    "notify-keyspace-events": "set it once with CONFIG SET; the cluster keeps it",
+    "tls-replication": _PEER_TLS,
+    "tls-cluster": _PEER_TLS,
+    "min-replicas-to-write": _MAJORITY,
+    "min-slaves-to-write": _MAJORITY,
+}
+"""Directives that are not taken and that their author would miss."""
+
+
+def load_redis_conf(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> tuple[Loaded, list[str]]:
+    """Return the settings, and notes on what is not as the file says. Raises ConfigError."""
+    translation = _Translation(path, has_resp_flag="resp_addr" in flags)
+    loaded = load_sources(flags, environ, translation.settings.values(), translation.problems)
+    return loaded, list(translation.notes(loaded))
+
+
+class _Translation:
+    """The directives of one file, sorted into settings, problems and the rest."""
+
+    def __init__(self, path: Path, *, has_resp_flag: bool) -> None:
+        self.settings: dict[str, Given] = {}
+        self.problems: list[str] = []
+        self._path = path
+        self._has_resp_flag = has_resp_flag
+        self._conf = RedisConf(path)
+        self._last = {OLD_NAMES.get(directive.name, directive.name): directive for directive in self._conf.directives}
+        self._unused: list[str] = []
+        self._notes: list[str] = []
+        # Without `port` and `bind`, Redis listens on 6379 of every address.
+        self._last.setdefault("port", Directive("port", (str(REDIS_PORT),), str(path)))
+        for name, directive in self._last.items():
+            try:
+                self._sort(name, directive)
+            except ConfigError as error:
+                self.problems += error.problems
+        self._fit_longest_value()
+
+    def notes(self, loaded: Loaded) -> Iterator[str]:
+        """Yield what the file's author should know about the node that these settings make."""
+        config = loaded.config
+        if self._unused:
+            yield f"{self._path}: not taken: {', '.join(dict.fromkeys(self._unused))}"
+        yield from self._notes
+        for field, given in self.settings.items():
+            if loaded.places[field] != given.where:
+                yield f"{given.where}: overridden by {loaded.places[field]}"
+        if config.fsync != "always":
+            yield f"{loaded.places['fsync']}: a power failure can lose acknowledged writes; 'always' loses none"
+        for name, default in (("dbfilename", "dump.rdb"), ("appenddirname", "appendonlydir")):
+            stored = self._conf.directory / self._text(name, default)
+            if os.path.exists(stored):
+                yield f"{stored} is not loaded; `redan import` brings its keys"
+        yield (
+            f"{self._path}: bind, port and tls-port are for Redis clients only. Also open: gRPC {config.grpc_addr} "
+            f"and HTTP {config.admin_addr} without TLS, and {config.peer_addr} for other nodes"
+        )
+
+    def _text(self, name: str, default: str) -> str:
+        return " ".join(self._last[name].arguments) if name in self._last else default
+
+    def _set(self, field: str, value: object, directive: Directive) -> None:
+        self.settings[field] = Given(field, value, directive.where, f"file {directive.place}", str)
+
+    def _sort(self, name: str, directive: Directive) -> None:
+        if name not in REDIS_SETTINGS:
+            _refuse_misspelt(directive)
+        if self._is_switched_off(name):
+            self._unused.append(name)
+        elif name in ("port", "tls-port"):
+            self._take_port(directive)
+        elif name == _OUTPUT_LIMITS:  # one line for each class of clients
+            for line in self._conf.directives:
+                if line.name == name:
+                    self._take_output_limits(line)
+        elif name in REDIS_SETTINGS:
+            if name != "bind":  # taken with the ports
+                self._take(REDIS_SETTINGS[name].field, directive)
+        elif name in _REFUSED and _has_effect(directive):
+            raise directive.refusal(_REFUSED[name])
+        elif name in _NOTED and _has_effect(directive):
+            self._notes.append(f"{directive.where}: not taken: {_NOTED[name]}")
+        else:
+            self._unused.append(directive.name)
+
+    def _is_switched_off(self, name: str) -> bool:
+        """Tell whether another directive leaves this one without effect in Redis."""
+        if name == "appendfsync":
+            return self._text("appendonly", "no").lower() != "yes"
+        return name.startswith("tls-") and name not in _NOTED and self._text("tls-port", "0") == "0"
+
+    def _take(self, field: str, directive: Directive) -> None:
+        setting, value = SETTINGS[field], directive.value
+        if setting.secret and value != bare(value):
+            raise directive.refusal("a password cannot begin or end with a blank")
+        if setting.kind == "choice":
+            value = _WORDS.get(directive.name, {}).get(value.lower(), value.lower())
+        elif setting.kind == "directory":
+            value = str(self._conf.directory)
+        elif setting.kind == "file" and value:
+            value = str(self._conf.directory / value)
+        self._set(field, value, directive)
+
+    def _take_port(self, directive: Directive) -> None:
+        text = directive.value
+        if not text.isdecimal() or len(text) > 5:
+            raise directive.refusal("takes a number from 0 to 65535")
+        port = int(text)
+        if not port and directive.name == "tls-port":
+            return
+        # A variable is not consent enough: the image sets one that opens the port on every address.
+        if not port and not self._has_resp_flag:
+            raise directive.refusal(
+                "the port without TLS cannot be closed; --resp-addr 127.0.0.1:PORT opens it to this machine only"
+            )
+        host, *others = self._hosts()
+        named = directive._replace(name=f"{directive.name} and bind") if "bind" in self._last else directive
+        self._set(REDIS_SETTINGS[directive.name].field, str(HostPort(host, port, tuple(others))), named)
+
+    def _hosts(self) -> list[str]:
+        if (bind := self._last.get("bind")) is None:
+            return ["::"]
+        hosts = []
+        for word in bind.arguments:
+            host = word.removeprefix("-")  # the dash marks an address that the machine need not have
+            host = _ANY_HOSTS.get(host, host)
+            if host and (not word.startswith("-") or _is_local(host)):
+                hosts.append(host)
+        if not hosts:
+            raise bind.refusal("names no address of this machine")
+        if "::" not in hosts:
+            return hosts
+        if "0.0.0.0" not in hosts:
+            raise bind.refusal("every IPv6 address means every IPv4 address too; add *, or name the addresses")
+        return ["::"]
+
+    def _take_output_limits(self, directive: Directive) -> None:
+        if len(directive.arguments) % 4:
+            raise directive.refusal("takes a class, a hard limit, a soft limit and seconds")
+        for start in range(0, len(directive.arguments), 4):
+            clients, hard, soft, seconds = (word.lower() for word in directive.arguments[start : start + 4])
+            if clients == "pubsub":
+                self._set("pubsub_buffer_bytes_max", hard, directive)
+                self._set("pubsub_buffer_bytes_soft", soft, directive)
+                self._set("pubsub_buffer_seconds", seconds, directive)
+            elif clients == "normal" and hard.rstrip("kmgb") != "0":
+                self._set("output_buffer_bytes_max", hard, directive)
+                if soft != "0":
+                    self._unused.append(f"{_OUTPUT_LIMITS} normal (the soft limit)")
+            else:
+                self._unused.append(f"{_OUTPUT_LIMITS} {clients}")
+
+    def _fit_longest_value(self) -> None:
+        """Make room for a reply of proto-max-bulk-len, whose usual 512mb is more than our buffer's default."""
+        if longest := self.settings.get("value_bytes_max"):
+            with suppress(ValueError):  # the setting itself is refused
+                if parse_size(longest.value) > Config().output_buffer_bytes_max:
+                    buffer = longest._replace(name="output_buffer_bytes_max")
+                    self.settings.setdefault(buffer.name, buffer)
+
+
+def _refuse_misspelt(directive: Directive) -> None:
+    """Refuse a near miss of a name that matters. Other unknown names may be those of a newer Redis."""
+    if any(directive.name in known for known in (TUNING, FIXED, _REFUSED, _NOTED)):
+        return
+    names = [*REDIS_SETTINGS, *_REFUSED, "include"]
+    names = [name for name in names if abs(len(name) - len(directive.name)) <= MISSPELT_LETTERS_MAX]
+    if near := difflib.get_close_matches(directive.name, names, n=1, cutoff=MISSPELT_SIMILARITY_MIN):
+        raise directive.refusal(f"no such directive; did you mean {near[0]}?")
+
+
+def _has_effect(directive: Directive) -> bool:
+    """Tell whether a directive asks for something that is not the case anyway."""
+    text = " ".join(directive.arguments).lower()
+    if directive.name == "tls-protocols" and text:
+        return not {"tlsv1.2", "tlsv1.3"} <= set(text.split())
+    return text not in ("", "no", "0", "no one")
+
+
+def _is_local(host: str) -> bool:
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except (OSError, TypeError):  # TypeError: not a host name
+        return False
+    return True

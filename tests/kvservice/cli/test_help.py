@@ -1,0 +1,113 @@
+"""Version, help with examples, and completion in real shells."""
+
+import os
+import re
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from itertools import takewhile
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.main import get_command
+
+from kvservice.cli.program import app, run_command
+from kvservice.cli.settings import COMMON_SETTINGS, config_print_parser, serve_parser
+from kvservice.settings.config import SETTINGS
+from tests.helm.charts import program
+
+OWN_PARSERS = {("serve",): serve_parser, ("config", "print"): config_print_parser}
+
+
+def walk(command: Any, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Any]]:
+    yield path, command
+    for name, inner in getattr(command, "commands", {}).items():
+        yield from walk(inner, (*path, name))
+
+
+COMMANDS = dict(walk(get_command(app)))
+
+
+def printed(capsys: pytest.CaptureFixture[str], *arguments: str) -> str:
+    assert run_command(arguments) == 0
+    return capsys.readouterr().out
+
+
+def examples_in(text: str) -> Iterator[list[str]]:
+    """Yield the arguments of each call of redan among the examples of a help."""
+    shown = re.split(r"\n *\n", text.partition("Examples:")[2])[0]
+    for line in re.sub(r"\\ *\n", "", shown).splitlines():
+        lexer = shlex.shlex(line, posix=True, punctuation_chars=True)
+        lexer.whitespace_split = True
+        words = list(lexer)
+        if "redan" in words:
+            yield list(takewhile(lambda word: word.strip("|<>)&;") or not word, words[words.index("redan") + 1 :]))
+
+
+@pytest.mark.parametrize("path", COMMANDS, ids=" ".join)
+def test_every_command_has_examples_that_parse(path: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+    examples = list(examples_in(printed(capsys, *path, "-h")))
+    assert path in {tuple(words[: len(path)]) for words in examples}
+    for words in examples:
+        called = max((known for known in COMMANDS if tuple(words[: len(known)]) == known), key=len)
+        assert not hasattr(COMMANDS[called], "commands"), f"{words} names no command"
+        if called in OWN_PARSERS:
+            OWN_PARSERS[called]().parse_args(words[len(called) :])
+        else:
+            COMMANDS[called].make_context("redan", words[len(called) :])
+
+
+@pytest.mark.parametrize("path", [(), ("serve",), ("dev",), ("config", "print"), ("ctl", "put")], ids=" ".join)
+def test_all_ways_to_ask_give_the_same_help(path: tuple[str, ...], capsys: pytest.CaptureFixture[str]) -> None:
+    assert printed(capsys, "help", *path) == printed(capsys, *path, "--help") == printed(capsys, *path, "-h")
+
+
+def test_help_of_an_unknown_command_is_an_error(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_command(["help", "sevre"]) == 2
+    assert "No such command 'sevre'" in capsys.readouterr().err
+
+
+def test_the_version_is_a_flag_too(capsys: pytest.CaptureFixture[str]) -> None:
+    assert printed(capsys, "--version") == printed(capsys, "-v") == printed(capsys, "version")
+
+
+def test_the_help_of_serve_begins_with_ten_settings(capsys: pytest.CaptureFixture[str]) -> None:
+    flags = re.findall(r"^  (--[a-z-]+)", printed(capsys, "serve", "-h"), re.MULTILINE)
+    flags.remove("--requirepass-file")
+    assert flags[:10] == [SETTINGS[field].flag for field in COMMON_SETTINGS]
+
+
+def in_shell(shell: str, script: str, home: Path) -> str:
+    environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(home), "LANG": "C.UTF-8"}
+    return subprocess.check_output([program(shell), "-c", script], env=environment, text=True, timeout=100)
+
+
+@pytest.mark.parametrize(
+    ("typed", "offered"),
+    [
+        ("ctl statu", "status"),
+        ("serve redis.conf --maxmemory 1gb --maxmemory-", "--maxmemory-policy --maxmemory-samples"),
+        ("config print --origin --maxmemory-policy allkeys-l", "allkeys-lru allkeys-lfu"),
+    ],
+)
+def test_bash_completes_commands_flags_and_values(typed: str, offered: str, tmp_path: Path) -> None:
+    script = f"source <(redan completion bash); COMP_WORDS=(redan {typed}); COMP_CWORD={len(typed.split())}; "
+    assert in_shell("bash", script + '_redan_completion redan; echo "${COMPREPLY[@]}"', tmp_path) == f"{offered}\n"
+
+
+def test_fish_completes_every_setting(tmp_path: Path) -> None:
+    lines = in_shell("fish", "redan completion fish | source; complete -C 'redan serve --'", tmp_path).splitlines()
+    assert {line.partition("\t")[0] for line in lines} >= {setting.flag for setting in SETTINGS.values()}
+
+
+def test_zsh_completes_a_flag_at_the_tab_key(tmp_path: Path) -> None:
+    script = r"""
+        zmodload zsh/zpty; zpty shell zsh -f
+        zpty -w shell 'autoload compinit; compinit -uD; source <(redan completion zsh); echo $((6*7))loaded'
+        zpty -r shell seen '*42loaded*'
+        zpty -wn shell $'redan serve --maxmemory-p\t@'
+        zpty -r shell seen '*olicy*@*'; zpty -d shell; print -r -- $seen
+    """
+    assert "--maxmemory-policy" in in_shell("zsh", script, tmp_path)

@@ -1,0 +1,157 @@
+"""`redan serve redis.conf`: what is taken, listed and refused, and that redis-server reads a file the same way."""
+
+import os
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+import redis
+
+from kvservice.cli.program import run_command
+from kvservice.cli.redis_conf import load_redis_conf
+from kvservice.cli.redis_conf_syntax import RedisConf
+from kvservice.settings.config import MB, Config
+from kvservice.settings.sources import ConfigError
+from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.helm.charts import program
+
+DEBIAN = Path("/etc/redis/redis.conf")
+FILE = Path("redis.conf")
+TLS = "tls-port 6380\ntls-cert-file a.crt\ntls-key-file a.key\ntls-ca-cert-file /ca.crt\n"
+
+
+@pytest.fixture(autouse=True)
+def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def load(text: str, **flags: str) -> tuple[Config, str]:
+    FILE.write_bytes(text.encode())
+    loaded, notes = load_redis_conf(FILE, flags, {})
+    return loaded.config, "\n".join(notes)
+
+
+@pytest.mark.skipif(not os.access(DEBIAN, os.R_OK), reason="the redis.conf of Debian's redis-server cannot be read")
+def test_every_directive_of_debian_s_file_is_taken_or_listed() -> None:
+    loaded, notes = load_redis_conf(DEBIAN, {}, {})
+    assert set(loaded.config.resp_addr.hosts) <= {"127.0.0.1", "::1"}
+    assert (loaded.config.data_dir, loaded.config.fsync) == (Path("/var/lib/redis"), "always")
+    said = " ".join([*notes, *loaded.places.values()]).replace(",", " ").replace(":", " ").split()
+    assert {directive.name for directive in RedisConf(DEBIAN).directives} <= set(said)
+
+
+def test_a_node_and_redis_server_take_the_same_values_from_one_file(tmp_path: Path) -> None:
+    Path("conf.d").mkdir()
+    Path("conf.d/1.conf").write_text("maxmemory 1gb\ntimeout 700\n")
+    Path("conf.d/2.conf").write_text("MaxMemory 100M\r\n\tlua-time-limit '300'\r\n")
+    FILE.write_text(
+        f'dir "{tmp_path}"\nport 0\nunixsocket sock\nmaxmemory 1\ninclude conf.d/*.conf\ntimeout 900\n'
+        'requirepass "a \\"b\\" #\\x41"\nmaxmemory-policy ALLKEYS-lru\nproto-max-bulk-len 512mb\n'
+        "appendonly yes\nappendfsync everysec\nloglevel notice\ndatabases 4\n"
+    )
+    names = ("maxmemory", "maxmemory-policy", "timeout", "lua-time-limit", "proto-max-bulk-len", "appendfsync")
+
+    def values() -> object:
+        with redis.Redis(unix_socket_path="sock", password='a "b" #A') as client:
+            return client.config_get(*names, "loglevel", "databases")
+
+    with subprocess.Popen([program("redis-server"), FILE, "--logfile", "redis.log"]) as server:
+        try:
+            deadline = time.monotonic() + TIMEOUT_S
+            while not (Path("redis.log").exists() and "ready to accept" in Path("redis.log").read_text().lower()):
+                assert time.monotonic() < deadline
+                time.sleep(0.01)
+            expected = values()
+        finally:
+            server.terminate()
+    with NodeProcess(tmp_path, str(tmp_path / FILE)) as node:
+        assert values() == expected
+        assert "appendonlydir is not loaded; `redan import`" in node.log_path.read_text()
+
+
+@pytest.mark.parametrize(
+    ("text", "address"),
+    [
+        ("hz 10", "[::]:6379"),
+        ("port 7000\nbind 127.0.0.2 127.0.0.3", "127.0.0.2:7000,127.0.0.3:7000"),
+        ("bind * ::*", "[::]:6379"),
+        ("bind *", "0.0.0.0:6379"),
+        ("bind -127.0.0.2 -2001:db8::1", "127.0.0.2:6379"),
+    ],
+)
+def test_bind_and_port_make_one_address(text: str, address: str) -> None:
+    config, _ = load(text)
+    assert (str(config.resp_addr), config.protected_mode) == (address, True)
+
+
+def test_tls_is_taken_with_paths_relative_to_dir() -> None:
+    config, _ = load(f'{TLS}tls-protocols "TLSv1.2 TLSv1.3"\nbind 127.0.0.2\naclfile users.acl\ndir /srv')
+    assert (str(config.resp_tls_addr), config.tls_auth_clients) == ("127.0.0.2:6380", "yes")
+    assert (config.tls_cert, config.tls_ca) == (Path("/srv/a.crt"), Path("/ca.crt"))
+    assert config.aclfile == Path("/srv/users.acl")
+
+
+@pytest.mark.parametrize("line_end", ["\r\n", "\r", " \t\n", "\n\ufeff"])
+def test_marks_and_line_ends_of_other_systems_make_no_difference(line_end: str) -> None:
+    config, _ = load(line_end.join(["\ufeff# ours", "requirepass hunter2", "maxmemory 2MB", ""]))
+    assert (config.requirepass, config.maxmemory) == ("hunter2", 2 * MB)
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("\n\nrequirpass hunter2", "redis.conf:3: requirpass: no such directive; did you mean requirepass?"),
+        ("", "has no directive"),
+        ("bnid 127.0.0.1", "did you mean bind?"),
+        ("requirepass=hunter2", "not a directive"),
+        ("requirepass\u00a0hunter2", "a plain space"),
+        ("requirepass = hunter2", "has no '='"),
+        ('requirepass "hunter2', "unbalanced quotes"),
+        ("requirepass hunter2 # ours", "takes one value"),
+        ('requirepass " "', "cannot begin or end with a blank"),
+        ('requirepass "hunter2\\xff"', "not UTF-8"),
+        ("user default on >hunter2", "aclfile"),
+        ('rename-command FLUSHALL ""', "cannot be renamed or hidden"),
+        ("replicaof primary 6379", "redan import"),
+        (f"{TLS}port 0", "cannot be closed"),
+        (f"{TLS}tls-protocols TLSv1.3", "both served"),
+        (f"{TLS}tls-key-file-pass hunter2", "without a passphrase"),
+        ("bind ::*", "every IPv4 address too"),
+        ("port many", "takes a number"),
+        ("maxmemory 1.5gb", "redis.conf:1: maxmemory: '1.5gb' is refused"),
+        ("include secrets.conf", "secrets.conf: cannot be read"),
+        ("include redis.conf", "does one include itself?"),
+    ],
+)
+def test_what_cannot_be_followed_is_refused_without_the_password(text: str, said: str) -> None:
+    with pytest.raises(ConfigError) as refused:
+        load(text)
+    assert said in str(refused.value)
+    assert "hunter2" not in str(refused.value)
+
+
+def test_a_variable_does_not_open_the_port_that_the_file_closes() -> None:
+    FILE.write_text(f"{TLS}port 0")
+    with pytest.raises(ConfigError, match="cannot be closed"):
+        load_redis_conf(FILE, {}, {"REDAN_RESP_ADDR": "[::]:6379"})
+
+
+def test_notes_say_what_is_left_out_overridden_or_less_durable() -> None:
+    text = "masterauth hunter2\nnewer-thing 1\nbind 127.0.0.1\nappendonly yes\nappendfsync no\nloadmodule x.so"
+    _, notes = load(text, resp_addr="127.0.0.2:1")
+    assert "not taken: masterauth, newer-thing, appendonly\n" in notes
+    assert "port and bind: overridden by --resp-addr" in notes
+    assert "redis.conf:5: appendfsync: a power failure can lose" in notes
+    assert "there are no modules" in notes
+    assert "hunter2" not in notes
+
+
+def test_the_name_of_the_file_decides_its_format(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("redan.toml").write_text('maxmemory = "3mb"')
+    FILE.write_text("maxmemory 3mb")
+    for name in ("redan.toml", "redis.conf"):
+        assert run_command(["config", "print", name]) == 0
+        assert 'maxmemory = "3mb"' in capsys.readouterr().out
+    assert run_command(["config", "print", "--config", "redis.conf"]) == 2
+    assert "`redan serve redis.conf`" in capsys.readouterr().err
