@@ -8,7 +8,6 @@ Reference: redan/cluster/v1/cluster.proto.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from time import time
@@ -29,8 +28,9 @@ from kvservice.errors import Loading
 from kvservice.http.health import NodeHealth
 from kvservice.node_commands.figures import redan_version
 from kvservice.node_commands.starting import StartingNode
-from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.settings.values import parse_member_name, parse_reachable_address
+from kvservice.vitals.answers import ClusterState
+from kvservice.vitals.monitor import Vitals
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from replication.core.progress import Progress, ProgressState
@@ -60,10 +60,11 @@ CATCH_UP_SECONDS_MAX: Final = 3600
 class ClusterService:
     """Calls of redan.cluster.v1.ClusterService; methods have the names of the calls."""
 
-    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: object = None) -> None:
+    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None) -> None:
         self._service = service
         self._health = health
         self._members = members
+        self._vitals = vitals
         self._administration = Administration(members, self._node)
 
     def _node(self) -> Node:
@@ -96,6 +97,7 @@ class ClusterService:
             quarantined=getattr(raft, "is_quarantined", False),
             snapshot_index=seen.snapshots.last_index,
             log_bytes=seen.wal_stats.bytes_on_disk,
+            verdict=_verdict(self._vitals.cluster(is_tls(context))) if self._vitals is not None else None,
         )
 
     async def list_members(
@@ -153,12 +155,7 @@ class ClusterService:
         self, _request: cluster_pb2.TakeSnapshotRequest, _context: CallContext
     ) -> cluster_pb2.TakeSnapshotResponse:
         """Write a snapshot here."""
-        self._node()
-        written: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
-        self._service.this_node.save().then(lambda reply: None if written.done() else written.set_result(reply))
-        reply = await written
-        if isinstance(reply, ErrorReply):
-            raise reply.cause
+        await self._service.this_node.take_snapshot()
         snapshots = self._service.this_node.snapshots
         return cluster_pb2.TakeSnapshotResponse(
             header=self._header(), last_index=snapshots.taken_index, bytes=snapshots.last_bytes
@@ -210,6 +207,29 @@ class ClusterService:
             for name, peer in sorted(progress.items())
             if name != self._members.name
         ]
+
+
+def _verdict(state: ClusterState) -> cluster_pb2.Verdict:
+    alarms = [
+        cluster_pb2.Alarm(
+            kind=alarm.kind,
+            node=alarm.node,
+            level=alarm.level,
+            title=alarm.title,
+            text=alarm.text,
+            commands=alarm.commands,
+            since_seconds=alarm.since,
+        )
+        for alarm in state.alarms
+    ]
+    return cluster_pb2.Verdict(
+        state=state.state,
+        headline=state.headline,
+        spare=state.spare,
+        speed=state.speed,
+        may_fail=state.may_fail,
+        alarms=alarms,
+    )
 
 
 def _checked_name(name: str) -> str:

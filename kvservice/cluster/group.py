@@ -291,7 +291,8 @@ class Group:
         self._service.divergence.compare_again()
         newest = machine.digests.checkpoint()
         # Without one too: it is all that nodes which follow hear of each other (kvservice/cluster/hearing).
-        self._peers.peers.send_digest(StateDigest(*newest) if newest is not None else NO_DIGEST)
+        digest = StateDigest(*newest) if newest is not None else NO_DIGEST
+        self._peers.peers.send_digest(digest._replace(report=self._peers.own_report()))
 
     async def _ask_whether_removed(self) -> None:
         is_removed = await self._peers.is_removed()
@@ -303,6 +304,7 @@ class Group:
         if peer in self._members:
             self._peers.hearing.told(peer, digest.covered_index)
             self._service.divergence.heard(peer, digest.covered_index, digest.digest)
+            self._peers.on_report(peer, digest.report)
 
     def _configuration_changed(self, configuration: Configuration) -> None:
         self._peers.configuration_changed(configuration, self._service.machine.index)

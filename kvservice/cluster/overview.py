@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 import grpc
@@ -46,6 +47,19 @@ class Overview(NamedTuple):
     peers: dict[str, Any]
     """By name, how the leader sees the others."""
     problems: list[str]
+    verdict: cluster_pb2.Verdict | None = None
+    """The leader's, or that of another member; None if all that answer run a version that has none."""
+
+    def verdict_lines(self) -> list[str]:
+        """Return the verdict and the alarms, to be printed below the table."""
+        if self.verdict is None:
+            return []
+        lines = ["", f"{self.verdict.headline}. {self.verdict.spare} {self.verdict.speed}".rstrip()]
+        for alarm in self.verdict.alarms:
+            since = datetime.fromtimestamp(alarm.since_seconds, UTC)
+            lines += ["", f"{alarm.title} (since {since:%Y-%m-%d %H:%M:%S} UTC)", f"  {alarm.text}"]
+            lines += [f"    {command}" for command in alarm.commands]
+        return lines
 
     def rows(self) -> list[tuple[str, ...]]:
         """Return the cells of the table, one row a node."""
@@ -87,6 +101,7 @@ class Overview(NamedTuple):
             "leader": self.leader,
             "problems": self.problems,
             "nodes": [self._node_json(name) for name in self.nodes],
+            "verdict": _verdict_json(self.verdict) if self.verdict is not None else None,
         }
 
     def _node_json(self, name: str) -> dict[str, Any]:
@@ -105,6 +120,17 @@ class Overview(NamedTuple):
             found |= {"state": cluster_pb2.PeerState.Name(peer.state).removeprefix("PEER_STATE_").lower()}
             found |= {"digest": digest_name(peer.digest), "digest_index": peer.digest_index}
         return found
+
+
+def _verdict_json(verdict: cluster_pb2.Verdict) -> dict[str, Any]:
+    alarms = [
+        {key: getattr(alarm, key) for key in ("kind", "node", "level", "title", "text")}
+        | {"commands": list(alarm.commands), "since": alarm.since_seconds}
+        for alarm in verdict.alarms
+    ]
+    return {key: getattr(verdict, key) for key in ("state", "headline", "spare", "speed", "may_fail")} | {
+        "alarms": alarms
+    }
 
 
 def role_name(role: Any) -> str:
@@ -134,7 +160,8 @@ def overview(client: ClusterClient, endpoints: Sequence[str]) -> Overview:
     leading = [state for state in states if state.role == cluster_pb2.ROLE_LEADER]
     latest = max(leading, key=lambda state: int(state.term), default=None)
     peers = {peer.name: peer for peer in latest.peers} if latest is not None else {}
-    seen = Overview(first.cluster_id, latest.node if latest is not None else "", nodes, members, peers, [])
+    verdict = next((state.verdict for state in (latest or first, *states) if state.HasField("verdict")), None)
+    seen = Overview(first.cluster_id, latest.node if latest is not None else "", nodes, members, peers, [], verdict)
     seen.problems.extend(_problems(seen))
     return seen
 

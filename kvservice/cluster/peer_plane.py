@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 import grpc
 
-from kvservice.cluster.addresses import advertised, can_be_dialed
+from kvservice.cluster.addresses import ClientPorts, can_be_dialed, own_addresses
 from kvservice.cluster.admin import Administration
 from kvservice.cluster.bootstrap import ASK_SECONDS, Newcomer, answer_of
 from kvservice.cluster.charter import Charter
@@ -29,7 +29,7 @@ from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
 from kvservice.security.certificates import peer_tls
 from kvservice.settings.config import Config
-from kvservice.settings.values import HostPort, parse_member_name, parse_reachable_address
+from kvservice.settings.values import parse_member_name, parse_reachable_address
 from kvservice.sockets.listening import grpc_addresses
 from persistence.disk import Disk
 from redan.raft.v1 import raft_pb2
@@ -89,6 +89,9 @@ class PeerPlane:
         """Told what a node says of itself, whenever a stream from or to it begins."""
         self.on_useless_snapshot: Callable[[Path | None, str], None] = lambda _path, _reason: None
         """Told which snapshot is damaged and how, or with None that there is none for a peer that needs one."""
+        self.own_report: Callable[[], bytes] = bytes
+        """Returns what this node tells the others about its health, once a second (kvservice/vitals)."""
+        self.on_report: Callable[[str, bytes], None] = lambda _member, _report: None
         options = PeerOptions(snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second)
         tls = peer_tls(config)
         self.identity = NodeIdentity(
@@ -124,27 +127,23 @@ class PeerPlane:
 
     # -- life ---------------------------------------------------------------------------------------------------------
 
-    async def start(self, resp: HostPort, grpc_address: HostPort) -> None:
+    async def start(self, ports: ClientPorts) -> None:
         """Bind and answer Introduce; the other planes are bound there. Raises OSError."""
         # Before anybody can ask, and once more when the system has chosen a port.
-        self._advertise(resp, grpc_address)
+        self._advertise(ports)
         await self._server.start(await grpc_addresses("peer_addr", self._config.peer_addr))
-        self._advertise(resp, grpc_address)
+        self._advertise(ports)
         log.info(Event.LISTENING, plane="peer", address=self._server.address)
 
-    def _advertise(self, resp: HostPort, grpc_address: HostPort) -> None:
+    def _advertise(self, ports: ClientPorts) -> None:
         """Settle where this node says it is reached."""
         config = self._config
         listed = {member.name: str(member.address) for member in config.initial_cluster}
         peer = str(config.advertise_peer_addr or listed.get(config.name) or self._server.address)
-        own = Addresses(
-            peer,
-            str(advertised(config.advertise_resp_addr, resp, peer)),
-            str(advertised(config.advertise_grpc_addr, grpc_address, peer)),
-        )
-        self._members.own = own
+        own = self._members.own = own_addresses(config, ports, peer)
         identity = self.identity
-        identity.peer_address, identity.resp_address, identity.grpc_address = own
+        identity.peer_address, identity.resp_address, identity.grpc_address = own.peer, own.resp, own.grpc
+        identity.resp_tls_address, identity.grpc_tls_address = own.resp_tls, own.grpc_tls
         if not can_be_dialed(own.peer):
             identity.peer_address = ""
         addresses = listed or {config.name: own.peer}
@@ -357,5 +356,11 @@ class PeerPlane:
                 self.on_met(introduction)
 
     def _meet(self, introduction: Introduction) -> None:
-        addresses = Addresses(introduction.peer_address, introduction.resp_address, introduction.grpc_address)
+        addresses = Addresses(
+            introduction.peer_address,
+            introduction.resp_address,
+            introduction.grpc_address,
+            introduction.resp_tls_address,
+            introduction.grpc_tls_address,
+        )
         self._members.met(introduction.name, addresses)

@@ -10,11 +10,12 @@ Leaves to the caller: putting the real parts in place once they exist (cluster/g
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from secrets import token_hex
 from time import monotonic, time
 
-from kvservice.errors import ShuttingDown
+from kvservice.errors import Loading, ShuttingDown
 from kvservice.keyspace.cluster_settings import ClusterSettings
 from kvservice.keyspace.users import UserTable
 from kvservice.node_commands.client_line import describe
@@ -29,7 +30,7 @@ from kvservice.node_commands.ports import (
 from kvservice.node_commands.rights import Rights
 from kvservice.node_commands.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
-from kvservice.protocol.reply import ErrorReply, Pending
+from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import CommandTable
 from kvservice.security.client_tls import ClientTls
@@ -116,6 +117,16 @@ class ThisNode:
     def timed_clients(self) -> int:
         """Callers that wait with a limit to their wait."""
         return sum(session.awaited is not None and session.awaited.is_timed for session in self.sessions.values())
+
+    async def take_snapshot(self) -> None:
+        """Write a snapshot and wait until it is on disk. Raises RedanError."""
+        if isinstance(self.consensus, StartingNode):
+            raise Loading
+        written: asyncio.Future[Reply] = asyncio.get_running_loop().create_future()
+        self.save().then(lambda reply: None if written.done() else written.set_result(reply))
+        reply = await written
+        if isinstance(reply, ErrorReply):
+            raise reply.cause
 
     def end_waits(self) -> None:
         """Answer whoever still waits, but for those that asked for the stop: they see the connection end."""

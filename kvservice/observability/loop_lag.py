@@ -26,6 +26,7 @@ class LoopLag:
     def __init__(self) -> None:
         self.histogram = new_histogram()
         self.total_seconds = 0.0
+        self._longest_seconds = 0.0
         self._timer: asyncio.TimerHandle | None = None
         self._due = 0.0
 
@@ -47,9 +48,15 @@ class LoopLag:
         self.note(max(0.0, perf_counter() - self._due))
         self._schedule(loop)
 
+    def take_longest_seconds(self) -> float:
+        """Return the longest delay since the last call; for one reader."""
+        longest, self._longest_seconds = self._longest_seconds, 0.0
+        return longest
+
     def note(self, late_seconds: float) -> None:
         """Take how late a timer of this loop came, whoever has set it."""
         self.histogram[bucket_of(int(late_seconds * 1e6))] += 1
         self.total_seconds += late_seconds
+        self._longest_seconds = max(self._longest_seconds, late_seconds)
         if late_seconds >= STALL_SECONDS:
             _log.warning(Event.EVENT_LOOP_STALLED, stalled_seconds=round(late_seconds, 3))

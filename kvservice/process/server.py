@@ -24,6 +24,7 @@ from typing import Final
 
 import uvloop
 
+from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.group import Group
 from kvservice.cluster.members import Addresses, Members
@@ -36,6 +37,7 @@ from kvservice.gateway.listener import Listener
 from kvservice.keyspace.database import TooFewDatabases
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.reaper import LongValues, has_waste, reap_slice
+from kvservice.node_commands.acl_file import BadUserFile
 from kvservice.node_commands.registry import TABLE
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
@@ -46,9 +48,12 @@ from kvservice.process import gc_policy, systemd
 from kvservice.process.defects import watch_loop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.planes import Planes
+from kvservice.process.user_files import UserFiles
 from kvservice.protocol.table import Command
 from kvservice.security.client_tls import client_tls
 from kvservice.settings.config import Config
+from kvservice.vitals.metrics import VitalsMetrics
+from kvservice.vitals.monitor import Vitals
 from persistence.compiled import twin
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, Disk, RealDisk
@@ -84,6 +89,9 @@ def run(config: Config) -> int:
         return EXIT_USAGE
     except BootstrapRefused as error:
         log.error(Event.CLUSTER_REFUSED, error=str(error))
+        return EXIT_USAGE
+    except BadUserFile as error:
+        log.error(Event.USERS_NOT_LOADED, error=str(error))
         return EXIT_USAGE
     except OSError as error:
         log.error(Event.LISTEN_FAILED, error=str(error))
@@ -147,11 +155,15 @@ class Server:
         self.housekeeping = Housekeeping(self.service, self.listener, loop)
         self.lag = LoopLag()
         self.members = Members(config.name, Addresses(""))
-        self.planes = Planes(self.service, self, self.members, self.lag)
         incarnation = directory.count_start(time_ns())
         self.service.watching.begin_life(config.name, incarnation)
         self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
         self.service.this_node.group = GroupView(self.service, self.members, self.peers.hearing)
+        vitals = Vitals(
+            self.service.this_node, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
+        )
+        self.planes = Planes(self.service, self, self.members, self.lag, vitals)
+        self.planes.registry.register(VitalsMetrics(vitals))
         self.stats.loop_counts = LoopMeter(loop).read
         self.stats.peer_traffic = self.peers.traffic
         self.group = Group(
@@ -166,19 +178,21 @@ class Server:
             crash_point=_crash_point(),
             on_failed=self._disk_failed,
         )
+        self.user_files = UserFiles(self.service, lambda: not self.reasons_not_ready())
 
     async def _bind(self) -> None:
+        self.user_files.start()
         address = self.config.resp_addr
         if (tls := client_tls(self.config)) is not None:
             self.service.this_node.client_tls = tls
             tls.on_taken = lambda file: log.info(Event.CERTIFICATE_TAKEN, file=file)
             tls.on_refused = lambda error: log.warning(Event.CERTIFICATE_REFUSED, error=error)
-            tls.on_ending = lambda days: log.warning(Event.CERTIFICATE_ENDS, days=days)
         port = await self.listener.start(address)
         address = address._replace(port=port)
         log.info(Event.LISTENING, plane="resp", address=str(address))
         await self.planes.start()
-        await self.peers.start(address, self.planes.grpc_address)
+        ports = ClientPorts(address, self.planes.grpc_address, self.listener.tls_address, self.planes.grpc_tls_address)
+        await self.peers.start(ports)
         self.lag.start()
 
     async def _has_recovered(self) -> bool:
@@ -204,6 +218,7 @@ class Server:
 
     async def _close_planes(self) -> None:
         """Close whatever listens; harmless where nothing does."""
+        self.user_files.stop()
         self.lag.stop()
         self.group.stop()
         await self.listener.stop()
@@ -227,7 +242,7 @@ class Server:
             self._tidy_orders,
         ]
         if self.service.this_node.client_tls is not None:
-            self.housekeeping.each_tick.append(self.service.this_node.client_tls.warn)
+            self.housekeeping.each_tick.append(self.service.this_node.client_tls.look)
         self.housekeeping.late = self.lag.note
         self.lag.stop()
         self.housekeeping.start()

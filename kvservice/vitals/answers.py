@@ -54,7 +54,7 @@ class Alarm(Struct, frozen=True):
     id: str
     """The section of docs/trouble.md that says more."""
     kind: str
-    """The label `alarm` of the metric redan_alarm."""
+    """The label `alarm` of the metric redan_alarms."""
     node: str
     """The member that it is about; empty if it is about the cluster."""
     level: Level
@@ -111,7 +111,7 @@ class Series(Struct, frozen=True):
 
 
 class History(Struct, frozen=True):
-    """The last hour. Sample n begins at start + n * step_s, and the last one is still growing."""
+    """The last hour. Sample n begins at start + n * step_s; the last one covers the last step_s seconds."""
 
     start: int
     step_s: int

@@ -30,7 +30,12 @@ class Node:
             _members={"n1", "n2"},
             _index_told=0,
             _service=SimpleNamespace(machine=machine, divergence=self.divergence),
-            _peers=SimpleNamespace(hearing=self.hearing, peers=SimpleNamespace(send_digest=self.sent.append)),
+            _peers=SimpleNamespace(
+                hearing=self.hearing,
+                own_report=bytes,
+                on_report=lambda *_: None,
+                peers=SimpleNamespace(send_digest=self.sent.append),
+            ),
         )
 
     def tell(self) -> StateDigest:

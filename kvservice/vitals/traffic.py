@@ -1,0 +1,105 @@
+"""Counts of commands and their latencies, which can be added up over nodes and over time.
+
+A command counts where it ran, so one that was forwarded to the leader counts once. Only commands on data count: PING
+and INFO do not. Commands that wait by design, such as BLPOP, have no latency here.
+
+Leaves to the caller: counting (observability/stats, which the compiled fronts feed as well).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from msgspec import Struct
+
+from kvservice.observability.latency_buckets import BUCKETS, percentiles_us
+from kvservice.observability.stats import Stats
+
+
+class Traffic(Struct, frozen=True, omit_defaults=True):
+    """What happened in some time. Histograms map the buckets of observability/latency_buckets to counts."""
+
+    reads: int = 0
+    writes: int = 0
+    evicted: int = 0
+    refused: int = 0
+    """Replies that said OOM."""
+    ran: dict[int, int] = {}
+    """Latencies at the node that ran the commands."""
+    forwarded: dict[int, int] = {}
+    """Latencies of forwarded commands at the node where they arrived."""
+
+
+NO_TRAFFIC: Final = Traffic()
+
+
+class Latency(NamedTuple):
+    """Percentiles of so many commands."""
+
+    commands: int
+    p50_ms: float
+    p99_ms: float
+
+
+def traffic_of(stats: Stats) -> Traffic:
+    """Return what a node has counted since its start, or since CONFIG RESETSTAT."""
+    rows = [(row, counts) for row, counts in stats.told() if row.needs_leader and row.counts_as is None]
+    timed = [counts for row, counts in rows if row.blocking is None]
+    forwarded = _summed(counts.forwarded_buckets for counts in timed if counts.forwarded)
+    return Traffic(
+        reads=sum(counts.calls - counts.forwarded for row, counts in rows if not row.is_write),
+        writes=sum(counts.calls - counts.forwarded for row, counts in rows if row.is_write),
+        evicted=stats.evicted_keys,
+        refused=stats.errors.get("OOM", 0),
+        ran=_less(_summed(counts.buckets for counts in timed), forwarded),
+        forwarded=forwarded,
+    )
+
+
+def growth(before: Traffic, now: Traffic) -> Traffic:
+    """Return what happened between two readings of one node. A count that was reset meanwhile adds nothing."""
+    return Traffic(
+        reads=max(0, now.reads - before.reads),
+        writes=max(0, now.writes - before.writes),
+        evicted=max(0, now.evicted - before.evicted),
+        refused=max(0, now.refused - before.refused),
+        ran=_less(now.ran, before.ran),
+        forwarded=_less(now.forwarded, before.forwarded),
+    )
+
+
+def combined(one: Traffic, other: Traffic) -> Traffic:
+    """Return the sum."""
+    return Traffic(
+        reads=one.reads + other.reads,
+        writes=one.writes + other.writes,
+        evicted=one.evicted + other.evicted,
+        refused=one.refused + other.refused,
+        ran=dict(Counter(one.ran) + Counter(other.ran)),
+        forwarded=dict(Counter(one.forwarded) + Counter(other.forwarded)),
+    )
+
+
+def latency_of(traffic: Traffic) -> Latency | None:
+    """Return the latency that the clients of all nodes saw; None without commands.
+
+    A forwarded command is in both histograms, and its client saw the longer time. The leader does not note which of its
+    latencies those were, so its histogram is scaled down to the share of the other commands.
+    """
+    ran, forwarded = sum(traffic.ran.values()), sum(traffic.forwarded.values())
+    if not ran and not forwarded:
+        return None
+    direct, scale = max(0, ran - forwarded), max(1, ran)
+    weights = [traffic.ran.get(at, 0) * direct + traffic.forwarded.get(at, 0) * scale for at in range(BUCKETS)]
+    p50_us, p99_us = percentiles_us(weights, (50, 99))
+    return Latency(direct + forwarded, p50_us / 1000, p99_us / 1000)
+
+
+def _summed(histograms: Iterable[list[int]]) -> dict[int, int]:
+    return {at: count for at, count in enumerate(map(sum, zip(*histograms, strict=True))) if count}
+
+
+def _less(histogram: dict[int, int], part: dict[int, int]) -> dict[int, int]:
+    return {at: left for at, count in histogram.items() if (left := count - part.get(at, 0)) > 0}
