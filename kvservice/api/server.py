@@ -1,4 +1,4 @@
-"""The gRPC server of clients: key-value, cluster, health and reflection services on one port.
+"""The gRPC server of clients: key-value, cluster, backup, migration, health and reflection services on one port.
 
 The compiled front serves them (api/front_server), and grpc.aio where that was not built or is not wanted. Then it takes
 several servers of grpc.aio, which share the port. One of them takes one call, or one new stream, a
@@ -20,7 +20,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from functools import cache, partial
 from operator import attrgetter
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, text_format
@@ -28,6 +28,8 @@ from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
 from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[import-untyped]
 
+from kvservice.api import migration
+from kvservice.api.backup import BackupService
 from kvservice.api.callers import guarded
 from kvservice.api.calls import AnyMethod, Gate, bidirectional, server_streaming, unary
 from kvservice.api.cluster import ClusterService
@@ -54,9 +56,13 @@ from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound, grpc_addresses
 from kvservice.sockets.open_files import grpc_connections_max
+from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from replication.peer_server import open_port
+
+if TYPE_CHECKING:
+    from kvservice.vitals.monitor import Vitals
 
 SERVERS: Final = 32
 """That share the port; the kernel gives each its part of the connections."""
@@ -92,15 +98,18 @@ def options(config: Config, connections_max: int) -> list[tuple[str, int]]:
 class ApiServer:
     """The server and its services."""
 
-    def __init__(self, service: Service, health: NodeHealth, members: Members) -> None:
+    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None = None) -> None:
         self.address: HostPort = service.config.grpc_addr
         """Where it listens; the port is the true one once it has started."""
+        self.tls_address: HostPort | None = None
+        """Where it listens with TLS, once it has started."""
         self.gate = Gate(service.config, service.this_node.rights, _log_defect)
         """Counts of calls, by method."""
         self._service = service
         self._node_health = health
         self._health = HealthService(health, lambda: service.node.is_leader)
         self._members = members
+        self._vitals = vitals
         self._servers: list[grpc.aio.Server | FrontServer] = []
         self._edge: Edge | None = None
         self._turn: Turn | None = None
@@ -112,7 +121,7 @@ class ApiServer:
         edge = self._edge = Edge(self._service, self._members, loop)
         key_value = KeyValueService(edge, self.gate, loop)
         watching = Watching(edge, loop)
-        cluster = ClusterService(self._service, self._node_health, self._members)
+        cluster = ClusterService(self._service, self._node_health, self._members, self._vitals)
 
         def register(server: grpc.aio.Server) -> None:
             self._register_all(server, edge, key_value, watching, cluster)
@@ -127,8 +136,14 @@ class ApiServer:
             def opener(server: grpc.aio.Server) -> Callable[[str], int]:
                 return partial(server.add_secure_port, server_credentials=tls.credentials())
 
-            port = await self._start_servers(register, "grpc_tls_addr", opener)
-            log.info(Event.LISTENING, plane="grpc_tls", address=str(config.grpc_tls_addr._replace(port=port)))
+            if isinstance(front := self._servers[0], FrontServer):
+                listeners = await bound("grpc_tls_addr", config.grpc_tls_addr)
+                front.start_tls(listeners, tls)
+                port = listeners[0].getsockname()[1]
+            else:
+                port = await self._start_servers(register, "grpc_tls_addr", opener)
+            self.tls_address = config.grpc_tls_addr._replace(port=port)
+            log.info(Event.LISTENING, plane="grpc_tls", address=str(self.tls_address))
 
     async def _start_front(self, register: Callable[[grpc.aio.Server], None]) -> int:
         """Serve by the compiled front; return the port."""
@@ -162,7 +177,8 @@ class ApiServer:
         config = self._service.config
         address: HostPort = getattr(config, setting)
         addresses = await grpc_addresses(setting, address)
-        connections_max = grpc_connections_max()
+        # The plain port and the TLS port share the open files.
+        connections_max = max(1, grpc_connections_max() // (1 if config.grpc_tls_addr is None else 2))
         servers = min(SERVERS, max(1, connections_max // CONNECTIONS_A_SERVER))
         port = address.port
         for _ in range(servers):
@@ -197,6 +213,12 @@ class ApiServer:
                 cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
                 _cluster_calls(self.gate, cluster, self._service),
             ),
+            _register(
+                server,
+                backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
+                _backup_calls(self.gate, BackupService(edge)),
+            ),
+            _register(server, migration.SERVICE, migration.migration_calls(self.gate, edge)),
         ]
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)
@@ -297,6 +319,16 @@ def _cluster_calls(gate: Gate, service: ClusterService, node: Service) -> Mappin
     return {
         name: lambda method, call=call: unary(gate, method, guarded(node, method.name, call))
         for name, call in calls.items()
+    }
+
+
+def _backup_calls(gate: Gate, service: BackupService) -> Mapping[str, Any]:
+    """Return what makes the handler of each method of BackupService."""
+    return {
+        "BeginBackup": lambda method: unary(gate, method, service.begin_backup),
+        "ReadSnapshot": lambda method: server_streaming(gate, method, service.read_snapshot),
+        "ReadLog": lambda method: server_streaming(gate, method, service.read_log),
+        "RecordBackup": lambda method: unary(gate, method, service.record_backup),
     }
 
 

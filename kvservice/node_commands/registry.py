@@ -14,6 +14,7 @@ from kvservice.commands import (
     dump,
     expire,
     functions,
+    importing,
     key_ranges,
     keys,
     leases,
@@ -96,6 +97,7 @@ TABLE.add_internal(txn.rows(TABLE))
 TABLE.add_internal(waiting.rows(TABLE))
 TABLE.add_internal(scripts.INTERNAL + functions.INTERNAL + pubsub.INTERNAL)
 TABLE.add_internal(levels.ROWS)
+TABLE.add_internal(importing.ROWS)
 TABLE.add_internal(settings.ROWS + users.ROWS + backups.ROWS)
 TABLE.add_internal(debug_reads.ROWS)
 TABLE.add_internal(cluster_reads.ROWS)

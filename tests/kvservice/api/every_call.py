@@ -11,12 +11,14 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
+from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 
 SERVICES: Final = (
     kv_pb2.DESCRIPTOR.services_by_name["KVService"],
     cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
+    backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
 )
 METHODS: Final[dict[str, MethodDescriptor]] = {
     method.name: method for service in SERVICES for method in service.methods
@@ -86,6 +88,10 @@ RIGHT: Final[dict[str, Message]] = {
     "PromoteMember": cluster_pb2.PromoteMemberRequest(name="n2"),
     "RemoveMember": cluster_pb2.RemoveMemberRequest(name="n2"),
     "TransferLeadership": cluster_pb2.TransferLeadershipRequest(name="n2"),
+    "BeginBackup": backup_pb2.BeginBackupRequest(),
+    "ReadSnapshot": backup_pb2.ReadSnapshotRequest(),
+    "ReadLog": backup_pb2.ReadLogRequest(first_index=1),
+    "RecordBackup": backup_pb2.RecordBackupRequest(target="/backups"),
 }
 """By the name of the call."""
 

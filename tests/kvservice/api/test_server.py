@@ -29,8 +29,10 @@ SERVICES = [
     "grpc.health.v1.Health",
     "grpc.reflection.v1.ServerReflection",
     "grpc.reflection.v1alpha.ServerReflection",
+    "redan.backup.v1.BackupService",
     "redan.cluster.v1.ClusterService",
     "redan.kv.v1.KVService",
+    "redan.migration.v1.MigrationService",
 ]
 BUF = shutil.which("buf") or shutil.which("buf", path=str(Path(sys.executable).parent))
 needs_buf = pytest.mark.skipif(BUF is None, reason="buf is not installed")

@@ -45,7 +45,7 @@ def _token(version: int, size: int = 13) -> str:
 
 ANY: Final = (
     "batch_id count delta force highest if_all_absent if_absent if_present keep_ttl keys_only offset persist rank "
-    "return_previous reverse stop with_attached with_previous with_values"
+    "return_previous reverse stop with_attached with_previous with_values resume snapshot_index size_bytes log_index"
 )
 """Fields whose every value is right by itself."""
 BY_NAME: Final[dict[str, list[tuple[object, str]]]] = {
@@ -113,6 +113,9 @@ BY_TYPE: Final[dict[str, list[tuple[object, str]]]] = {
 }
 """The same by the type of the field; the name follows that of the field."""
 BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
+    ("ReadSnapshot", "offset"): [(1, "offset")],
+    ("ReadLog", "first_index"): [(0, "first_index")],
+    ("RecordBackup", "target"): [("", "target"), ("a\nb", "target"), ("a" * 1025, "target")],
     ("AddMember", "name"): [("", "name"), ("a b", "name")],
     ("AddMember", "peer_address"): [("", "peer_address"), ("host:99999", "peer_address")],
     ("PromoteMember", "name"): [("", "name")],
@@ -162,6 +165,8 @@ NEEDED: Final = {
     "lease_id": "LeaseKeepAlive LeaseRevoke LeaseGet",
     "name": "Lock Unlock LockGet PromoteMember RemoveMember",
     "peer_address": "AddMember",
+    "first_index": "ReadLog",
+    "target": "RecordBackup",
 }
 """What a request without any field is refused for; the other calls take it, as an empty key is a key like others."""
 
