@@ -56,9 +56,13 @@ SHARED_NAMES = {
 # The rooms of kvservice from top to bottom: each uses those below it. The forwarding room has the leader's side.
 ROOMS = (
     "cli",
+    "migration",
     "process",
+    "web",
     "api",
+    "backup",
     "simulation",
+    "vitals",
     "cluster",
     "forwarding",
     "gateway",

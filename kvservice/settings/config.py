@@ -25,7 +25,9 @@ from kvservice.settings.values import (
     ClusterMember,
     HostPort,
     parse_addresses,
+    parse_host_names,
     parse_integer,
+    parse_label,
     parse_listening,
     parse_member_name,
     parse_members,
@@ -49,6 +51,8 @@ Listening = Annotated[HostPort, PlainValidator(parse_listening)]
 OptionalListening = Annotated[HostPort | None, PlainValidator(parse_optional_listening)]
 OptionalAddress = Annotated[HostPort | None, PlainValidator(parse_optional_address)]
 Addresses = Annotated[tuple[HostPort, ...], PlainValidator(parse_addresses)]
+HostNames = Annotated[tuple[str, ...], PlainValidator(parse_host_names)]
+Label = Annotated[str, PlainValidator(parse_label)]
 OptionalFile = Annotated[Path | None, PlainValidator(parse_optional_file)]
 Permissions = Annotated[str, PlainValidator(parse_permissions)]
 Size = Annotated[int, BeforeValidator(parse_size)]
@@ -132,9 +136,11 @@ class Config(BaseModel):
     unixsocketperm: Permissions = _node("0", "Permissions of that socket; 0 = as the umask says.")
     grpc_addr: Listening = _node(HostPort("127.0.0.1", 7400), "Where gRPC clients connect.")
     peer_addr: Listening = _node(HostPort("127.0.0.1", 7401), "Where the other nodes connect; never for clients.")
-    admin_addr: Listening = _node(HostPort("127.0.0.1", 7402), "Where /metrics, /livez, /readyz and /startupz answer.")
+    admin_addr: Listening = _node(HostPort("127.0.0.1", 7402), "Where console, HTTP API, metrics and probes answer.")
+    admin_hosts: HostNames = _node((), "Host names under which console and HTTP API answer, besides localhost.")
     resp_tls_addr: OptionalListening = _node(None, "Where Redis clients connect by TLS, beside resp_addr.")
     grpc_tls_addr: OptionalListening = _node(None, "Where gRPC clients connect by TLS, beside grpc_addr.")
+    admin_tls_addr: OptionalListening = _node(None, "Where the admin port answers by TLS, beside admin_addr.")
     tls_cert: OptionalFile = _node(None, "Certificate (PEM) of this node for clients; with tls_key.")
     tls_key: OptionalFile = _node(None, "Private key (PEM) of that certificate.")
     tls_ca: OptionalFile = _node(None, "Authorities (PEM) that certificates of clients are checked against.")
@@ -166,11 +172,12 @@ class Config(BaseModel):
         le=3600,
     )
 
-    cluster_enabled: bool = _node(
+    cluster_enabled: Switch = _node(
         False,
         "Whether a node that is alone answers clients as a cluster does, so that they need no other settings than for "
         "several members. Those always do.",
     )
+    cluster_name: Label = _cluster("", "Name of the cluster that the console shows; the same on each node.")
     initial_cluster: Members = _cluster(
         (),
         "Members of a new cluster, this node among them, as name=host:port,… with their peer addresses; the same on "
@@ -191,6 +198,10 @@ class Config(BaseModel):
     advertise_grpc_addr: OptionalAddress = _cluster(
         None, "Where gRPC clients reach this node, if that is not grpc_addr; `redan ctl` follows it to the leader."
     )
+    advertise_resp_tls_addr: OptionalAddress = _cluster(
+        None, "Where Redis clients reach this node by TLS, if not at its advertised host and the port of resp_tls_addr."
+    )
+    advertise_grpc_tls_addr: OptionalAddress = _cluster(None, "The same for gRPC clients and grpc_tls_addr.")
     heartbeat_interval_ms: Whole = _cluster(
         100, "Time between two signs of life of the leader.", unit="milliseconds", ge=10, le=10_000
     )
@@ -305,6 +316,10 @@ class Config(BaseModel):
         le=2**31 - 1,
     )  # fmt: skip
     requirepass: Secret = _clients("", "Password that clients must give; empty = none.", mutable=True, secret=True)
+    aclfile: OptionalFile = _clients(
+        None, "Users, as in Redis's aclfile; the same on each node. They replace those of the cluster whenever the "
+        "file changes, and at ACL LOAD.",
+    )  # fmt: skip
     protected_mode: Switch = _clients(
         True, "Whether only callers on this machine are served while there is no password.", mutable=True
     )
@@ -393,8 +408,8 @@ class Config(BaseModel):
     def _check_client_tls(self) -> None:
         if (self.tls_cert is None) != (self.tls_key is None):
             raise ValueError("tls_cert and tls_key are set together, or none of them")
-        if (self.resp_tls_addr is not None or self.grpc_tls_addr is not None) and self.tls_cert is None:
-            raise ValueError("resp_tls_addr and grpc_tls_addr need tls_cert and tls_key")
+        if (self.resp_tls_addr or self.grpc_tls_addr or self.admin_tls_addr) and self.tls_cert is None:
+            raise ValueError("resp_tls_addr, grpc_tls_addr and admin_tls_addr need tls_cert and tls_key")
         if self.tls_cert is not None and self.tls_auth_clients == "yes" and self.tls_ca is None:
             raise ValueError(
                 "tls_auth_clients is yes, so clients have to show a certificate: name its authorities in tls_ca, "

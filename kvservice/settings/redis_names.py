@@ -99,6 +99,7 @@ _ROWS: Final = (
     RedisSetting("tls-key-file", "tls_key", lambda config: str(config.tls_key or "")),
     RedisSetting("tls-ca-cert-file", "tls_ca", lambda config: str(config.tls_ca or "")),
     _plain("tls-auth-clients"),
+    RedisSetting("aclfile", "aclfile", lambda config: str(config.aclfile or "")),
 )
 NO_NAMES: Final[Mapping[str, str]] = {}
 REDIS_SETTINGS: Final[Mapping[str, RedisSetting]] = {row.name: row for row in _ROWS}

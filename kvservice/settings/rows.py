@@ -12,17 +12,21 @@ from pydantic import BeforeValidator, PlainValidator
 from pydantic.fields import FieldInfo
 
 from kvservice.settings.values import (
+    LABEL_CHARACTERS_MAX,
     format_addresses,
     format_members,
     format_size,
     format_switch,
     parse_addresses,
+    parse_host_names,
     parse_integer,
+    parse_label,
     parse_listening,
     parse_member_name,
     parse_members,
     parse_optional_address,
     parse_optional_file,
+    parse_optional_listening,
     parse_permissions,
     parse_size,
     parse_switch,
@@ -93,12 +97,17 @@ class Setting(NamedTuple):
                 return format_members(value)
             case "addresses" if isinstance(value, tuple):
                 return format_addresses(value)
+            case "host names" if isinstance(value, tuple):
+                return ",".join(value)
         return "" if value is None else str(value)
 
 
 _ALLOWED_BY_KIND: Final[Mapping[str, str]] = {
     "switch": "yes or no",
     "listening": "host:port, or several with one port: host:port,host:port",
+    "optional listening": "host:port, several with one port, or nothing",
+    "host names": "name,…",
+    "label": f"one line of at most {LABEL_CHARACTERS_MAX} characters",
     "optional address": "host:port, or nothing",
     "addresses": "host:port,…",
     "members": "name=host:port,…",
@@ -119,6 +128,9 @@ def _kind_of(annotation: object, parser: object) -> str:
         parse_integer: "whole",
         parse_switch: "switch",
         parse_listening: "listening",
+        parse_optional_listening: "optional listening",
+        parse_host_names: "host names",
+        parse_label: "label",
         parse_optional_address: "optional address",
         parse_addresses: "addresses",
         parse_optional_file: "file",

@@ -23,6 +23,7 @@ SIZE_UNITS = {
     "g": 1000**3,
     "gb": 1024**3,
 }
+LABEL_CHARACTERS_MAX = 100
 _SIZE = re.compile(r"([0-9]{1,19})([a-z]*)")
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}")
 _TRUE = frozenset({"yes", "true", "on", "1"})
@@ -180,6 +181,23 @@ def parse_addresses(value: object) -> tuple[HostPort, ...]:
 def format_addresses(addresses: tuple[HostPort, ...]) -> str:
     """Write addresses as `parse_addresses` reads them."""
     return ",".join(map(str, addresses))
+
+
+def parse_host_names(value: object) -> tuple[str, ...]:
+    """Read name,… in lower case; what stands twice counts once."""
+    parts = value if isinstance(value, (tuple, list)) else str(value).split(",")
+    names = [name for part in parts if (name := str(part).strip().lower().removesuffix("."))]
+    if not all(map(_HOST_NAME.fullmatch, names)):
+        raise ValueError("not a list of host names; write name,name without a scheme or a port")
+    return tuple(dict.fromkeys(names))
+
+
+def parse_label(value: object) -> str:
+    """Read a short text that is shown to people."""
+    text = str(value).strip()
+    if len(text) > LABEL_CHARACTERS_MAX or not text.isprintable():
+        raise ValueError(f"not a label; write one line of at most {LABEL_CHARACTERS_MAX} characters")
+    return text
 
 
 def parse_optional_file(value: object) -> Path | None:
