@@ -1,8 +1,8 @@
 """Redan beside redis-server: everything that the targets speak of, in one run.
 
 Usage: python -m bench [--rounds N] [--seconds S] [--only SECTION …] [--quick]. A full run takes 10 to 15 minutes.
-Sections: throughput, limits (of memory), commands, feeds, transactions, flood, connections, million (memory, stall,
-start-up), grpc.
+Sections: throughput, limits (of memory), tls, commands, feeds, transactions, flood, connections, million (memory,
+stall, start-up), grpc.
 
 Guarantees: the two servers alternate in every round, and who goes first alternates too; figures are medians of the
 rounds. The result goes to bench/results/compare.json (--quick: bench/results/quick/), sections that were not run stay
@@ -31,11 +31,13 @@ from bench.million import MillionPlan, measure_million
 from bench.report import QUICK_RESULTS, RESULTS, environment, write
 from bench.servers import allow_many_connections
 from bench.throughput import Plan, measure_connections, measure_limits, measure_throughput
+from bench.tls import measure_tls
 from bench.transactions import measure_transactions
 
 SECTIONS: Final = (
     "throughput",
     "limits",
+    "tls",
     "commands",
     "feeds",
     "transactions",
@@ -47,6 +49,7 @@ SECTIONS: Final = (
 TITLES: Final = {
     "throughput": "50 clients, 100,000 random keys, values of 64 bytes",
     "limits": "50 clients, with a limit of memory",
+    "tls": "50 clients, TLS on both sides",
     "commands": "Other commands, 50 clients, values of 3 bytes",
     "feeds": "Messages and streams, 50 clients",
     "transactions": "Transactions and scripts, 50 clients",
@@ -85,6 +88,8 @@ def measure(section: str, options: argparse.Namespace, say: Callable[[str], None
             measure_throughput(plan, figures, say)
         case "limits":
             measure_limits(Plan(rounds, seconds, keys=2000) if quick else Plan(rounds, seconds), figures, say)
+        case "tls":
+            measure_tls(rounds, seconds, 2000 if quick else KEYS, figures, say)
         case "commands":
             measure_default_set(rounds, seconds, figures, say)
         case "feeds":

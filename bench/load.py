@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import subprocess
+from collections.abc import Sequence
 from typing import Final, Literal, NamedTuple
 
 Command = Literal[
@@ -41,9 +42,10 @@ def run_load(
     clients: int = 50,
     keys: int = KEYS,
     value_bytes: int = VALUE_BYTES,
+    options: Sequence[str] = (),
 ) -> Load:
     """Run one load; raises RuntimeError with the output if it cannot be read."""
-    line = ["redis-benchmark", "-h", "127.0.0.1", "-p", str(port), "-t", command, "--precision", "3"]
+    line = ["redis-benchmark", "-h", "127.0.0.1", "-p", str(port), "-t", command, "--precision", "3", *options]
     line += ["-n", str(requests), "-P", str(pipeline), "-c", str(clients), "-r", str(keys), "-d", str(value_bytes)]
     ran = subprocess.run(line, capture_output=True, text=True, check=False, timeout=RUN_SECONDS_MAX)
     return read_output(ran.stdout, ran.stderr)

@@ -22,7 +22,7 @@ from zlib import MAX_WBITS, decompressobj
 from zlib import error as ZlibError
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.errno cimport EAGAIN, EINTR, errno
+from libc.errno cimport errno
 from libc.stdint cimport int32_t, uint8_t, uint32_t
 from libc.stdlib cimport free, realloc
 from libc.string cimport memcmp, memcpy, memmove
@@ -44,11 +44,11 @@ cdef extern from "<sys/epoll.h>" nogil:
         EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, EPOLLIN, EPOLLOUT
 
 cdef extern from "<sys/socket.h>" nogil:
-    ssize_t recv(int descriptor, void* buffer, size_t size, int flags)
-    ssize_t send(int descriptor, const void* buffer, size_t size, int flags)
     int shutdown(int descriptor, int how)
     enum:
-        MSG_NOSIGNAL, MSG_DONTWAIT, SHUT_WR
+        SHUT_WR
+
+include "../sockets/transfer.pxi"
 
 cdef extern from "<unistd.h>" nogil:
     int close(int descriptor)
@@ -95,6 +95,8 @@ cdef class Connection:
     cdef Front _front
     cdef readonly str peer
     """Its address, as gRPC writes it."""
+    cdef object _socket
+    cdef object _tls
     cdef int _descriptor
     cdef nghttp2_session* _session
     """NULL once nothing is said any more: what still comes is thrown away."""
@@ -131,9 +133,9 @@ cdef class Connection:
     cdef Py_ssize_t _read(self) except -1:
         """Take a slice of what has arrived; return how much that was."""
         cdef size_t ready = len(self._front._ready)
-        cdef ssize_t size = recv(self._descriptor, _received, self._slice, MSG_DONTWAIT)
+        cdef ssize_t size = receive(self._descriptor, self._tls, _received, self._slice)
         if size <= 0:
-            if size == 0 or (errno != EAGAIN and errno != EINTR):
+            if size != NOT_NOW:
                 self._close()
             return 0
         if self._session == NULL:
@@ -169,11 +171,9 @@ cdef class Connection:
             memcpy(self._out + self._size, part, size)
             self._size += size
         if self._size:
-            size = send(self._descriptor, self._out, self._size, MSG_NOSIGNAL | MSG_DONTWAIT)
-            if size < 0:
-                if errno != EAGAIN and errno != EINTR:
-                    return self._close()
-                size = 0
+            size = transmit(self._descriptor, self._tls, self._out, self._size)
+            if size == BROKEN:
+                return self._close()
             self._size -= size
             if self._size:
                 memmove(self._out, self._out + size, self._size)
@@ -214,7 +214,7 @@ cdef class Connection:
     cdef int _close(self) except -1:
         if self._descriptor >= 0:
             self._end_calls()
-            close(self._descriptor)
+            close_socket(self._socket)
             self._descriptor = -1
             self._front._connections.discard(self)
             if not self._front._connections and self._front.on_empty is not None:
@@ -297,19 +297,20 @@ cdef class Front:
         """Bytes of requests that nobody has taken yet."""
         return self._held_bytes
 
-    def add(self, descriptor: int, peer: str) -> None:
-        """Take over a connected socket that does not block, from whoever has detached it."""
+    def add(self, connected, peer: str) -> None:
+        """Take over a connected socket that does not block and has finished its handshake, if it has TLS."""
         cdef Connection connection = Connection.__new__(Connection)
         cdef epoll_event event
         cdef nghttp2_settings_entry[3] settings
-        connection._front, connection._descriptor, connection.peer = self, descriptor, peer
+        connection._front, connection._descriptor, connection.peer = self, connected.fileno(), peer
+        connection._socket, connection._tls = connected, connected if isinstance(connected, SSLSocket) else None
         connection._calls, connection._heard, connection._slice = set(), self._tick, SLICE_BYTES
         event.events, event.data.ptr = EPOLLIN, <void*>connection
         if (
             nghttp2_session_server_new2(&connection._session, _callbacks, <void*>connection, _option)
-            or epoll_ctl(self._epoll, EPOLL_CTL_ADD, descriptor, &event) < 0
+            or epoll_ctl(self._epoll, EPOLL_CTL_ADD, connection._descriptor, &event) < 0
         ):
-            close(descriptor)
+            connected.close()
             return
         self._connections.add(connection)
         settings[0].settings_id, settings[0].value = NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, STREAMS_MAX

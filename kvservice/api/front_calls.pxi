@@ -108,6 +108,11 @@ cdef class Call:
         """Address of the client, as gRPC writes it."""
         return self._connection.peer
 
+    @property
+    def is_tls(self) -> bool:
+        """Whether the client came by TLS."""
+        return self._connection._tls is not None
+
     def let_in(self, known) -> None:
         """Have ``sort_calls`` take calls of this client with the same `authorization`, as long as it is given the same."""
         self._connection._known = known

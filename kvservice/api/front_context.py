@@ -43,6 +43,10 @@ class Call(Protocol):
     def peer(self) -> str:
         """Address of the client."""
 
+    @property
+    def is_tls(self) -> bool:
+        """Whether the client came by TLS."""
+
     def let_in(self, known: object) -> None:
         """Remember that the client may call."""
 
@@ -151,6 +155,10 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         if call.authorization is not None:
             headers.append(("authorization", text_of(call.authorization)))
         return tuple(headers)
+
+    def auth_context(self) -> dict[str, list[bytes]]:
+        """Tell how the connection is secured."""
+        return {"transport_security_type": [b"ssl" if self._call.is_tls else b"insecure"]}
 
     def time_remaining(self) -> float | None:  # type: ignore[override]  # as grpc.aio does, and its stubs do not say
         """Return in how many seconds the client gives up; None if it does not."""

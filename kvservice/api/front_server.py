@@ -6,7 +6,7 @@ built or is not wanted, is grpc.aio itself (api/server).
 Guarantees: deadlines, cancellation and status reach servicers and clients as they do by grpc.aio. Connections are
 bounded: one more is closed at once. Who is told to go may finish: GOAWAY, some time for calls that run, and the status
 CANCELLED for those that take longer.
-Leaves to the caller: the sockets to listen at, limits (``front``), TLS.
+Leaves to the caller: the sockets to listen at, limits (``front``), certificates.
 """
 
 from __future__ import annotations
@@ -24,6 +24,8 @@ from kvservice.api.edge import SessionEnded
 from kvservice.api.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
 from kvservice.keyspace.machine import InternalError
 from kvservice.observability.logs import Event, Log
+from kvservice.security.client_tls import ClientTls
+from kvservice.security.handshakes import Handshakes, secured
 from persistence.compiled import load
 
 _front: Final[Any] = load("kvservice.api.front")
@@ -76,6 +78,7 @@ class FrontServer:
         self._methods: dict[bytes, Method] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._listeners: list[socket.socket] = []
+        self._handshakes: Handshakes | None = None
         self._loop = asyncio.get_running_loop()
         self._ticks: asyncio.TimerHandle | None = None
         self._is_flush_due = False
@@ -110,6 +113,20 @@ class FrontServer:
             self._loop.add_reader(listener, self._accept_all, listener)
         self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
 
+    def start_tls(self, listeners: list[socket.socket], tls: ClientTls) -> None:
+        """Serve by TLS too, at these bound sockets."""
+
+        async def secure(connected: socket.socket) -> None:
+            address = connected.getpeername()
+            self._serve(await secured(tls.context("grpc"), connected), address)
+
+        self._handshakes = Handshakes(
+            secure,
+            lambda: self._connections_max - self.front.connections,
+            lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane="grpc_tls", address=host, error=error),
+        )
+        self._handshakes.listen(listeners, BACKLOG)
+
     def _accept_all(self, listener: socket.socket) -> None:
         for _ in range(ACCEPTS_MAX):
             try:
@@ -122,14 +139,17 @@ class FrontServer:
                 self._loop.remove_reader(listener)
                 self._loop.call_later(ACCEPT_AGAIN_SECONDS, self._listen_again, listener)
                 return
-            if self.front.connections >= self._connections_max:
-                connected.close()
-                continue
             connected.setblocking(False)
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            is_ipv6 = connected.family == socket.AF_INET6
-            peer = f"ipv6:[{address[0]}]:{address[1]}" if is_ipv6 else f"ipv4:{address[0]}:{address[1]}"
-            self.front.add(connected.detach(), peer)
+            self._serve(connected, address)
+
+    def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
+        if self.front.connections >= self._connections_max:
+            connected.close()
+            return
+        is_ipv6 = connected.family == socket.AF_INET6
+        peer = f"ipv6:[{address[0]}]:{address[1]}" if is_ipv6 else f"ipv4:{address[0]}:{address[1]}"
+        self.front.add(connected, peer)
 
     def _listen_again(self, listener: socket.socket) -> None:
         if listener in self._listeners:
@@ -145,6 +165,8 @@ class FrontServer:
         for listener in listeners:
             self._loop.remove_reader(listener)
             listener.close()
+        if self._handshakes is not None:
+            await self._handshakes.close()
         if self._ticks is not None:
             self._ticks.cancel()
         self.front.leave()

@@ -92,6 +92,7 @@ class Connection(Session, asyncio.Protocol):
         self._transport = transport
         sock: socket.socket | None = transport.get_extra_info("socket")
         self.is_unix = sock is not None and sock.family == socket.AF_UNIX
+        self.is_tls = transport.get_extra_info("sslcontext") is not None
         self.local_address = _spelled(transport.get_extra_info("sockname"))
         # Clients have no name there; Redis shows that of the server.
         self.address = self.local_address if self.is_unix else _spelled(transport.get_extra_info("peername"))
@@ -252,6 +253,11 @@ class Connection(Session, asyncio.Protocol):
             return 0
         self.flush()
         return self.protocol
+
+    def rights_changed(self) -> None:
+        """Tell the compiled front, which would go on serving plain commands without a look at the session."""
+        if (ask_again := getattr(self._transport, "ask_again", None)) is not None:
+            ask_again()
 
     def lend(self, count: int, is_round: bool) -> None:
         """Count groups of the front that have commands of this client, so that what it asks now stays behind them."""

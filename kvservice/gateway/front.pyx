@@ -19,7 +19,7 @@ Reference: epoll(7).
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from libc.errno cimport EAGAIN, EINTR, errno
+from libc.errno cimport errno
 from libc.stdint cimport uint32_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memmove
@@ -51,11 +51,7 @@ cdef extern from "<sys/epoll.h>" nogil:
     enum:
         EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_DEL, EPOLL_CTL_MOD, EPOLLIN, EPOLLOUT, EPOLLHUP, EPOLLERR
 
-cdef extern from "<sys/socket.h>" nogil:
-    ssize_t recv(int descriptor, void* buffer, size_t size, int flags)
-    ssize_t send(int descriptor, const void* buffer, size_t size, int flags)
-    enum:
-        MSG_NOSIGNAL
+include "../sockets/transfer.pxi"
 
 cdef extern from "<unistd.h>" nogil:
     int close(int descriptor)
@@ -86,6 +82,7 @@ cdef class Transport:
 
     cdef Front _front
     cdef object _socket
+    cdef object _tls
     cdef object _session
     cdef int _descriptor
     cdef Buffer _unread
@@ -111,10 +108,16 @@ cdef class Transport:
         free(self._unread.content)
         free(self._out.content)
 
+    def ask_again(self) -> None:
+        """Ask the Connection before the next command whether the front may serve it."""
+        self._is_other = True
+
     # -- what a protocol of asyncio asks of its transport
 
     def get_extra_info(self, name: str, default: object = None) -> object:
-        """Return an address, or the socket."""
+        """Return an address, the socket, or its TLS context."""
+        if name == "sslcontext" and self._tls is not None:
+            return self._tls.context
         if name == "socket":
             return self._socket
         return getattr(self._socket, "get" + name)() if name in ("peername", "sockname") else default
@@ -380,6 +383,7 @@ cdef class Front:
         cdef epoll_event event
         transport._front = self
         transport._socket = connected
+        transport._tls = connected if isinstance(connected, SSLSocket) else None
         transport._session = session
         transport._descriptor = connected.fileno()
         transport._out_bytes_max = 1024 * 1024
@@ -484,10 +488,12 @@ cdef class Front:
         cdef ssize_t got
         if had:
             memcpy(self._chunk, transport._unread.content, had)
-        got = recv(transport._descriptor, self._chunk + had, READ_BYTES if transport._is_other else SLICE_BYTES, 0)
-        if got < 0 and errno in (EAGAIN, EINTR):
+        got = receive(
+            transport._descriptor, transport._tls, self._chunk + had, READ_BYTES if transport._is_other else SLICE_BYTES
+        )
+        if got == NOT_NOW:
             return 0
-        if got < 0:
+        if got == BROKEN:
             return self._lose(transport)
         transport._unread.size = 0
         self._served += 1
@@ -717,7 +723,7 @@ cdef class Front:
             gone, self._gone = self._gone, []
             for transport in gone:
                 self._transports.discard(transport)
-                transport._socket.close()
+                close_socket(transport._socket)
                 try:
                     transport._session.connection_lost(None)
                 except Exception as error:
@@ -728,11 +734,10 @@ cdef class Front:
         if transport._is_closed:
             return 0
         if transport._out.size and not transport._is_blocked:
-            sent = send(transport._descriptor, transport._out.content, transport._out.size, MSG_NOSIGNAL)
+            sent = transmit(transport._descriptor, transport._tls, transport._out.content, transport._out.size)
             self._writes += 1
-            if sent < 0 and errno not in (EAGAIN, EINTR):
+            if sent == BROKEN:
                 return self._lose(transport)
-            sent = max(0, sent)
             transport._out.size -= sent
             if transport._out.size:
                 memmove(transport._out.content, transport._out.content + sent, transport._out.size)

@@ -20,6 +20,7 @@ from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.parting import part
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
+from kvservice.security.handshakes import Handshakes, secured
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound
 from kvservice.sockets.open_files import clients_within_open_files
@@ -27,7 +28,8 @@ from kvservice.sockets.unix_socket import listening_at
 
 BACKLOG: Final = 4096
 """Connections that the kernel may hold for us; asyncio's 100 drops connections when thousands arrive at once."""
-HANDSHAKE_SECONDS: Final = 20.0
+HANDSHAKES_MIN: Final = 8
+"""So many may be under way when all places of clients are taken: these callers are told why they are refused."""
 TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 ACCEPTS_MAX: Final = 100
 """Connections taken in one turn; each takes some 50 us."""
@@ -54,6 +56,7 @@ class Listener:
         self._sessions = service.this_node.sessions
         self._loop = loop
         self.port = 0
+        self.tls_address: HostPort | None = None
         self._limits = Limits()
         self._outbox = Outbox(loop.call_soon)
         self._gate = gate.Gate(service, self._limits, loop) if gate.is_built() else None
@@ -61,7 +64,12 @@ class Listener:
         self._unix_path: Path | None = None
         """Of the socket file that this node has made."""
         self._servers: list[asyncio.Server] = []
-        """What the event loop serves by itself: TLS, and all sockets where there is no compiled front."""
+        """What the event loop serves by itself, where there is no compiled front."""
+        self._handshakes = Handshakes(
+            self._secure,
+            lambda: max(HANDSHAKES_MIN, self._clients_max - len(self._sessions)),
+            lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane="resp_tls", address=host, error=error),
+        )
         # An entry or a round is answered in one go: its replies need not wait for what else the turn brings.
         service.runner.on_answered = self._flush
         service.this_node.on_config_changed.append(self._config_changed)
@@ -84,18 +92,11 @@ class Listener:
             is_unix = listener.family == socket.AF_UNIX
             create = self._loop.create_unix_server if is_unix else self._loop.create_server
             self._servers.append(await create(self._accept, sock=listener, backlog=BACKLOG))
-        tls = self._service.this_node.client_tls
-        if config.resp_tls_addr is not None and tls is not None:
-            for listener in await bound("resp_tls_addr", config.resp_tls_addr):
-                server = await self._loop.create_server(
-                    self._accept,
-                    sock=listener,
-                    backlog=BACKLOG,
-                    ssl=tls.context,
-                    ssl_handshake_timeout=HANDSHAKE_SECONDS,
-                )
-                self._servers.append(server)
-                log.info(Event.LISTENING, plane="resp_tls", address=str(HostPort(*listener.getsockname()[:2])))
+        if config.resp_tls_addr is not None:
+            listeners = await bound("resp_tls_addr", config.resp_tls_addr)
+            self._handshakes.listen(listeners, BACKLOG)
+            self.tls_address = config.resp_tls_addr._replace(port=listeners[0].getsockname()[1])
+            log.info(Event.LISTENING, plane="resp_tls", address=str(self.tls_address))
         return self.port
 
     async def stop(self) -> None:
@@ -111,6 +112,7 @@ class Listener:
         if self._unix_path is not None:
             self._unix_path.unlink(missing_ok=True)
             self._unix_path = None
+        await self._handshakes.close()
 
     @property
     def is_sending(self) -> bool:
@@ -151,13 +153,26 @@ class Listener:
             connected.setblocking(False)
             if connected.family != socket.AF_UNIX:
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            protocol = self._accept()
-            if isinstance(protocol, Connection):
-                self._gate.connect(connected, protocol)
-            else:
-                with suppress(OSError):
-                    connected.send(TOO_MANY)
-                part(self._loop, connected)
+            self._serve(connected)
+
+    def _serve(self, connected: socket.socket) -> None:
+        """Give a client to the compiled front, or tell it that there are too many."""
+        assert self._gate is not None
+        protocol = self._accept()
+        if isinstance(protocol, Connection):
+            self._gate.connect(connected, protocol)
+        else:
+            with suppress(OSError):
+                connected.send(TOO_MANY)
+            part(self._loop, connected)
+
+    async def _secure(self, connected: socket.socket) -> None:
+        tls = self._service.this_node.client_tls
+        assert tls is not None
+        if self._gate is None:
+            await self._loop.connect_accepted_socket(self._accept, connected, ssl=tls.context("resp"))
+        else:
+            self._serve(await secured(tls.context("resp"), connected))
 
     def _listen_again(self, listener: socket.socket) -> None:
         if listener in self._sockets:

@@ -1,4 +1,4 @@
-"""The admin plane: metrics and probes over plain HTTP, on the event loop of the node.
+"""The admin plane: HTTP without and with TLS, on the event loop of the node.
 
 Guarantees: an address that cannot be bound raises OSError before anything is served; signals stay with the node; a
     scrape holds the loop for SAMPLES_A_SLICE lines at a time. It never says why in more words than an operator needs,
@@ -7,12 +7,14 @@ Guarantees: an address that cannot be bound raises OSError before anything is se
     /startupz  200 once the data is loaded, else 503
     /readyz    200 while clients should be sent here, else 503; in both cases a JSON body with the reasons against
     /metrics   Prometheus's text format 0.0.4, which every scraper takes, whatever it asks for
-Leaves to the caller: what readiness means (http/health), and when to stop. There is no password: bind it where
-    only operators and probes can reach it.
+    Where clients have to show a certificate, a TLS caller without one gets the three probes and 403 for all else.
+Leaves to the caller: what readiness means (http/health), all other paths with their passwords (kvservice/web), and when
+    to stop.
 """
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import Iterator
 from typing import Final
 
@@ -24,11 +26,14 @@ from prometheus_client.registry import Collector
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
-from starlette.routing import Route
+from starlette.routing import BaseRoute, Mount, Route
+from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from kvservice.http.health import NodeHealth
 from kvservice.observability.logs import Event, Log
+from kvservice.security.client_tls import ClientTls
+from kvservice.security.handshakes import Handshakes
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound
 
@@ -55,11 +60,15 @@ Redan admin plane
 class AdminPlane:
     """One HTTP server for metrics and probes."""
 
-    def __init__(self, address: HostPort, registry: CollectorRegistry, health: NodeHealth) -> None:
+    def __init__(
+        self, address: HostPort, registry: CollectorRegistry, health: NodeHealth, pages: ASGIApp | None = None
+    ) -> None:
         self.address = address
         """Where it listens; the port is the true one once it has started."""
         self._registry = registry
         self._health = health
+        self._pages = pages
+        self._handshakes: Handshakes | None = None
         self._server: _NodeUvicorn | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -75,6 +84,7 @@ class AdminPlane:
             log_config=None,
             access_log=False,
             server_header=False,
+            proxy_headers=False,
             backlog=BACKLOG,
             timeout_graceful_shutdown=1,
         )
@@ -82,26 +92,52 @@ class AdminPlane:
         self._task = asyncio.create_task(self._server.serve(sockets=listeners), name="admin")
         _log.info(Event.LISTENING, plane="admin", address=str(self.address))
 
+    async def start_tls(self, address: HostPort, tls: ClientTls) -> None:
+        """Serve the same by TLS too, after ``start``; raise OSError when the address cannot be bound."""
+        server, loop = self._server, asyncio.get_running_loop()
+        assert server is not None
+        refusal = PlainTextResponse("a client certificate is required (tls_auth_clients)\n", status_code=403)
+        probes = Starlette(routes=[*self._probes(), Mount("", refusal)])
+
+        def new_caller() -> Caller:
+            caller = Caller(server.config, server.server_state, {})
+            caller.without_certificate = probes if tls.requires_certificate else None
+            return caller
+
+        async def secure(connected: socket.socket) -> None:
+            await loop.connect_accepted_socket(new_caller, connected, ssl=tls.context("admin"))
+
+        listeners = await bound("admin_tls_addr", address)
+        self._handshakes = Handshakes(
+            secure,
+            lambda: CONNECTIONS_MAX,
+            lambda host, error: _log.warning(Event.HANDSHAKE_FAILED, plane="admin_tls", address=host, error=error),
+        )
+        self._handshakes.listen(listeners, BACKLOG)
+        _log.info(Event.LISTENING, plane="admin_tls", address=str(address._replace(port=listeners[0].getsockname()[1])))
+
     async def stop(self) -> None:
         """Stop serving, within STOP_SECONDS; may be called twice, and without a start."""
         if self._server is None or self._task is None:
             return
         self._server.end()
         task, self._task = self._task, None
+        if self._handshakes is not None:
+            await self._handshakes.close()
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(task, STOP_SECONDS)
 
     def application(self) -> Starlette:
         """Return the HTTP application, which tests call without a socket."""
-        return Starlette(
-            routes=[
-                Route("/", self._index),
-                Route("/livez", self._live),
-                Route("/startupz", self._started),
-                Route("/readyz", self._ready),
-                Route("/metrics", self._metrics),
-            ]
-        )
+        application = Starlette(routes=[*self._probes(), Route("/metrics", self._metrics)])
+        if self._pages is None:
+            application.add_route("/", self._index)
+        else:
+            application.router.default = self._pages
+        return application
+
+    def _probes(self) -> list[BaseRoute]:
+        return [Route("/livez", self._live), Route("/startupz", self._started), Route("/readyz", self._ready)]
 
     async def _index(self, _request: Request) -> Response:
         return PlainTextResponse(_INDEX)
@@ -151,10 +187,14 @@ class Caller(H11Protocol):
 
     since_s = 0.0
     """When it was made or last answered, in the loop's time."""
+    without_certificate: ASGIApp | None = None
+    """What serves it if it shows no certificate; None where it needs none."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Take the place of the longest waiting one if there is none left."""
         super().connection_made(transport)
+        if self.without_certificate is not None and not transport.get_extra_info("peercert"):
+            self.app = self.without_certificate
         self.since_s = self.loop.time()
         callers = [one for one in self.connections if isinstance(one, Caller) and not one.transport.is_closing()]
         if len(callers) > CONNECTIONS_MAX:

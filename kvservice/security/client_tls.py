@@ -1,7 +1,8 @@
 """TLS for clients: the node's certificate, and whom it asks for one.
 
-Files that are replaced are taken at the next handshake, at most a second later, for Redis clients and gRPC alike. Files
-that cannot be used are reported once, and those from before stay in use.
+Files that are replaced count for new connections a second later, on every port. Files that cannot be used are reported
+once, and those from before stay in use. Sessions of the old files cannot be resumed, so an authority that was taken out
+lets nobody in any more.
 
 Guarantees: TLS 1.2 and 1.3 only.
 Leaves to the caller: the first look at the files (security/certificates), and listening.
@@ -14,12 +15,15 @@ import ssl
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from time import monotonic, time
-from typing import Any, Final, cast
+from time import monotonic
+from typing import Any, Final, Literal, cast, get_args
 
 import grpc
 
 from kvservice.settings.config import Config
+from replication.peer_pems import PeerTls, read_pems
+
+Port = Literal["resp", "grpc", "admin"]
 
 LOOK_SECONDS: Final = 1.0
 REQUIRED: Final = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
@@ -30,8 +34,6 @@ _VALIDITY: Final = re.compile(
     rb"\x30.(?:\x17\x0d\d{12}Z|\x18\x0f\d{14}Z)(?:\x17\x0d|\x18\x0f)(\d{14}|\d{12})Z", re.DOTALL
 )
 """The two times of a certificate, as DER has them."""
-WARNED_SECONDS: Final = 30 * 86_400.0
-WARNED_EVERY_SECONDS: Final = 86_400.0
 
 
 class ClientTls:
@@ -46,65 +48,74 @@ class ClientTls:
         """Told the file of a certificate that was replaced and is in use."""
         self.on_refused: Callable[[str], None] = lambda _error: None
         """Told why files that were replaced cannot be used."""
-        self.on_ending: Callable[[int], None] = lambda _days: None
-        """Told once a day for how many days the certificate is still valid, if these are few."""
         self._stamp = self._stamp_of_files()
         self._refused: list[tuple[int, int]] | None = None
         """The same of files that cannot be used."""
         self.ends_s = 0.0
         """When the certificate ends, in seconds since the epoch."""
-        self._warned_s = 0.0
         self._looked_s = monotonic()
-        self._context = self._new_context()
-        self.context = self._new_context()
-        """For servers: each handshake begins with it, and goes on with the newest one."""
-        self.context.sni_callback = self._take_newest
+        self._load()
+
+    def context(self, port: Port) -> ssl.SSLContext:
+        """Return the context for a connection that begins now."""
+        self.look()
+        return self._contexts[port]
+
+    @property
+    def requires_certificate(self) -> bool:
+        """Whether callers have to show a certificate."""
+        return self._auth == "yes"
 
     def credentials(self) -> grpc.ServerCredentials:
-        """Return the same for one server of gRPC, which can require a certificate or ask for none."""
-        stamp = self._stamp
+        """Return the same for one server of grpc.aio, which can require a certificate or ask for none."""
+        given = self._pems
 
         def newer() -> grpc.ServerCertificateConfiguration | None:
-            nonlocal stamp
-            self._look()
-            if stamp == self._stamp:
+            # A thread of gRPC calls this, so it only takes what the event loop has loaded.
+            nonlocal given
+            if given is self._pems:
                 return None
-            stamp = self._stamp
-            return self._for_grpc()
+            given = self._pems
+            return self._for_grpc(*given)
 
         # None says that nothing has changed, which the types of the library do not know.
         return grpc.dynamic_ssl_server_credentials(
-            self._for_grpc(), cast(Any, newer), require_client_authentication=self._auth == "yes"
+            self._for_grpc(*given), cast(Any, newer), require_client_authentication=self.requires_certificate
         )
 
-    def _for_grpc(self) -> grpc.ServerCertificateConfiguration:
-        authority = self._authority.read_bytes() if self._authority is not None and self._auth == "yes" else None
+    def _for_grpc(self, key: bytes, certificate: bytes, authority: bytes) -> grpc.ServerCertificateConfiguration:
         return grpc.ssl_server_certificate_configuration(
-            [(self._key.read_bytes(), self._cert.read_bytes())], root_certificates=authority
+            [(key, certificate)], root_certificates=authority if self.requires_certificate else None
         )
 
-    def warn(self) -> None:
-        """Say once a day that the certificate is about to end."""
-        now_s = time()
-        if self.ends_s - now_s < WARNED_SECONDS and now_s - self._warned_s > WARNED_EVERY_SECONDS:
-            self._warned_s = now_s
-            self.on_ending(int((self.ends_s - now_s) // 86_400))
+    def _load(self) -> None:
+        """Use the files as they are now. Raise OSError, and change nothing, if they cannot be used."""
+        files = PeerTls(self._cert, self._key, self._authority or self._cert)
+        pems = read_pems(files)
+        contexts = {port: self._new_context(port) for port in get_args(Port)}
+        if read_pems(files) != pems:
+            raise OSError("the files changed while they were read")
+        self.ends_s = end_of(pems[1].decode(errors="replace"))
+        self._contexts, self._pems = contexts, pems
 
-    def _new_context(self) -> ssl.SSLContext:
+    def _new_context(self, port: Port) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
+        context.options |= ssl.OP_NO_RENEGOTIATION
         context.load_cert_chain(self._cert, self._key, password="")
         if self._authority is not None:
             context.load_verify_locations(self._authority)
-        context.verify_mode = REQUIRED[self._auth]
-        self.ends_s = end_of(self._cert.read_text(encoding="utf-8-sig", errors="replace"))
+        # Probes have no certificate, so the admin port requires it by route (http/admin).
+        context.verify_mode = REQUIRED["optional" if port == "admin" and self.requires_certificate else self._auth]
+        if port == "grpc":
+            context.set_alpn_protocols(["h2"])
         return context
 
     def _stamp_of_files(self) -> list[tuple[int, int]]:
         files: list[Path] = [self._cert, self._key, *([self._authority] if self._authority is not None else [])]
         return [(found.st_mtime_ns, found.st_ino) for found in (path.stat() for path in files)]
 
-    def _look(self) -> None:
+    def look(self) -> None:
         """Take over files that were replaced."""
         now_s = monotonic()
         if now_s - self._looked_s < LOOK_SECONDS:
@@ -114,25 +125,22 @@ class ClientTls:
         try:
             stamp = self._stamp_of_files()
             if stamp not in (self._stamp, self._refused):
-                self._context = self._new_context()
+                self._load()
                 self._stamp = stamp
                 self.on_taken(str(self._cert))
-        except (OSError, ssl.SSLError) as error:
+        except (OSError, ValueError) as error:
             if stamp != self._refused:
                 self._refused = stamp
                 self.on_refused(str(error))
 
-    def _take_newest(self, handshake: ssl.SSLObject, _name: str | None, _context: ssl.SSLContext) -> None:
-        self._look()
-        handshake.context = self._context
-
 
 def end_of(certificate: str) -> float:
-    """Return when the first certificate of a PEM file ends, in seconds since the epoch."""
+    """Return when the first certificate of a PEM file ends, in seconds since the epoch. Raise ValueError."""
     begin = certificate.index("-----BEGIN CERTIFICATE-----")
     end = certificate.index("-----END CERTIFICATE-----", begin)
     found = _VALIDITY.search(ssl.PEM_cert_to_DER_cert(certificate[begin:end] + "-----END CERTIFICATE-----"))
-    assert found is not None, "a certificate says how long it is valid"
+    if found is None:
+        raise ValueError("the certificate does not say how long it is valid")
     text = found[1].decode()
     # Years of two digits are those from 1950 to 2049.
     century = "" if len(text) == FULL_TIME else "20" if text < "50" else "19"

@@ -14,8 +14,8 @@ import resource
 import sys
 from typing import Final
 
-RESERVED_FILES: Final = 448
-"""256 connections of other nodes, 64 of probes, some 60 files of an idle node, and the log's."""
+RESERVED_FILES: Final = 512
+"""256 connections of other nodes, 64 of HTTP and as many handshakes, some 60 files of an idle node, and the log's."""
 GRPC_CONNECTIONS_MAX: Final = 10_000
 GRPC_SHARE: Final = 4
 """gRPC clients get one file in so many that are left, Redis clients the others."""

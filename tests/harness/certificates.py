@@ -32,8 +32,8 @@ def authority(directory: Path, name: str) -> Path:
     return path
 
 
-def certificate(directory: Path, name: str, signer: Path, *, host: str = "IP:127.0.0.1") -> PeerTls:
-    """Make a certificate for a host, as subjectAltName has it, signed by an authority."""
+def certificate(directory: Path, name: str, signer: Path, *, host: str = "IP:127.0.0.1", days: int = 2) -> PeerTls:
+    """Make a certificate for a host, as subjectAltName has it, signed by an authority; -1 days: one that has ended."""
     key, request, path = (directory / f"{name}.{suffix}" for suffix in ("key", "csr", "crt"))
     extensions = directory / f"{name}.ext"
     extensions.write_text(f"subjectAltName={host}\nextendedKeyUsage=serverAuth,clientAuth\n")
@@ -43,6 +43,6 @@ def certificate(directory: Path, name: str, signer: Path, *, host: str = "IP:127
     )
     openssl(
         *("x509", "-req", "-in", str(request), "-CA", str(signer), "-CAkey", str(signer.with_suffix(".key"))),
-        *("-CAcreateserial", "-days", "2", "-extfile", str(extensions), "-out", str(path)),
+        *("-CAcreateserial", "-days", str(days), "-extfile", str(extensions), "-out", str(path)),
     )
     return PeerTls(path, key, signer)

@@ -1,0 +1,132 @@
+"""Accepts connections on a TLS port and sees them through their handshakes.
+
+Guarantees: unfinished handshakes are bounded in number and time, so silent callers cannot use up the node's files. When
+there is no room, the oldest one gives way. One handshake begins in each turn of the event loop: a signature takes up to
+some milliseconds, and a thousand in one turn would cost the leader its leadership.
+Leaves to the caller: the certificates (security/client_tls), and the connection once it is made.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+HANDSHAKE_SECONDS: Final = 20.0
+ACCEPT_AGAIN_SECONDS: Final = 0.1
+
+
+class Handshakes:
+    """The unfinished connections of one TLS port."""
+
+    def __init__(
+        self,
+        secure: Callable[[socket.socket], Awaitable[None]],
+        room: Callable[[], int],
+        on_failed: Callable[[str, str], None],
+    ) -> None:
+        # secure: makes the handshake and takes the socket over; raises OSError. room: returns how many handshakes may
+        # be under way. on_failed: is told the caller's host and the reason.
+        self._secure = secure
+        self._room = room
+        self._on_failed = on_failed
+        self._accepting: list[asyncio.Task[None]] = []
+        self._unfinished: dict[asyncio.Task[None], None] = {}
+        """The oldest first."""
+        self._turn = asyncio.Lock()
+
+    def listen(self, listeners: list[socket.socket], backlog: int) -> None:
+        """Accept on sockets that are bound."""
+        for listener in listeners:
+            listener.listen(backlog)
+            listener.setblocking(False)
+            self._accepting.append(asyncio.create_task(self._accept(listener)))
+
+    async def close(self) -> None:
+        """Stop listening, and end the unfinished handshakes."""
+        await asyncio.sleep(0)  # a task closes its socket only if it has begun
+        tasks = [*self._accepting, *self._unfinished]
+        self._accepting.clear()
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _accept(self, listener: socket.socket) -> None:
+        with listener:
+            while True:
+                await _ready(listener)
+                try:
+                    connected, address = listener.accept()
+                except OSError:
+                    # No file is left, or the caller has gone. The kernel keeps the others.
+                    await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
+                    continue
+                while self._unfinished and len(self._unfinished) >= self._room():
+                    oldest = next(iter(self._unfinished))
+                    del self._unfinished[oldest]
+                    oldest.cancel()
+                task = asyncio.create_task(self._finish(connected, address[0]))
+                self._unfinished[task] = None
+                task.add_done_callback(lambda done: self._unfinished.pop(done, None))
+
+    async def _finish(self, connected: socket.socket, host: str) -> None:
+        is_taken = False
+        try:
+            connected.setblocking(False)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            async with asyncio.timeout(HANDSHAKE_SECONDS):
+                await _ready(connected)
+                if not connected.recv(1, socket.MSG_PEEK):
+                    return  # a load balancer has looked whether the port is open
+                async with self._turn:
+                    await asyncio.sleep(0)
+                await self._secure(connected)
+            is_taken = True
+        except OSError as error:
+            self._on_failed(host, _reason(error))
+        finally:
+            if not is_taken:
+                connected.close()
+
+
+async def secured(context: ssl.SSLContext, connected: socket.socket) -> ssl.SSLSocket:
+    """Make the server's handshake on a socket that does not block, for those who serve it without asyncio.
+
+    Raises OSError, and the socket is closed then.
+    """
+    wrapped = context.wrap_socket(connected, server_side=True, do_handshake_on_connect=False)
+    try:
+        while True:
+            try:
+                wrapped.do_handshake()
+            except (ssl.SSLWantReadError, ssl.SSLWantWriteError) as wanted:
+                await _ready(wrapped, to_write=isinstance(wanted, ssl.SSLWantWriteError))
+            else:
+                return wrapped
+    except BaseException:
+        wrapped.close()
+        raise
+
+
+async def _ready(watched: socket.socket, *, to_write: bool = False) -> None:
+    """Wait until a socket can be read, or written."""
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    add, remove = (loop.add_writer, loop.remove_writer) if to_write else (loop.add_reader, loop.remove_reader)
+    add(watched.fileno(), ready.set)
+    try:
+        await ready.wait()
+    finally:
+        remove(watched.fileno())
+
+
+def _reason(error: OSError) -> str:
+    if isinstance(error, TimeoutError):
+        return f"not finished within {HANDSHAKE_SECONDS:.0f} s"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"the caller's certificate: {error.verify_message}"
+    reason = getattr(error, "reason", None)
+    if reason in ("WRONG_VERSION_NUMBER", "HTTP_REQUEST"):
+        return "the caller does not speak TLS"
+    return str(reason).lower().replace("_", " ") if reason else "the caller closed the connection"
