@@ -104,6 +104,8 @@ class WrongPassword(RequestError):
     grpc_status = "UNAUTHENTICATED"
     reason = "WRONG_PASSWORD"
     default_text = "invalid username-password pair or user is disabled."
+    delay_seconds = 0.0
+    """How much later the caller is to be told, because it was wrong before."""
 
 
 class NoPermission(RequestError):

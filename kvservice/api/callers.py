@@ -34,11 +34,19 @@ NEEDS: Final = {
 """Calls of ClusterService, and the command whose right each takes."""
 
 
-def user_of(rights: Rights, config: Config, authorization: str | None, address: str) -> bytes:
-    """Return the name of the user who calls. Raise NoAuthentication, WrongPassword or ProtectedMode."""
-    default = rights.default
-    if default.needs_no_password and denies(config, address):
+def user_of(rights: Rights, config: Config, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
+    """Return the name of the user who calls. Raise NoAuthentication, WrongPassword or ProtectedMode.
+
+    ``is_noted`` is false for a first look, so that a wrong password counts once.
+    """
+    if rights.default.needs_no_password and denies(config, address):
         raise ProtectedMode
+    return authenticated(rights, authorization, address, is_noted=is_noted)
+
+
+def authenticated(rights: Rights, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
+    """Return the same without a look at protected mode. Raise NoAuthentication or WrongPassword."""
+    default = rights.default
     scheme, _, given = (authorization or "").partition(" ")
     is_basic = scheme.lower() == "basic"
     if default.needs_no_password and default.is_on and not is_basic:
@@ -47,8 +55,11 @@ def user_of(rights: Rights, config: Config, authorization: str | None, address: 
         raise NoAuthentication
     name, password = _named(given) if is_basic else (DEFAULT, given.encode())
     if not (is_basic or scheme.lower() == "bearer") or not rights.knows(name, password):
-        rights.note_failure(None, address, name)
-        raise WrongPassword
+        if is_noted:
+            rights.note_failure(None, address, name)
+        error = WrongPassword()
+        error.delay_seconds = rights.delay_seconds(address)
+        raise error
     return name
 
 
@@ -89,6 +100,11 @@ def authorization_of(context: CallContext) -> str | None:
 def address_of(context: CallContext) -> str:
     """Return where a call comes from, as CLIENT LIST shows it."""
     return address_in(context.peer())
+
+
+def is_tls(context: CallContext) -> bool:
+    """Tell whether a call came by TLS."""
+    return b"ssl" in context.auth_context().get("transport_security_type", ())
 
 
 def address_in(peer: str) -> str:

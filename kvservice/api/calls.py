@@ -6,8 +6,9 @@ Methods are registered with plain bytes on both sides, so that bytes that are no
 stack trace in the log, and so that the pipeline may write its own wire format.
 
 Two servers run these handlers: grpc.aio and the compiled front (api/front_server). So servicers use no more of a
-context than ``peer``, ``time_remaining``, ``invocation_metadata``, ``abort_with_status``, and in streams ``read``,
-``write`` and ``send_initial_metadata``. A call whose client goes, or whose deadline passes, is cancelled as a task.
+context than ``peer``, ``time_remaining``, ``invocation_metadata``, ``auth_context``, ``abort_with_status``, and in
+streams ``read``, ``write`` and ``send_initial_metadata``. A call whose client goes, or whose deadline passes, is
+cancelled as a task.
 
 Guarantees: a call ends with a response, or with a status that has details; whatever it held is given back.
 Leaves to the caller: a bound on calls of other services, which do not come through here.
@@ -15,7 +16,7 @@ Leaves to the caller: a bound on calls of other services, which do not come thro
 
 from __future__ import annotations
 
-from asyncio import CancelledError
+from asyncio import CancelledError, sleep
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, contextmanager
 from time import perf_counter_ns
@@ -31,7 +32,7 @@ from kvservice.api.callers import address_of, authorization_of, user_of
 from kvservice.api.convert import ReplyTooLarge
 from kvservice.api.status import status_of
 from kvservice.api.transport_errors import UnknownMethod
-from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError
+from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword
 from kvservice.keyspace.machine import InternalError
 from kvservice.node_commands.rights import Rights
 from kvservice.observability.latency_buckets import bucket_of, new_histogram
@@ -167,6 +168,10 @@ def counted(gate: Gate, stats: MethodStats) -> Any:
 
 async def end_with(context: CallContext, error: RedanError) -> None:
     """End a call with an error; does not return."""
+    if isinstance(error, WrongPassword) and error.delay_seconds:
+        # The caller should learn the cause before its deadline passes.
+        seconds_left: float | None = context.time_remaining()
+        await sleep(error.delay_seconds if seconds_left is None else min(error.delay_seconds, seconds_left / 2))
     try:
         await context.abort_with_status(rpc_status.to_status(status_of(error)))
     except grpc.aio.InternalError:
@@ -223,7 +228,7 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
             finally:
                 gate.give_back(taken)
                 stats.lasted(perf_counter_ns() - started_ns)
-            await end_with(context, error)
+        await end_with(context, error)
         raise AssertionError("abort_with_status returned")
 
     return grpc.unary_unary_rpc_method_handler(handle)
@@ -244,7 +249,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
             except Exception as exception:
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status
-            await end_with(context, error)
+        await end_with(context, error)
 
     return grpc.unary_stream_rpc_method_handler(handle)
 
@@ -262,6 +267,6 @@ def bidirectional(gate: Gate, method: MethodDescriptor, call: BytesCall) -> Any:
             except Exception as exception:
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status
-            await end_with(context, error)
+        await end_with(context, error)
 
     return grpc.stream_stream_rpc_method_handler(handle)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol
 
-from kvservice.api.callers import address_of, authorization_of, user_of
+from kvservice.api.callers import address_of, authorization_of, is_tls, user_of
 from kvservice.api.calls import CallContext
 from kvservice.api.commands import check_database
 from kvservice.api.convert import ReplyTooLarge, size_of
@@ -119,10 +119,12 @@ class Edge:
         Raise InvalidField for a read mode that is none, and SessionEnded when others end the session meanwhile.
         """
         session = ApiSession(self.service, address_of(context), self._loop)
+        session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)
         rights = self.service.this_node.rights
         if rights.are_set:
             authorization = authorization_of(context)
             rights.represent(session, user_of(rights, self.config, authorization, address_of(context)))
+        rights.note_early(session)
         seconds: float | None = context.time_remaining()
         if seconds is not None:
             session.end_in(seconds)

@@ -319,7 +319,7 @@ class Turn:
         rights = self.edge.service.this_node.rights
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:
-            user = rights.find(user_of(rights, self.edge.config, authorization, address_in(call.peer)))
+            user = rights.find(user_of(rights, self.edge.config, authorization, address_in(call.peer), is_noted=False))
         except RedanError:
             return False
         return user is not None and user.is_unlimited

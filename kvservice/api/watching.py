@@ -157,7 +157,7 @@ class Watching:
         rights = self._edge.service.this_node.rights
         if rights.are_set:
             user = rights.find(session.user)
-            if user is None:
+            if user is None or rights.came_too_early(session):
                 raise WrongPassword
             if (found := range_denial(user, "get", scope.first, scope.end or b"")) is not None:
                 raise found.error(session.user)

@@ -8,10 +8,12 @@ Layout of `--json`: one object a line: index, term, kind, stamp_ms, db, command.
 """
 
 import json
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
+from kvservice.commands.users import USER, USERS
 from kvservice.protocol.encoding import decode_commands
 from kvservice.settings.printable import printable_json
 
@@ -39,7 +41,14 @@ def commands_of(payload: bytes) -> Iterator[LoggedCommand]:
         if len(arguments) == 2 and arguments[0].upper() == b"SELECT":
             db = int(arguments[1])
         else:
-            yield LoggedCommand(db, arguments)
+            yield LoggedCommand(db, _without_passwords(arguments))
+
+
+def _without_passwords(arguments: list[bytes]) -> list[bytes]:
+    """Hide the digests in the rules of users: a short password can be found from its digest."""
+    if arguments[:1] not in ([USER], [USERS]):
+        return arguments
+    return [re.sub(rb" #[0-9a-f]{64}", b" #(redacted)", argument) for argument in arguments]
 
 
 def quote(argument: bytes) -> str:

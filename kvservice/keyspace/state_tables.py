@@ -7,7 +7,7 @@ and change it only while an entry is applied, so every node has the same.
 Codes in use, never given to another table: 1 feature level (below), 2 watched keys (keyspace/watches), 3 scripts
 (keyspace/scripts), 4 settings of the cluster (keyspace/cluster_settings), 5 libraries of functions
 (keyspace/libraries), 6 waiting clients (keyspace/waits), 7 subscriptions (keyspace/subscriptions), 8 who listens
-to keys (keyspace/news), 9 leases (keyspace/leases).
+to keys (keyspace/news), 9 leases (keyspace/leases), 10 users (keyspace/users), 12 last backups (keyspace/backups).
 
 Guarantees: with all tables empty, snapshot and digest are those of the versions before there were tables.
 Leaves to the caller: registering before the first Machine is made (``node_commands/registry`` imports all commands).

@@ -1,7 +1,7 @@
 """ACL: users and their rights.
 
-Users are part of the replicated state: a change is one entry of the log, so every node agrees at once, and SAVE has
-nothing to do. ACL LOG is about the node that is asked.
+Users are part of the replicated state: a change is one entry of the log, so every node agrees at once. SAVE and LOAD
+are about the aclfile (process/user_files). ACL LOG is about the node that is asked.
 
 Guarantees: passwords leave this node as digests only.
 Reference: the Redis command pages of ACL; texts of redis-server 7.2.
@@ -46,11 +46,11 @@ GETUSER <username>
 LIST
     Return all users with their rules, each as one line.
 LOAD
-    Accepted for other tools: users are in the log.
+    Replace the users of the cluster by those of this node's aclfile.
 LOG [<count> | RESET]
     Return what users were refused by this node, or forget it.
 SAVE
-    Accepted for other tools: users are in the log.
+    Write the users to this node's aclfile, if it has one.
 SETUSER <username> <rule> [<rule> ...]
     Make a user, or change one.
 USERS
@@ -75,6 +75,10 @@ class Change:
 
     def begin(self) -> Pending:
         """Make the change; the reply is 1, or 0 if there was nothing to remove. Raise RequestError."""
+        if self._rights.expected:
+            # The users of the aclfile are on their way into the log, and would undo the change.
+            self._wait_for(lambda: not self._rights.expected, self._again)
+            return self.pending
         before = self._rights.rules_of(self._name)
         if self._change is None:
             if not before:
@@ -247,9 +251,19 @@ def log(call: ServerCall, args: Args) -> Reply:
     ]
 
 
-def saved(_call: ServerCall, _args: Args) -> Reply:
-    """Answer OK: users are on the disks of a majority already."""
-    return OK
+def load(call: ServerCall, _args: Args) -> Pending:
+    """Replace all users by those of the aclfile."""
+    if call.node.rights.file is None:
+        raise RequestError(
+            "This Redis instance is not configured to use an ACL file. Name one with the setting aclfile, or use ACL "
+            "SETUSER: its users are kept without a file."
+        )
+    return call.node.rights.file.load()
+
+
+def save(call: ServerCall, _args: Args) -> Reply | Pending:
+    """Write all users to the aclfile. Without one answer OK: users are on the disks of a majority already."""
+    return OK if call.node.rights.file is None else call.node.rights.file.save()
 
 
 def _shown(name: bytes) -> str:
@@ -271,9 +285,9 @@ _ROWS: Final[Sequence[Command]] = [
     _row("genpass", genpass, -2, "", "6.0.0", "Returns a random password."),
     _row("getuser", getuser, 3, "admin", "6.0.0", "Returns the rules of a user."),
     _row("list", list_, 2, "admin", "6.0.0", "Returns all users with their rules."),
-    _row("load", saved, 2, "admin", "6.0.0", "Answers OK: users are in the log."),
+    _row("load", load, 2, "admin", "6.0.0", "Replaces all users by those of the aclfile."),
     _row("log", log, -2, "admin", "6.0.0", "Returns what users were refused."),
-    _row("save", saved, 2, "admin", "6.0.0", "Answers OK: users are in the log."),
+    _row("save", save, 2, "admin", "6.0.0", "Writes all users to the aclfile."),
     _row("setuser", setuser, -3, "admin", "6.0.0", "Makes a user, or changes one."),
     _row("users", users, 2, "admin", "6.0.0", "Returns the names of all users."),
     _row("whoami", whoami, 2, "", "6.0.0", "Returns the connection's user."),

@@ -4,7 +4,7 @@ A command is allowed if one selector allows all of it. If none does, the error t
 
 Guarantees: the order and the texts of Redis 7.2. Commands inside others (a transaction, a write with a request id) are
 looked at one by one.
-Leaves to the caller: which users there are (dispatch/rights), and telling of what was refused.
+Leaves to the caller: which users there are (node_commands/rights), and telling of what was refused.
 Reference: redis/src/acl.c, ACLSelectorCheckCmd and getAclErrorMessage.
 """
 
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from kvservice.commands.glob import is_literal, matcher
 from kvservice.commands.key_ranges import behind_prefix
-from kvservice.commands.txn import compared_keys
+from kvservice.commands.txn import compared_reads
 from kvservice.errors import NoPermission, RequestError
 from kvservice.node_commands.acl_rules import BOTH, READ, WRITE, Selector, User
 from kvservice.node_commands.key_access import words_of_call
@@ -37,12 +37,14 @@ TXN: Final = "redan.txn"
 COMMAND_AT: Final = 2
 """Where a command stands behind its request id."""
 RANGE: Final = -1
+EVERY_KEY: Final = -2
 STANDS_FOR: Final = {
     "redan.range": ("get", RANGE), "redan.deleterange": ("del", RANGE),
     "redan.inorder": ("del", RANGE), "redan.ordered": ("del", RANGE), "redan.lease.set": ("set", 2),
     **dict.fromkeys(("redan.lease.grant", "redan.lease.keep", "redan.lease.revoke"), ("set", 0)),
     **dict.fromkeys(("redan.lock", "redan.lock.wait", "redan.unlock"), ("set", 0)),
     **dict.fromkeys(("redan.lease.get", "redan.lease.list", "redan.lock.get"), ("get", 0)),
+    **dict.fromkeys(("redan.import.keys", "redan.import.piece", "redan.import.release"), ("restore", EVERY_KEY)),
 }  # fmt: skip
 """Typed calls as nodes have them: the command whose right each takes, and where its key or its range stands, if any."""
 ACCESS: Final = {"access": READ, "insert": WRITE, "delete": WRITE, "update": WRITE}
@@ -73,8 +75,8 @@ class Denial(NamedTuple):
 def denial(user: User, table: CommandTable, row: Command, args: Args) -> Denial | None:
     """Return what a user may not do of a command, or None."""
     if row.inside is not None:
-        compared = compared_keys(args) if row.name.startswith(TXN) else ()
-        commands: list[Args] = [*([b"GET", key] for key in compared), *row.inside(args)]
+        compared = compared_reads(args) if row.name.startswith(TXN) else []
+        commands: list[Args] = [*compared, *row.inside(args)]
         denials = (denial(user, table, table.row_for(command), command) for command in commands)
         return next(filter(None, denials), None)
     if row.name.startswith(ONCE) and len(args) > COMMAND_AT:
@@ -120,7 +122,9 @@ def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> boo
 def _denial_of_call(user: User, name: str, args: Args) -> Denial | None:
     """Return what a user may not do of a typed call that Redis has no command for."""
     command, place = STANDS_FOR[name]
-    if place is RANGE:
+    if place == EVERY_KEY:
+        return range_denial(user, command, b"", b"")
+    if place == RANGE:
         return range_denial(user, command, bytes(args[1]), bytes(args[2]))
     key = bytes(args[place]) if place else b""
     allowing = [each for each in user.selectors if command in each.allowed]

@@ -70,7 +70,7 @@ FIXED: Final[Mapping[str, str]] = {
     "tcp-backlog": "511", "socket-mark-id": "0", "bind-source-addr": "",
     "maxmemory-clients": "0",
     # What this version does not do: ACL files, modules, and more about TLS.
-    "aclfile": "", "acl-pubsub-default": "resetchannels", "enable-module-command": "no",
+    "acl-pubsub-default": "resetchannels", "enable-module-command": "no",
     "enable-protected-configs": "no", "masteruser": "", "masterauth": "", "tls-cluster": "no",
     "tls-replication": "no", "tls-key-file-pass": "",
     "tls-client-cert-file": "", "tls-client-key-file": "", "tls-client-key-file-pass": "",

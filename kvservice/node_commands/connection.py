@@ -56,7 +56,7 @@ def auth(call: ServerCall, args: Args) -> Reply | Pending:
 
 def refused(call: ServerCall) -> Reply | Pending:
     """Answer that the password is wrong: the later, the more often the same machine was wrong."""
-    seconds = call.node.rights.delay_seconds(call.session)
+    seconds = call.node.rights.delay_seconds(call.session.address)
     if not seconds:
         raise WrongPassword
     pending = Pending()

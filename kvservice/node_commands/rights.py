@@ -15,15 +15,16 @@ import hmac
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import Final
+from typing import Final, Protocol
 
 from kvservice.errors import RedanError
 from kvservice.keyspace.subscriptions import PATTERN
-from kvservice.keyspace.users import UserTable
+from kvservice.keyspace.users import Rules, UserTable, fingerprint
 from kvservice.node_commands.access_log import AUTH, AccessLog
 from kvservice.node_commands.acl_access import channels_lost, denial, sort_refusal
 from kvservice.node_commands.acl_rules import User, digest_of
 from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import Pending
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command, CommandTable
 from kvservice.settings.config import Config
@@ -41,6 +42,16 @@ DELAY_SECONDS: Final = 0.1
 """By so much each further one is answered later."""
 DELAY_SECONDS_MAX: Final = 2.0
 ADDRESSES_MAX: Final = 10_000
+
+
+class UserFile(Protocol):
+    """The aclfile (process/user_files)."""
+
+    def load(self) -> Pending:
+        """Replace all users by those of the file."""
+
+    def save(self) -> Pending:
+        """Write all users to the file."""
 
 
 class Rights:
@@ -68,23 +79,48 @@ class Rights:
         self.log = AccessLog()
         self._failures: dict[str, tuple[int, float]] = {}
         """Wrong passwords by host, and when the last one came."""
-        users.on_use = self.look_again
+        self.rules: Rules = dict(users.rules)
+        """The newest users that this node knows. They are ahead of the table while the log is being read."""
+        self.revision = users.revision
+        self.expected = b""
+        """Fingerprint of ``rules`` while they come from a file that the cluster has not taken yet."""
+        self.file: UserFile | None = None
+        self.on_change: Callable[[], None] = lambda: None
+        self.has_caught_up: Callable[[], bool] = lambda: True
+        """Tells whether the node has been level with its leader since it started."""
+        users.on_use = self._table_changed
+
+    def use(self, rules: Rules, revision: int) -> None:
+        """Judge callers by these users, until the table has a revision as high."""
+        self.rules, self.revision, self.expected = dict(rules), revision, b""
+        self._look_again()
+        self.on_change()
+
+    def expect(self, rules: Rules) -> None:
+        """Judge callers by the users of a file, until the cluster has loaded them."""
+        self.use(rules, self.revision)
+        self.expected = fingerprint(rules)
+
+    def _table_changed(self) -> None:
+        users = self._users
+        if users.revision >= self.revision and self.expected in (b"", users.loaded):
+            self.use(users.rules, users.revision)
 
     # -- users --------------------------------------------------------------------------------------------------------
 
     @property
     def are_set(self) -> bool:
         """Whether any user has rules; else all may do everything."""
-        return bool(self._users.rules)
+        return bool(self.rules)
 
     @property
     def names(self) -> list[bytes]:
         """Return the names of all users."""
-        return sorted({DEFAULT, *self._users.rules})
+        return sorted({DEFAULT, *self.rules})
 
     def rules_of(self, name: bytes) -> bytes:
         """Return what the cluster has of a user; nothing of a default user that was never changed."""
-        return self._users.rules.get(name, b"")
+        return self.rules.get(name, b"")
 
     def edited(self, name: bytes) -> User:
         """Return a user to be changed; one that is new may do nothing."""
@@ -93,7 +129,7 @@ class Rights:
 
     def find(self, name: bytes) -> User | None:
         """Return a user as it is, or None if there is none of that name."""
-        if name != DEFAULT and name not in self._users.rules:
+        if name != DEFAULT and name not in self.rules:
             return None
         if self._password != self._config.requirepass:
             self._password = self._config.requirepass
@@ -121,7 +157,16 @@ class Rights:
         user = self.default
         session.user = DEFAULT
         session.authenticated = user.is_on and user.needs_no_password
+        self.note_early(session)
         self._limit(session)
+
+    def note_early(self, session: Session) -> None:
+        """Mark a caller that needed no password while this node may not have known of one yet."""
+        session.is_early = not self.has_caught_up() and session.user == DEFAULT and self.default.needs_no_password
+
+    def came_too_early(self, session: Session) -> bool:
+        """Tell whether such a caller would have needed a password."""
+        return session.is_early and not (self.default.is_on and self.default.needs_no_password)
 
     def represent(self, session: Session, name: bytes) -> None:
         """Let a caller of another node be the user that it is there; an empty name is one who may do everything."""
@@ -144,6 +189,7 @@ class Rights:
             return False
         session.user = name
         session.authenticated = True
+        self.note_early(session)
         self._limit(session)
         return True
 
@@ -159,21 +205,22 @@ class Rights:
             self._failures.clear()
         self._failures[host] = (1 if now_s - last_s > FORGIVEN_SECONDS else count + 1, now_s)
 
-    def delay_seconds(self, session: Session) -> float:
+    def delay_seconds(self, address: str) -> float:
         """Return how much later a caller is told that its password is wrong."""
-        count, _last_s = self._failures.get(session.address.rpartition(":")[0], (0, 0.0))
+        count, _last_s = self._failures.get(address.rpartition(":")[0], (0, 0.0))
         return min(DELAY_SECONDS_MAX, DELAY_SECONDS * max(0, count - FAILURES_FREE))
 
-    def look_again(self) -> None:
+    def _look_again(self) -> None:
         """Let all sessions have the rules as they are now; those of users that are gone end."""
         self._known.clear()
         self.version += 1
         for session in [*self._sessions.values()]:
             user = self.find(session.user)
-            if user is None:
+            self._limit(session)
+            session.rights_changed()
+            if user is None or self.came_too_early(session):
                 session.close()
                 continue
-            self._limit(session)
             names = [(name[1:], name[:1] == PATTERN) for name in session.names_heard]
             if session.forbids is not None and names and channels_lost(user, names):
                 session.close()

@@ -38,6 +38,10 @@ class Session:
 
     may_subscribe = False
     """Whether messages can reach it at any time."""
+    is_tls = False
+    """Whether it came by TLS."""
+    is_early = False
+    """Whether it came in without a password before the node had caught up (node_commands/rights)."""
     kind = "normal"
     """What CLIENT LIST calls it; ``internal`` is the node itself, ``remote`` a caller of another node."""
     sent_as: tuple[bytes, int] | None = None
@@ -141,6 +145,9 @@ class Session:
         is_limited = self.is_confined or self.is_monitor or self.tracking is not None
         is_usual = self._is_authenticated and self._transaction is None and self.forbids is None
         self.is_plain = is_usual and not (is_limited or self.is_stale)
+
+    def rights_changed(self) -> None:
+        """Learn that others have changed what the session may do."""
 
     @property
     def query_buffer_bytes(self) -> int:

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import random
+from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
 
+import grpc
+import httpx
 import pytest
 
 from kvservice.node_commands.registry import TABLE
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess
+from tests.security.doors import channel_of
 
 RULES = [
     *(f"{sign}@{name}" for sign in "+-" for name in ("all", "read", "write", "string", "dangerous", "pubsub", "slow")),
@@ -136,3 +141,36 @@ def test_a_sort_looks_only_at_keys_that_its_user_may_read(ours: Connection, node
         replies = theirs.send([[b"AUTH", b"sorter", b""], [b"SORT", b"l"], [b"SORT", b"l", b"BY", b"w*"]])
         assert replies[:2] == [b"+OK\r\n", b"*0\r\n"]
         assert replies[2] == b"-ERR BY option of SORT denied due to insufficient ACL permissions.\r\n"
+
+
+@pytest.mark.parametrize("command", [b"GET k", b"SET k v", b"MGET k", b"HGET h f", b"LPUSH l v"])
+def test_a_right_that_is_taken_away_ends_the_fast_path_too(ours: Connection, node: NodeProcess, command: bytes) -> None:
+    ours.send([b"ACL SETUSER fast on nopass ~* &* +@all".split()])
+    with node.connect() as peer:
+        theirs = Connection(peer)
+        theirs.send([[b"AUTH", b"fast", b""]])
+        assert not theirs.send([command.split()])[0].startswith(b"-")
+        ours.send([b"ACL SETUSER fast -@all".split()])
+        assert theirs.send([command.split()])[0].startswith(b"-NOPERM ")
+
+
+def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Connection, node: NodeProcess) -> None:
+    ours.send([b"ACL SETUSER nothing on >word ~* &*".split()])
+    headers = {"authorization": "Basic " + b64encode(b"nothing:word").decode()}
+    url = "http://{}:{}/v1/command".format(*node.addresses["admin"])
+    others = {}
+    with channel_of(node.addresses["grpc"]) as channel, httpx.Client(headers=headers, trust_env=False) as web:
+        execute = kv_pb2_grpc.KVServiceStub(channel).Execute
+        for row in TABLE.with_subcommands():
+            if row.subcommands or "no_auth" in row.flags:
+                continue
+            command = example_of(row.name, row.arity)
+            try:
+                by_grpc = str(execute(kv_pb2.ExecuteRequest(args=command), 60, [*headers.items()]))
+            except grpc.RpcError as error:
+                by_grpc = "NOPERM" if error.code() is grpc.StatusCode.PERMISSION_DENIED else error.details()
+            by_http = web.post(url, json={"command": [word.decode() for word in command]}, timeout=60)
+            if "NOPERM" not in by_grpc or (by_http.status_code, by_http.json()["error"]["code"]) != (403, "NOPERM"):
+                others[row.name] = by_grpc, by_http.text
+                print(row.name, others[row.name])
+    assert others == {}

@@ -1,0 +1,246 @@
+"""The two files with users: the operator's ``aclfile``, and the node's own copy ``USERS`` in its data directory.
+
+Users live in the log, but a node answers callers before it has read the log. So it keeps a copy of the newest users
+that it has seen, and asks callers by that copy until the log has come as far.
+
+``USERS`` also says what the aclfile held when this node last read it. Only a change of the file replaces the users of
+the cluster. So neither a restart nor a failover brings back what an old file says, or undoes ACL SETUSER.
+
+Guarantees: an aclfile that cannot be used stops a start, and changes nothing while the node runs.
+Layout of ``USERS``: the fields of ``Kept`` in MessagePack. It may be deleted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import aiofiles
+import aiofiles.os
+import msgspec
+
+from kvservice.commands.users import ALWAYS, IF_NEW, USERS
+from kvservice.dispatch.service import Service
+from kvservice.errors import CommitTimeout, RedanError, RequestError
+from kvservice.keyspace.users import Rules, UserTable, fingerprint
+from kvservice.node_commands.acl_file import BadUserFile, file_text, read_users
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
+
+KEPT_NAME: Final = "USERS"
+LOOK_SECONDS: Final = 1.0
+POLL_SECONDS: Final = 0.02
+"""Between two looks while the node waits for its log."""
+APPLIED_SECONDS: Final = 2.0
+"""For this node to apply what the leader has confirmed."""
+AHEAD_SECONDS: Final = 5.0
+"""A copy that is still ahead of the log so long after the node caught up belongs to a log that was lost."""
+
+log = Log("users")
+
+
+class Kept(msgspec.Struct):
+    """The content of ``USERS``."""
+
+    revision: int = 0
+    rules: Rules = {}
+    seen: bytes = b""
+    """Fingerprint of the users in the aclfile."""
+
+
+class UserFiles:
+    """Keeps the users of one node and its files in step."""
+
+    def __init__(self, service: Service, is_ready: Callable[[], bool]) -> None:
+        """Read both files, before anything listens. Raise BadUserFile. Blocks on files."""
+        self._service = service
+        self._is_ready = is_ready
+        self._rights = rights = service.this_node.rights
+        self._table = service.machine.tables.of(UserTable)
+        self._aclfile = service.config.aclfile
+        self._path = service.config.data_dir / KEPT_NAME
+        self._kept = _read_kept(self._path)
+        self._seen = self._kept.seen
+        self._has_caught_up = False
+        self._changed = asyncio.Event()
+        self._using_aclfile = asyncio.Lock()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._at_start: Rules | None = None
+        """The users of an aclfile that changed while the node was stopped."""
+        rights.use(self._kept.rules, self._kept.revision)
+        rights.on_change = self._changed.set
+        rights.has_caught_up = self._is_caught_up
+        if self._aclfile is not None:
+            rights.file = self
+            users = read_users(service.table, self._aclfile)
+            if users and fingerprint(users) != self._seen:
+                self._at_start = users
+                rights.expect(users)
+
+    def start(self) -> None:
+        """Begin to keep the copy and to watch the aclfile."""
+        self._spawn(self._keep())
+        self._spawn(self._forget_lost_copy())
+        if self._aclfile is not None:
+            self._spawn(self._watch(self._aclfile))
+
+    def stop(self) -> None:
+        """End that."""
+        for task in self._tasks:
+            task.cancel()
+
+    def _spawn(self, work: Coroutine[None, None, None]) -> None:
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    # -- the node's copy ----------------------------------------------------------------------------------------------
+
+    def _is_caught_up(self) -> bool:
+        self._has_caught_up = self._has_caught_up or (self._is_ready() and self._service.node.lag_entries == 0)
+        return self._has_caught_up
+
+    async def _forget_lost_copy(self) -> None:
+        while not self._is_caught_up():  # noqa: ASYNC110 - readiness has no event
+            await asyncio.sleep(LOOK_SECONDS)
+        await asyncio.sleep(AHEAD_SECONDS)
+        if self._rights.revision > self._table.revision and not self._rights.expected:
+            self._rights.use(self._table.rules, self._table.revision)
+
+    async def _keep(self) -> None:
+        while await self._changed.wait():
+            self._changed.clear()
+            kept = Kept(self._rights.revision, self._rights.rules, self._seen)
+            if kept != self._kept and not self._rights.expected:
+                try:
+                    await _replace(self._path, msgspec.msgpack.encode(kept))
+                    self._kept = kept
+                except OSError as error:
+                    log.warning(Event.USERS_NOT_KEPT, error=str(error))
+
+    # -- the aclfile --------------------------------------------------------------------------------------------------
+
+    async def _watch(self, path: Path) -> None:
+        while not self._is_ready():  # noqa: ASYNC110 - readiness has no event
+            await asyncio.sleep(POLL_SECONDS)
+        before = done = None
+        said = ""
+        while True:
+            stamp = await _stamp_of(path)
+            try:
+                async with self._using_aclfile:
+                    if self._at_start is not None:
+                        await self._propose(self._at_start, IF_NEW)
+                    elif done != stamp == before:
+                        # The file has rested for a second, so an editor is not in the middle of writing it.
+                        await self._load_changed(path)
+                        done, said = stamp, ""
+            except (BadUserFile, RedanError) as error:
+                if said != str(error):
+                    said = str(error)
+                    log.warning(Event.USERS_NOT_LOADED, error=said)
+            before = stamp
+            await asyncio.sleep(LOOK_SECONDS)
+
+    async def _load_changed(self, path: Path) -> None:
+        users = await asyncio.to_thread(read_users, self._service.table, path)
+        if fingerprint(users) == self._seen:
+            return
+        if not users:
+            # A file that was emptied by mistake would let everybody in.
+            raise BadUserFile(f"{path} has no users; ACL LOAD removes all of them")
+        await self._propose(users, IF_NEW)
+
+    async def _propose(self, users: Rules, when: bytes) -> None:
+        """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
+        answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
+        self._service.ask(0, [[USERS, when, *(word for user in users.items() for word in user)]], answer.put_nowait)
+        [revision] = await answer.get()
+        if isinstance(revision, ErrorReply):
+            raise revision.cause
+        assert isinstance(revision, int)
+        for _ in range(round(APPLIED_SECONDS / POLL_SECONDS)):
+            if self._table.revision >= revision:
+                break
+            await asyncio.sleep(POLL_SECONDS)
+        else:
+            raise CommitTimeout
+        self._seen, self._at_start = fingerprint(users), None
+        self._rights.use(self._table.rules, self._table.revision)
+        log.info(Event.USERS_LOADED, users=len(users))
+
+    def load(self) -> Pending:
+        """Do ACL LOAD."""
+        return self._answer(self._load)
+
+    def save(self) -> Pending:
+        """Do ACL SAVE."""
+        return self._answer(self._save)
+
+    def _answer(self, work: Callable[[Path], Coroutine[None, None, None]]) -> Pending:
+        pending = Pending()
+
+        async def run() -> None:
+            assert self._aclfile is not None
+            try:
+                async with self._using_aclfile:
+                    await work(self._aclfile)
+            except RedanError as error:
+                pending.resolve(ErrorReply(error))
+            else:
+                pending.resolve(OK)
+
+        self._spawn(run())
+        return pending
+
+    async def _load(self, path: Path) -> None:
+        try:
+            users = await asyncio.to_thread(read_users, self._service.table, path)
+        except BadUserFile as error:
+            raise RequestError(
+                f"{error}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
+            ) from None
+        await self._propose(users, ALWAYS)
+
+    async def _save(self, path: Path) -> None:
+        users = self._rights.rules
+        text = file_text(users)
+        try:
+            text.decode()  # the next start would refuse the file
+            await _replace(path, text)
+        except (OSError, UnicodeDecodeError) as error:
+            why = error.strerror if isinstance(error, OSError) else "a name or pattern is not UTF-8"
+            raise RequestError(f"There was an error trying to save the ACLs. {path}: {why}") from None
+        self._seen = fingerprint(users)
+        self._changed.set()
+
+
+def _read_kept(path: Path) -> Kept:
+    try:
+        return msgspec.msgpack.decode(path.read_bytes(), type=Kept)
+    except FileNotFoundError:
+        return Kept()
+    except (OSError, msgspec.DecodeError) as error:
+        log.warning(Event.USERS_NOT_LOADED, error=f"{path}: {error}")
+        return Kept()
+
+
+async def _stamp_of(path: Path) -> tuple[int, ...]:
+    with suppress(OSError):
+        found = await aiofiles.os.stat(path)
+        return found.st_ino, found.st_ctime_ns, found.st_size
+    return ()
+
+
+async def _replace(path: Path, content: bytes) -> None:
+    """Replace a file in one step by one that only this user can read."""
+    temporary = path.with_name(f"{path.name}.tmp")
+    async with aiofiles.open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        await file.write(content)
+        await file.flush()
+        await asyncio.to_thread(os.fsync, file.fileno())
+    await aiofiles.os.replace(temporary, path)

@@ -1,0 +1,159 @@
+"""Users from an aclfile, and the users that a node knows before it has read its log."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import redis
+
+from kvservice.node_commands.acl_file import BadUserFile, read_users
+from kvservice.node_commands.registry import TABLE
+from tests.harness.cluster_processes import ClusterProcesses, free_ports
+from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
+from tests.harness.process import NodeProcess
+from tests.security.doors import redis_client, until
+
+USERS = "user default off\nuser admin on >sécret ~* &* +@all\nuser app on >word ~app:* +@read (+set ~log:*)\n"
+
+
+def admin(node):
+    return redis_client(node.addresses["resp"], username="admin", password="sécret")
+
+
+def names(node):
+    with admin(node) as client:
+        return set(client.acl_users())
+
+
+def first_words(node, *commands):
+    with node.connect() as peer:
+        return [reply.split()[0] for reply in Connection(peer).send([each.encode().split() for each in commands])]
+
+
+@pytest.fixture
+def aclfile(tmp_path):
+    path = tmp_path / "users.acl"
+    path.write_text(USERS)
+    return path
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["\ufeff" + USERS.replace("\n", "\r\n"), USERS.strip(), "\n# staff\n  " + USERS.replace(" ", " \t") + "\n\n"],
+)
+def test_a_file_means_the_same_however_it_was_saved(aclfile, text):
+    clean = read_users(TABLE, aclfile)
+    aclfile.write_bytes(text.encode())
+    assert read_users(TABLE, aclfile) == clean
+    assert set(clean) == {b"default", b"admin", b"app"}
+
+
+@pytest.mark.parametrize(
+    ("content", "said"),
+    [
+        (b"\nuser a on hunter2", ":2: rule 2: Syntax error"),
+        (b"a on >hunter2", ":1: the line should start with the word user"),
+        (b"user a\nuser a", ":2: Duplicate user 'a'"),
+        (b"user a (+get >hunter2", ":1: Unmatched parenthesis"),
+        (b"user a +nothing", ":1: rule 1: Unknown command"),
+        ("user a >hunter2".encode("utf-16"), "UTF-16"),
+    ],
+)
+def test_a_mistake_is_told_with_its_line_and_without_the_password(aclfile, content, said):
+    aclfile.write_bytes(content)
+    with pytest.raises(BadUserFile, match=said) as refused:
+        read_users(TABLE, aclfile)
+    assert "hunter2" not in str(refused.value)
+
+
+def test_a_node_does_not_start_without_its_file(tmp_path):
+    node = NodeProcess(tmp_path, "--aclfile", str(tmp_path / "missing.acl"))
+    node.launch()
+    assert node.wait() == 2
+    assert "missing.acl cannot be read" in node.log_path.read_text()
+    assert "listening" not in node.log_path.read_text()
+
+
+def test_only_a_changed_file_or_acl_load_replaces_the_users_of_a_cluster(tmp_path, aclfile):
+    with ClusterProcesses(tmp_path, 3, "--aclfile", str(aclfile)) as cluster:
+        nodes = cluster.running()
+
+        def all_have(*others):
+            until(lambda: all(names(node) == {"default", "admin", *others} for node in nodes))
+
+        for node in nodes:
+            said = first_words(node, "GET app:1", "AUTH app word", "GET other")
+            assert said == [b"-NOAUTH", b"+OK", b"-NOPERM"]
+        with admin(nodes[0]) as client:
+            client.acl_setuser("later")
+        nodes[0].kill()
+        (nodes[0].data_dir / "USERS").unlink(missing_ok=True)
+        nodes[0].start()
+        nodes[0].wait_for_events("users_loaded")
+        all_have("app", "later")
+        with admin(nodes[1]) as client:
+            assert client.acl_load()
+        all_have("app")
+        aclfile.write_text(USERS.replace("user app", "user other"))
+        all_have("other")
+
+
+def test_a_file_that_is_emptied_or_broken_changes_nothing(tmp_path, aclfile):
+    with NodeProcess(tmp_path, "--aclfile", str(aclfile)) as node, admin(node) as client:
+        for count, text in enumerate(["", "user admin off\nuser b +nothing"], start=1):
+            aclfile.write_text(text)
+            node.wait_for_events("users_not_loaded", count)
+        with pytest.raises(redis.ResponseError, match=r"users.acl:2: .* no change to the previously active ACL rules"):
+            client.acl_load()
+        assert names(node) == {"default", "admin", "app"}
+
+
+@pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
+def test_redis_server_and_a_node_read_what_the_other_has_saved(tmp_path, aclfile):
+    aclfile.write_text(USERS.replace("user default off\n", ""))
+    theirs = tmp_path / "theirs.acl"
+    with NodeProcess(tmp_path, "--aclfile", str(aclfile)) as node, admin(node) as client:
+        client.execute_command("ACL SETUSER ours on >word %R~a* +get")
+        assert client.acl_save()
+        shutil.copy(aclfile, theirs)
+        with Oracle("--aclfile", str(theirs)) as oracle:
+            commands = ["ACL SETUSER theirs on >word ~b +@string -set", "ACL SAVE", "AUTH ours word"]
+            assert oracle.send([each.encode().split() for each in commands]) == [b"+OK\r\n"] * 3
+        shutil.copy(theirs, aclfile)
+        assert client.acl_load()
+        assert first_words(node, "AUTH theirs word", "GET b", "SET b 1") == [b"+OK", b"$-1", b"-NOPERM"]
+
+
+def listening(node):
+    node.launch()
+    until(lambda: node.read_addresses() or "resp" in node.addresses)
+
+
+def test_a_node_that_has_not_read_its_log_asks_for_the_passwords_that_it_knew(tmp_path):
+    with NodeProcess(tmp_path) as node:
+        assert first_words(node, "ACL SETUSER default >word") == [b"+OK"]
+        until((node.data_dir / "USERS").exists)
+    # This one never gets a log: nobody is at the address that it joins.
+    (tmp_path / "waiting/data").mkdir(parents=True)
+    waiting = NodeProcess(tmp_path / "waiting", "--join", f"127.0.0.1:{free_ports(1)[0]}")
+    shutil.copy(node.data_dir / "USERS", waiting.data_dir)
+    try:
+        listening(waiting)
+        said = first_words(waiting, "CONFIG GET dir", "AUTH word", "GET k")
+        assert said == [b"-NOAUTH", b"+OK", b"-LOADING"]
+    finally:
+        waiting.kill()
+
+
+def test_a_caller_that_came_before_a_new_node_knew_of_the_password_does_not_stay(tmp_path):
+    with ClusterProcesses(tmp_path, 1) as cluster:
+        [first] = cluster.running()
+        assert first_words(first, "ACL SETUSER default >word") == [b"+OK"]
+        first.pause()
+        second = cluster.joining("n2")
+        listening(second)
+        with second.connect() as peer:
+            assert Connection(peer).send([[b"GET", b"k"]])[0].startswith(b"-LOADING")
+            first.resume()
+            assert peer.recv(1) == b""
