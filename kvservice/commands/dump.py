@@ -49,7 +49,7 @@ FOOTER_BYTES: Final = 10
 BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
 BAD_FORMAT: Final = "Bad data format"
 
-_crc64: Final = anycrc.Model("CRC64-REDIS").calc
+crc64: Final = anycrc.Model("CRC64-REDIS").calc
 
 
 def dumped(value: Value, limits: Thresholds) -> bytes:
@@ -85,7 +85,7 @@ class Payload:
     def add(self, piece: bytes) -> None:
         """Put a piece behind the others."""
         self._pieces.append(piece)
-        self._checksum = int(_crc64(piece, self._checksum))
+        self._checksum = int(crc64(piece, self._checksum))
 
     def close(self) -> bytes:
         """Return the payload with version and checksum."""
@@ -98,7 +98,7 @@ def body_of_payload(payload: bytes) -> bytes:
     version = int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
     if len(payload) < FOOTER_BYTES or version > VERSION_READ_MAX:
         raise RequestError(BAD_CHECKSUM)
-    if int(_crc64(memoryview(payload)[:-8])) != int.from_bytes(payload[-8:], "little"):
+    if int(crc64(memoryview(payload)[:-8])) != int.from_bytes(payload[-8:], "little"):
         raise RequestError(BAD_CHECKSUM)
     return payload[:-FOOTER_BYTES]
 

@@ -1,4 +1,4 @@
-"""The compiled twins of the loops in kvservice/commands/rdb_strings.py and listpack.py, which have the formats.
+"""The compiled twins of the loops in kvservice/commands/rdb_strings.py, rdb_file.py and listpack.py.
 
 Whoever reads gets ValueError where their twins raise BadPayload.
 """
@@ -205,6 +205,111 @@ def scored_at(bytes body, Py_ssize_t position, Py_ssize_t count) -> tuple[list[t
             raise ValueError("not a number")
         pairs.append((text, score))
     return pairs, reader.at
+
+
+# -- keys of a file ----------------------------------------------------------------------------------------------------
+# These loops stop before a record that is unusual, incomplete or wrong. Python reads that one, and raises the error.
+
+
+cdef uint64_t _skip_string(_Reader reader) except? 0xFFFFFFFFFFFFFFFF:
+    """Skip a string; return its length as rdb_file.string_bytes does."""
+    cdef uint8_t first = reader.take(1)[0]
+    cdef uint64_t size = 0, stored
+    if 0xC0 <= first <= 0xC2:
+        stored = 1 << (first & 3)
+    elif first == 0xC3:
+        stored = reader.length()
+        size = reader.length()
+    else:
+        reader.at -= 1
+        stored = size = reader.length()
+    reader.take(stored)
+    return size
+
+
+cdef struct _Key:
+    bint has_deadline
+    int64_t deadline_ms
+    uint8_t kind
+    Py_ssize_t name_at, value_at
+    uint64_t string_bytes
+
+
+cdef int _skip_key(_Reader reader, _Key* key) except -1:
+    """Skip a key, and note where its parts are. The numbers are those of rdb_file.py and rdb_values.py."""
+    cdef uint8_t kind = reader.take(1)[0]
+    cdef uint64_t count
+    key.has_deadline = kind == 0xFC
+    if key.has_deadline:
+        memcpy(&key.deadline_ms, reader.take(8), 8)
+        kind = reader.take(1)[0]
+    if kind == 0xF8:
+        reader.length()
+        kind = reader.take(1)[0]
+    elif kind == 0xF9:
+        kind = reader.take(2)[1]
+    key.kind, key.name_at = kind, reader.at
+    _skip_string(reader)
+    key.value_at = reader.at
+    if kind in (0, 10, 11, 12, 13, 16, 17, 20):
+        key.string_bytes = _skip_string(reader)
+        return 0
+    if kind not in (1, 2, 4, 5, 14, 18):
+        raise ValueError("no usual key")
+    count = reader.length()
+    while count:
+        count -= 1
+        if kind == 18:
+            reader.length()
+        _skip_string(reader)
+        if kind == 4:
+            _skip_string(reader)
+        elif kind == 5:
+            reader.take(SCORE_BYTES)
+    return 0
+
+
+def skip_keys(bytes content, Py_ssize_t at, Py_ssize_t bytes_max, Py_ssize_t count_max) -> tuple[int, int]:
+    """Return how many whole keys stand at a position within the limits, and where they end."""
+    cdef _Reader reader = _Reader(content, at)
+    cdef _Key key
+    cdef Py_ssize_t count = 0
+    reader.end = min(reader.end, at + bytes_max)
+    try:
+        while count < count_max:
+            _skip_key(reader, &key)
+            count, at = count + 1, reader.at
+    except ValueError:
+        pass
+    return count, at
+
+
+def read_keys(
+    bytes records, Py_ssize_t at, list strings, list others, Py_ssize_t count_max, Py_ssize_t key_bytes_max,
+    uint64_t value_bytes_max,
+) -> int:
+    """Add keys to the two lists as rdb_file.keys_in does; return where the first one left out begins."""
+    cdef _Reader reader = _Reader(records, at)
+    cdef _Key key
+    cdef Py_ssize_t end
+    cdef bytes name, body
+    try:
+        while len(strings) + len(others) < count_max:
+            _skip_key(reader, &key)
+            end, reader.at = reader.at, key.name_at
+            name = reader.string()
+            deadline_ms = <object>key.deadline_ms if key.has_deadline else None
+            if key.kind == 0 and len(name) <= key_bytes_max and key.string_bytes <= value_bytes_max:
+                strings.append((deadline_ms, name, reader.string()))
+            else:
+                body = PyBytes_FromStringAndSize(NULL, 1 + end - key.value_at)
+                PyBytes_AS_STRING(body)[0] = <char>key.kind
+                memcpy(PyBytes_AS_STRING(body) + 1, reader.start + key.value_at, end - key.value_at)
+                others.append((deadline_ms, name, body))
+            at = reader.at = end
+    except ValueError:
+        pass
+    return at
 
 
 # -- listpacks ---------------------------------------------------------------------------------------------------------

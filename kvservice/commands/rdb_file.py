@@ -1,187 +1,178 @@
-"""RDB files of Redis: the keys in them, each with a body as DUMP has it.
+"""The records of Redis's RDB files: where each one ends, and the keys in them.
 
-Format: "REDIS" and a version of four digits, then records that begin with a byte: a type, with key and value behind it,
-or one of the marks below. What stands between a key and the one before it is about that key. The last record is END,
-and behind it CRC-64/Redis of all before, or 0 where the server was told to leave that out.
-Guarantees: the keys of the file in their order, or BadPayload; files up to that of Redis 7.2, streams among them.
-Leaves to the caller: what the bodies hold (commands/rdb_values), and dropping keys whose time has passed.
-Not read: modules and what they keep.
+Format: "REDIS" and a version of four digits, then records. A record begins with a byte: a type, followed by key and
+value, or one of the opcodes below. A deadline, an idle time or a frequency belongs to the key that follows it. The last
+record is END, followed by the CRC-64 of all bytes before, or by 0 if the server computes none.
+Guarantees: whatever the bytes, the result is right or BadPayload is raised; CutShort if more bytes might help.
+Leaves to the caller: what values hold (commands/rdb_values), and reading a whole file (migration/rdb_reader).
 Reference: redis/src/rdb.c, rdbLoadRioWithLoadingCtx.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
-
-import anycrc  # type: ignore[import-untyped]
+from collections.abc import Callable
+from typing import Any, Final
 
 from kvservice.commands import rdb_values as types
-from kvservice.commands.rdb_strings import INTEGERS, LZF, BadPayload, byte_at, bytes_at, length_at, string_at
+from kvservice.commands.rdb_streams import STREAM_5, STREAM_7_0, STREAM_7_2
+from kvservice.commands.rdb_strings import INTEGERS, LZF, BadPayload, CutShort, byte_at, bytes_at, length_at, string_at
+from kvservice.structures.streams import ID_BYTES
+from persistence.compiled import load
 
-MAGIC: Final = b"REDIS"
-VERSION_MAX: Final = 11
-CHECKSUM_BYTES: Final = 8
-
-FUNCTIONS, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF5, 0xF8, 0xF9, 0xFA, 0xFB
+SLOT_SIZES, FUNCTIONS, MODULE_STATE, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF4, 0xF5, 0xF7, 0xF8, 0xF9, 0xFA, 0xFB
 DEADLINE_MS, DEADLINE_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
 
-STREAM_BYTES: Final = 16
-"""Of an entry's identifier in the lists of a group."""
+Key = tuple[int | None, bytes, bytes]
+"""Deadline in ms, name and value. Name and value stand where SET has them, so the loops of SET take these too."""
+Skip = Callable[[bytes, int], int]
+"""Takes bytes and the position where something begins; returns where it ends."""
 
-_crc64: Final = anycrc.Model("CRC64-REDIS").calc
-
-
-class Key(NamedTuple):
-    """A key of the file."""
-
-    database: int
-    name: bytes
-    deadline_ms: int | None
-    body: bytes
-    """The byte of its type and its value."""
+_compiled: Final[Any] = load("kvservice.commands.rdb_compiled")
 
 
-class Library(NamedTuple):
-    """A library of functions."""
-
-    source: bytes
-
-
-def read_file(content: bytes) -> Iterator[Key | Library]:
-    """Yield what a file holds. Raise BadPayload, at the latest behind the last key."""
-    if content[: len(MAGIC)] != MAGIC or not content[5:9].isdigit() or not 0 < int(content[5:9]) <= VERSION_MAX:
-        raise BadPayload
-    at, database, deadline_ms = 9, 0, None
-    while (mark := byte_at(content, at)) != END:
+def head_at(content: bytes, at: int) -> tuple[tuple[int | None, int, bytes], int]:
+    """Return the deadline, type and name of the key at a position, and where its value begins."""
+    deadline_ms = None
+    while (mark := byte_at(content, at)) in (DEADLINE_MS, DEADLINE_S, IDLE, FREQUENCY):
         at += 1
-        if mark == DATABASE:
-            database, at = length_at(content, at)
-        elif mark in (DEADLINE_MS, DEADLINE_S):
-            width = 8 if mark == DEADLINE_MS else 4
-            number = int.from_bytes(bytes_at(content, at, width), "little", signed=True)
-            deadline_ms, at = number if mark == DEADLINE_MS else number * 1000, at + width
-        elif mark == FUNCTIONS:
-            source, at = string_at(content, at)
-            yield Library(source)
-        elif mark in _PASSED:
-            at = _PASSED[mark](content, at)
-        elif mark in _ENDS:
-            name, first = string_at(content, at)
-            at = _ENDS[mark](content, first)
-            yield Key(database, name, deadline_ms, bytes((mark,)) + content[first:at])
-            deadline_ms = None
+        if mark == IDLE:
+            at = skip_length(content, at)
+        elif mark == FREQUENCY:
+            at += 1
         else:
-            raise BadPayload
-    _check(content, at + 1)
+            width, unit_ms = (8, 1) if mark == DEADLINE_MS else (4, 1000)
+            deadline_ms = int.from_bytes(bytes_at(content, at, width), "little", signed=True) * unit_ms
+            at += width
+    name, at = string_at(content, at + 1)
+    return (deadline_ms, mark, name), at
 
 
-def _check(content: bytes, end: int) -> None:
-    if int(content[5:9]) >= 5:  # earlier versions had no checksum
-        checksum = int.from_bytes(bytes_at(content, end, CHECKSUM_BYTES), "little")
-        if checksum and checksum != int(_crc64(memoryview(content)[:end])):
+def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max: int) -> tuple[list[Key], list[Key]]:
+    """Return the strings within the limits with their texts, and all other keys with bodies as DUMP has them."""
+    strings: list[Key] = []
+    others: list[Key] = []
+    at = 0
+    while at < len(records):
+        if _compiled is not None:
+            at = _compiled.read_keys(records, at, strings, others, count_max, key_bytes_max, value_bytes_max)
+            if at == len(records):
+                break
+        (deadline_ms, kind, name), first = head_at(records, at)
+        if kind not in VALUES or len(strings) + len(others) == count_max:
             raise BadPayload
+        at = VALUES[kind](records, first)
+        if kind == types.STRING and len(name) <= key_bytes_max and string_bytes(records, first) <= value_bytes_max:
+            strings.append((deadline_ms, name, string_at(records, first)[0]))
+        else:
+            others.append((deadline_ms, name, bytes((kind,)) + records[first:at]))
+    return strings, others
+
+
+def skip_usual_keys(content: bytes, at: int, bytes_max: int, count_max: int) -> tuple[int, int]:
+    """Return how many whole keys the compiled loop can skip at a position, and where they end. It may skip none."""
+    if _compiled is None:
+        return 0, at
+    found: tuple[int, int] = _compiled.skip_keys(content, at, bytes_max, count_max)
+    return found
+
+
+def string_bytes(content: bytes, at: int) -> int:
+    """Return the length of the string at a position without expanding it; 0 for an integer."""
+    first = byte_at(content, at)
+    if first in INTEGERS:
+        return 0
+    return length_at(content, skip_length(content, at + 1) if first == LZF else at)[0]
 
 
 # -- where a value ends ------------------------------------------------------------------------------------------------
 
-Passing = Callable[[bytes, int], int]
-"""Takes a file and where something begins; returns where it ends."""
 
-
-def _string(content: bytes, at: int) -> int:
+def skip_string(content: bytes, at: int) -> int:
+    """Return where a string ends."""
     first = byte_at(content, at)
     if first in INTEGERS:
-        return _bytes(1 + INTEGERS[first].size)(content, at)
-    if first == LZF:
+        size = 1 + INTEGERS[first].size
+    elif first == LZF:
         size, at = length_at(content, at + 1)
-        _, at = length_at(content, at)
+        at = skip_length(content, at)
     else:
         size, at = length_at(content, at)
-    return _bytes(size)(content, at)
+    return _within(content, at + size)
 
 
-def _length(content: bytes, at: int) -> int:
+def skip_length(content: bytes, at: int) -> int:
+    """Return where a length ends."""
     return length_at(content, at)[1]
 
 
-def _bytes(size: int) -> Passing:
-    def end(content: bytes, at: int) -> int:
-        if at + size > len(content):
-            raise BadPayload
-        return at + size
+def fixed(size: int) -> Skip:
+    """Return what skips so many bytes."""
+    return lambda content, at: _within(content, at + size)
 
+
+def sequence(*parts: Skip) -> Skip:
+    """Return what skips several parts, one after the other."""
+
+    def skip(content: bytes, at: int) -> int:
+        for part in parts:
+            at = part(content, at)
+        return at
+
+    return parts[0] if len(parts) == 1 else skip
+
+
+def counted(*parts: Skip) -> Skip:
+    """Return what skips a count and as many sequences of parts."""
+    one = sequence(*parts)
+
+    def skip(content: bytes, at: int) -> int:
+        count, at = length_at(content, at)
+        _within(content, at + count)  # each takes a byte at least
+        for _ in range(count):
+            at = one(content, at)
+        return at
+
+    return skip
+
+
+def _within(content: bytes, end: int) -> int:
+    if end > len(content):
+        raise CutShort(end)
     return end
 
 
 def _text_score(content: bytes, at: int) -> int:
     size = byte_at(content, at)
-    return _bytes(1 if size in types.TEXT_INFINITIES else 1 + size)(content, at)
+    return _within(content, at + (1 if size in types.TEXT_INFINITIES else 1 + size))
 
 
-def _all(*parts: Passing) -> Passing:
-    """Return the end of things that stand behind each other."""
-
-    def end(content: bytes, at: int) -> int:
-        for part in parts:
-            at = part(content, at)
-        return at
-
-    return end
+def _stream_state(kind: int) -> Skip:
+    entry_id = sequence(skip_length, skip_length)
+    pending = counted(fixed(ID_BYTES + 8), skip_length)
+    consumers = counted(skip_string, fixed(16 if kind == STREAM_7_2 else 8), counted(fixed(ID_BYTES)))
+    since_7 = () if kind == STREAM_5 else (entry_id, entry_id, skip_length)
+    read = () if kind == STREAM_5 else (skip_length,)
+    return sequence(skip_length, entry_id, *since_7, counted(skip_string, entry_id, *read, pending, consumers))
 
 
-def _many(*parts: Passing) -> Passing:
-    """Return the end of a number of things, which stands before them."""
-    one = _all(*parts)
+STREAM_STATES: Final = {kind: _stream_state(kind) for kind in (STREAM_5, STREAM_7_0, STREAM_7_2)}
+"""The counters and groups that follow the nodes of a stream."""
 
-    def end(content: bytes, at: int) -> int:
-        count, at = length_at(content, at)
-        if count > len(content) - at:
-            raise BadPayload  # each takes a byte at least
-        for _ in range(count):
-            at = one(content, at)
-        return at
-
-    return end
-
-
-def _stream(version: int) -> Passing:
-    """Return the end of a stream as Redis 5 (1), 7.0 (2) or 7.2 (3) writes it."""
-    identifier = _all(_length, _length)
-    times = _bytes(8 if version < 3 else 16)
-    waiting = _many(_bytes(STREAM_BYTES + 8), _length)
-    consumers = _many(_string, times, _many(_bytes(STREAM_BYTES)))
-    since_7 = (identifier, identifier, _length) if version > 1 else ()
-    read = (_length,) if version > 1 else ()
-    groups = _many(_string, identifier, *read, waiting, consumers)
-    return _all(_many(_string, _string), _length, identifier, *since_7, groups)
-
-
-_PASSED: Final[dict[int, Passing]] = {
-    IDLE: _length,
-    FREQUENCY: _bytes(1),
-    AUXILIARY: _all(_string, _string),
-    SIZES: _all(_length, _length),
+ELEMENTS: Final[dict[int, Skip]] = {
+    types.LIST: skip_string,
+    types.SET: skip_string,
+    types.TEXT_SORTED_SET: sequence(skip_string, _text_score),
+    types.HASH: sequence(skip_string, skip_string),
+    types.SORTED_SET: sequence(skip_string, fixed(8)),
+    types.QUICKLIST_ZIPLISTS: skip_string,
+    types.QUICKLIST: sequence(skip_length, skip_string),
+    **dict.fromkeys(STREAM_STATES, sequence(skip_string, skip_string)),
 }
-"""What says nothing of the data."""
+"""One element or node of the types whose value begins with a count."""
 
-_ENDS: Final[dict[int, Passing]] = {
-    types.STRING: _string,
-    types.LIST: _many(_string),
-    types.SET: _many(_string),
-    types.TEXT_SORTED_SET: _many(_string, _text_score),
-    types.HASH: _many(_string, _string),
-    types.SORTED_SET: _many(_string, _bytes(8)),
-    types.LIST_ZIPLIST: _string,
-    types.SET_INTSET: _string,
-    types.SORTED_SET_ZIPLIST: _string,
-    types.HASH_ZIPLIST: _string,
-    types.QUICKLIST_ZIPLISTS: _many(_string),
-    15: _stream(1),
-    types.HASH_LISTPACK: _string,
-    types.SORTED_SET_LISTPACK: _string,
-    types.QUICKLIST: _many(_length, _string),
-    19: _stream(2),
-    types.SET_LISTPACK: _string,
-    21: _stream(3),
+VALUES: Final[dict[int, Skip]] = {
+    **dict.fromkeys((types.STRING, *types.READERS), skip_string),
+    **{kind: counted(element) for kind, element in ELEMENTS.items()},
+    **{kind: sequence(counted(ELEMENTS[kind]), state) for kind, state in STREAM_STATES.items()},
 }
+"""The whole value of each type that Redan can store. A type without a count is packed into one string."""

@@ -182,7 +182,14 @@ class _Reader:
 
 def stream_of(body: bytes) -> Stream:
     """Return the stream that a body holds. Raise BadPayload."""
-    kind, reader, stream = byte_at(body, 0), _Reader(body), Stream()
+    stream = Stream()
+    extend_stream(stream, body, is_last=True)
+    return stream
+
+
+def extend_stream(stream: Stream, body: bytes, *, is_last: bool) -> None:
+    """Add the nodes of a body to a stream. Only the last body has counters and groups. Raise BadPayload."""
+    kind, reader = byte_at(body, 0), _Reader(body)
     for _ in range(reader.count()):
         first = reader.text()
         if len(first) != ID_BYTES:
@@ -191,6 +198,13 @@ def stream_of(body: bytes) -> Stream:
         if node.ids[0] <= (stream.entries.last or 0):
             raise BadPayload
         stream.load_node(node)
+        stream.last_id, stream.added = node.ids[-1], len(stream.entries)
+    if is_last:
+        _read_state(reader, stream, kind)
+    reader.end()
+
+
+def _read_state(reader: _Reader, stream: Stream, kind: int) -> None:
     count, stream.last_id = reader.length(), reader.entry_id()
     if count != len(stream.entries) or stream.last_id < (stream.entries.last or 0):
         raise BadPayload
@@ -200,8 +214,6 @@ def stream_of(body: bytes) -> Stream:
         stream.deleted_id, stream.added = reader.entry_id(), reader.counter()
     for _ in range(reader.count()):
         _read_group(reader, stream, kind)
-    reader.end()
-    return stream
 
 
 def _node_of(first_id: int, texts: list[bytes]) -> Node:

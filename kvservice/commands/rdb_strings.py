@@ -36,6 +36,15 @@ class BadPayload(ValueError):  # noqa: N818 - becomes RequestError where the com
     """The bytes are nothing that the RDB format has in their place."""
 
 
+class CutShort(BadPayload):
+    """The bytes end too early."""
+
+    def __init__(self, needed_bytes: int) -> None:
+        super().__init__()
+        self.needed_bytes = needed_bytes
+        """How many there have to be at least."""
+
+
 def encoded_string(text: bytes) -> bytes:
     """Return a string as the RDB format has it."""
     number = compact(text)
@@ -83,7 +92,7 @@ def string_at(body: bytes, position: int) -> tuple[bytes, int]:
     if form is not None:
         end = position + 1 + form.size
         if end > len(body):
-            raise BadPayload
+            raise CutShort(end)
         return b"%d" % int(form.unpack_from(body, position + 1)[0]), end
     if first == LZF:
         packed_size, position = length_at(body, position + 1)
@@ -155,14 +164,14 @@ def length_at(body: bytes, position: int) -> tuple[int, int]:
 def byte_at(body: bytes, position: int) -> int:
     """Return the byte at a position. Raise BadPayload."""
     if position >= len(body):
-        raise BadPayload
+        raise CutShort(position + 1)
     return body[position]
 
 
 def bytes_at(body: bytes, position: int, size: int) -> bytes:
     """Return so many bytes from a position on. Raise BadPayload."""
     if position + size > len(body):
-        raise BadPayload
+        raise CutShort(position + size)
     return body[position : position + size]
 
 

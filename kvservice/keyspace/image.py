@@ -90,6 +90,14 @@ def parts_of(chunk: bytes) -> Iterator[tuple[int, dict[bytes, Value], Sequence[i
         yield index, values, deadlines if deadlines is not None else [None] * len(values)
 
 
+def parts_and_records_of(chunk: bytes) -> tuple[list[Part], list[tuple[int, Record]]]:
+    """Return the parts of a chunk that a walk gave, with frozen values, and its records of tables."""
+    if chunk[0] == OPENING_TABLES:
+        parts, _answers, _end, records = _decoder_tables.decode(chunk)
+        return parts, records
+    return _decoder.decode(chunk)[0], []
+
+
 class SnapshotWalk:
     """The state at one moment, given out in chunks: databases, remembered answers, the chain of the digest."""
 

@@ -1,0 +1,168 @@
+"""`redan import` and `redan export`: data from Redis into a running cluster, and back.
+
+Guarantees: exit codes 0 complete, 1 failed or interrupted, 2 usage, 4 complete but for what standard output lists.
+Leaves to the caller: mounting ``app``. kvservice.migration is imported only when a command runs.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from kvservice.cli.complaint import complain
+from kvservice.cli.connection import Connection, connects, read_password, refuse
+from kvservice.cli.help_text import examples
+from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.settings.written_text import bare
+
+if TYPE_CHECKING:
+    from kvservice.migration.display import Display
+    from kvservice.migration.target import Target
+
+EXIT_PARTIAL: Final = 4
+SOURCE_PASSWORD_VARIABLE: Final = "REDANCTL_SOURCE_PASSWORD"
+ATTEMPT_SECONDS: Final = 10.0
+"""A node that hangs is left after so long."""
+
+app = typer.Typer()
+
+Timeout = Annotated[
+    float,
+    typer.Option("--timeout", metavar="SECONDS", min=0.1, max=3600, help="Give up if the cluster is away so long."),
+]
+
+
+def _of_server(name: str, text: str, metavar: str | None = "FILE") -> Any:
+    return typer.Option(name, metavar=metavar, help=text, show_default=False, rich_help_panel="Running server")
+
+
+@app.command(
+    "import",
+    epilog=examples(
+        "redan import dump.rdb",
+        "redan import /var/lib/redis/appendonlydir --endpoint db1:7400",
+        "redan import rediss://mover@old:6380 --source-password-file secret",
+    ),
+)
+@connects
+def import_(
+    connection: Connection,
+    source: Annotated[
+        str,
+        typer.Argument(
+            metavar="SOURCE",
+            help="An RDB file, an append-only file, an appendonlydir or its manifest, or a redis:// or rediss:// URL.",
+            show_default=False,
+        ),
+    ] = "",
+    replace: Annotated[bool, typer.Option("--replace", help="Overwrite keys and libraries that exist.")] = False,
+    flush: Annotated[bool, typer.Option("--flush", help="First remove ALL keys and libraries of the cluster.")] = False,
+    release: Annotated[
+        bool, typer.Option("--release-deadlines", help="Only let the keys of an import that was killed expire again.")
+    ] = False,
+    timeout: Timeout = 30.0,
+    no_follow: Annotated[bool, _of_server("--no-follow", "Copy its snapshot, and end.", None)] = False,
+    password_file: Annotated[
+        Path | None, _of_server("--source-password-file", f"Its password; or set {SOURCE_PASSWORD_VARIABLE}.")
+    ] = None,
+    cacert: Annotated[Path | None, _of_server("--source-cacert", "Authorities (PEM) to trust for it.")] = None,
+    cert: Annotated[Path | None, _of_server("--source-cert", "Client certificate (PEM) for it.")] = None,
+    key: Annotated[Path | None, _of_server("--source-key", "Private key (PEM) of that certificate.")] = None,
+) -> None:
+    """Copy the data of Redis or Valkey into a running cluster.
+
+    A running server is followed until you stop its writers and press Ctrl-C.
+
+    What cannot be taken is listed by key, and the exit code is then 4.
+    """
+    if bool(source) == release or (release and (flush or replace)):
+        refuse("name a SOURCE, such as dump.rdb or redis://HOST:PORT; or give --release-deadlines alone")
+    from kvservice.migration.importer import Importer
+    from kvservice.migration.loader import release_deadlines
+    from kvservice.migration.source import source_of
+
+    server = None
+    if "://" in source:
+        password = read_password(password_file) if password_file else os.environ.get(SOURCE_PASSWORD_VARIABLE, "")
+        try:
+            server = source_of(bare(source), bare(password), cacert, cert, key)
+        except ValueError as error:
+            refuse(str(error))
+    elif ":" in source and not os.path.exists(source):
+        refuse("SOURCE is not a file; write a server as redis://HOST:PORT")
+    elif any((no_follow, password_file, cacert, cert, key)):
+        refuse("--no-follow and the options --source-… need a redis:// or rediss:// URL")
+    with _running(connection, timeout) as (target, display):
+        if release:
+            release_deadlines(target)
+            display.say("all keys have their real deadlines")
+            return
+        importer = Importer(target, display, replaces=replace, flushes=flush)
+        refused = importer.from_server(server, follows=not no_follow) if server else importer.from_files(Path(source))
+    if refused:
+        raise typer.Exit(EXIT_PARTIAL)
+
+
+@app.command(epilog=examples("redan export --rdb dump.rdb", "redan export --rdb dump.rdb --force --endpoint db1:7400"))
+@connects
+def export(
+    connection: Connection,
+    rdb: Annotated[Path, typer.Option("--rdb", metavar="FILE", help="The file to write.", show_default=False)],
+    force: Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")] = False,
+    timeout: Timeout = 30.0,
+) -> None:
+    """Write all keys and functions of one moment to a file that Redis 7 or Valkey loads."""
+    if str(rdb) == "-" or os.path.islink(rdb) or (os.path.exists(rdb) and not os.path.isfile(rdb)):
+        refuse(f"{rdb} is not a regular file; name one, such as dump.rdb")
+    if os.path.exists(rdb) and not force:
+        refuse(f"{rdb} exists; --force overwrites it")
+    if not (os.path.isdir(rdb.parent) and os.access(rdb.parent, os.W_OK)):
+        refuse(f"{rdb.parent} is not a directory that you may write to")
+    from kvservice.migration import exporter
+
+    with _running(connection, timeout) as (target, display):
+        exporter.export(target, rdb, display)
+
+
+@contextmanager
+def _running(connection: Connection, timeout: float) -> Iterator[tuple[Target, Display]]:
+    """Yield the cluster and the display; turn a failure or a signal into a message and an exit code."""
+    from kvservice.migration.display import Display
+    from kvservice.migration.errors import MigrationError
+    from kvservice.migration.target import Target
+    from redan_client import RedanError, Settings
+
+    connection.check()
+    display, settings = Display(), Settings(timeout=timeout, attempt_timeout=ATTEMPT_SECONDS)
+    stopping = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup ignores it
+        stopping.append(signal.SIGHUP)
+    handlers = {number: signal.signal(number, signal.default_int_handler) for number in stopping}
+    try:
+        with Target(
+            connection.endpoints, user=connection.user, password=connection.password, tls=connection.tls,
+            settings=settings,
+        ) as target:  # fmt: skip
+            yield target, display
+        return
+    except MigrationError as error:
+        problem = str(error)
+    except RedanError as error:
+        cause = "it is not a node, or runs an older version" if error.code == "UNIMPLEMENTED" else error
+        problem = f"the cluster at {','.join(connection.endpoints)}: {cause}"
+    except OSError as error:
+        problem = f"{error.filename}: {error.strerror}" if error.filename else str(error)
+    except KeyboardInterrupt:
+        problem = "interrupted"
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    display.clear()
+    complain(problem)
+    raise typer.Exit(EXIT_FAILURE)

@@ -1,0 +1,111 @@
+"""The files of Redis as a source: an RDB file, an append-only file, or several that a manifest names.
+
+A file is recognised by its content. An append-only file may begin with an RDB part.
+Guarantees: every reading sees the same bytes, even while Redis appends to a file or replaces it. An error names the
+file and the cause.
+Reference: redis/src/aof.c, aofLoadManifestFromFile.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from kvservice.migration.buffer import READ_BYTES, Buffer
+from kvservice.migration.command_reader import CommandReader, Write
+from kvservice.migration.errors import MigrationError, TruncatedError
+from kvservice.migration.rdb_reader import HEADER_BYTES, Part, RdbReader, is_rdb
+from kvservice.settings.written_text import read_written
+from persistence.snapshot_format import MAGIC as SNAPSHOT_MAGIC
+
+MANIFEST_BYTES_MAX: Final = READ_BYTES
+OTHER_FORMATS: Final = {
+    b"\x1f\x8b": "it is compressed with gzip; unpack it with gunzip",
+    b"\x28\xb5\x2f\xfd": "it is compressed with zstd; unpack it with unzstd",
+    b"\xfd7zXZ": "it is compressed with xz; unpack it with unxz",
+    b"BZh": "it is compressed with bzip2; unpack it with bunzip2",
+    b"PK\x03\x04": "it is a zip archive; unpack it with unzip",
+    SNAPSHOT_MAGIC: "it is a snapshot of Redan, not a file of Redis; see `redan restore --help`",
+}
+
+
+class Files:
+    """The files of one import, open until ``stack`` closes. Raises MigrationError, OSError."""
+
+    def __init__(self, path: Path, stack: ExitStack) -> None:
+        if path.is_dir():
+            path = _manifest_in(path)
+        is_manifest = path.suffix == ".manifest"
+        self._files: list[tuple[BinaryIO, int]] = []
+        for each in _named_in(path) if is_manifest else [path]:
+            if each.exists() and not each.is_file():
+                raise MigrationError(f"{each}: it is not a regular file; the import reads its input twice")
+            file = stack.enter_context(each.open("rb"))
+            self._files.append((file, os.fstat(file.fileno()).st_size))
+        self.size_bytes = sum(size for _file, size in self._files)
+        if not (self.size_bytes or is_manifest):
+            raise MigrationError(f"{path}: it is empty")
+
+    def read(self, advance: Callable[[int], None]) -> Iterator[Part | list[Write]]:
+        """Yield all that the files hold, and tell ``advance`` how many bytes each read brings."""
+        for file, size in self._files:
+            try:
+                yield from _parts_of(file, size, advance)
+            except MigrationError as error:
+                raise MigrationError(f"{file.name}: {error}") from None
+
+
+def _parts_of(file: BinaryIO, size: int, advance: Callable[[int], None]) -> Iterator[Part | list[Write]]:
+    def read(bytes_max: int) -> bytes:
+        content = file.read(min(bytes_max, size - file.tell()))
+        advance(len(content))
+        return content
+
+    file.seek(0)
+    buffer = Buffer(read)
+    start = buffer.peek(HEADER_BYTES)
+    if is_rdb(buffer):
+        yield from RdbReader(buffer).parts()
+    elif start and not start.startswith((b"*", b"#TS:")):
+        known = (text for magic, text in OTHER_FORMATS.items() if start.startswith(magic))
+        raise MigrationError(next(known, "it is not an RDB file, an append-only file or a *.manifest"))
+    try:
+        yield from filter(None, CommandReader().transactions(buffer))
+    except TruncatedError as error:
+        raise MigrationError(f"{error}; `redis-check-aof --fix` cuts off an unfinished last write") from None
+
+
+def _manifest_in(folder: Path) -> Path:
+    names = sorted(each.name for each in folder.iterdir())
+    manifests = [name for name in names if name.endswith(".manifest") and not name.startswith("temp-")]
+    if len(manifests) == 1:
+        return folder / manifests[0]
+    choices = manifests or [name for name in names if name.endswith((".rdb", ".aof", "appendonlydir"))]
+    hint = f"; name one of these in it: {', '.join(choices)}" if choices else ""
+    raise MigrationError(f"{folder}: the directory has {len(manifests) or 'no'} *.manifest files{hint}")
+
+
+def _named_in(manifest: Path) -> list[Path]:
+    """Return the base file and then the increments. Files of the type "h" are history, which the base contains."""
+    by_type: dict[str, list[Path]] = {"b": [], "i": [], "h": []}
+    try:
+        lines = read_written(manifest, MANIFEST_BYTES_MAX).splitlines()
+    except ValueError as error:
+        raise MigrationError(f"{manifest}: it is not a manifest: {error}") from None
+    for number, line in enumerate(map(str.strip, lines), start=1):
+        if not line or line.startswith("#"):
+            continue
+        try:
+            words = shlex.split(line)
+            fields = dict(zip(words[::2], words[1::2], strict=True))
+            # with_name refuses a path, so a manifest cannot name a file outside its directory.
+            by_type[fields["type"]].append(manifest.with_name(fields["file"]))
+        except (KeyError, ValueError):
+            raise MigrationError(f"{manifest}: line {number} is not `file NAME seq NUMBER type b|i|h`") from None
+    if len(by_type["b"]) > 1 or not (by_type["b"] or by_type["i"]):
+        raise MigrationError(f"{manifest}: it has to name at least one file, and at most one base file")
+    return by_type["b"] + by_type["i"]

@@ -1,0 +1,138 @@
+"""The steps of an import, from files or from a running server.
+
+Order: check the source → check or flush the cluster → load → release deadlines → sum up.
+Guarantees: the cluster is not changed before the files are read to their end, or the server has agreed to replicate.
+Commands are replayed only into a cluster that was empty, because one of them may be FLUSHALL. Held deadlines are
+released also when the import fails, as long as the cluster answers.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from ssl import SSLError
+from time import monotonic
+
+from kvservice.migration.display import Display
+from kvservice.migration.errors import MigrationError
+from kvservice.migration.files import Files
+from kvservice.migration.loader import Loader, release_deadlines
+from kvservice.migration.replica import Replica
+from kvservice.migration.source import Source
+from kvservice.migration.target import Target
+from redan.migration.v1 import migration_pb2 as pb
+from redan_client.errors import RedanError
+
+
+@dataclass(frozen=True, slots=True)
+class Importer:
+    """One import. Its methods return how many things were refused, and raise MigrationError or RedanError."""
+
+    target: Target
+    display: Display
+    replaces: bool
+    flushes: bool
+
+    def from_files(self, path: Path) -> int:
+        """Import an RDB file, an append-only file, or the files of a manifest. Raise OSError too."""
+        with ExitStack() as stack:
+            files = Files(path, stack)
+            with self.display.bar("checking", files.size_bytes) as advance:
+                replays = list in set(map(type, files.read(advance)))
+            self._check_cluster(replays=replays)
+            with self._loading(replays=replays) as loader, self.display.bar("importing", files.size_bytes) as advance:
+                for part in files.read(advance):
+                    loader.add(part)
+                loader.flush()
+        return loader.refused
+
+    def from_server(self, source: Source, *, follows: bool) -> int:
+        """Copy a running server, and follow it until the switch if asked to."""
+        self._check_cluster(replays=follows)
+        with _naming(source), closing(Replica(source, self.display)) as replica:
+            replica.begin()
+            with self._loading(replays=follows) as loader:
+                replica.copy(loader)
+                if follows:
+                    _switch_on_signal(replica)
+                    replica.follow(loader)
+        if follows and not loader.refused:
+            self.display.say("nothing is left: the cluster has every write of the source; point your clients at it")
+        return loader.refused
+
+    def _check_cluster(self, *, replays: bool) -> None:
+        # An empty batch shows a missing right or an old member before --flush removes anything.
+        try:
+            self.target.call("ImportKeys", pb.ImportKeysRequest())
+        except RedanError as error:
+            if not (self.flushes and error.reason == "OUT_OF_MEMORY"):
+                raise
+        if replays and not self.flushes:
+            keys, libraries = sum(self.target.key_counts()), len(self.target.execute("FUNCTION", "LIST"))
+            if keys or libraries:
+                raise MigrationError(
+                    f"the cluster is not empty (keys: {keys:,}, libraries: {libraries}), and replayed commands could "
+                    "change or remove what it has; --flush empties it first"
+                )
+
+    @contextmanager
+    def _loading(self, *, replays: bool) -> Iterator[Loader]:
+        started_s = monotonic()
+        if self.flushes:
+            self.target.execute("FLUSHALL")
+            self.target.execute("FUNCTION", "FLUSH")
+        loader = Loader(self.target, self.display.refusal, replaces=self.replaces, holds_deadlines=replays)
+        try:
+            with closing(loader):
+                yield loader
+        except BaseException:
+            self.display.say(f"the import is incomplete; repeat it with {'--flush' if replays else '--replace'}")
+            if replays:
+                with suppress(RedanError):
+                    self._release()
+            raise
+        if replays:
+            self._release()
+        self.display.say(
+            f"done in {monotonic() - started_s:.1f} s; keys: {loader.keys:,}, libraries: {loader.libraries}, commands: "
+            f"{loader.commands:,}, already expired: {loader.expired:,}, not imported: {loader.refused:,}"
+        )
+
+    def _release(self) -> None:
+        self.display.status("releasing deadlines")
+        try:
+            release_deadlines(self.target)
+        except BaseException:
+            self.display.say("imported keys do not expire until you run `redan import --release-deadlines`")
+            raise
+
+
+@contextmanager
+def _naming(source: Source) -> Iterator[None]:
+    """Put the address of the source before its errors."""
+    try:
+        yield
+    except MigrationError as error:
+        raise MigrationError(f"{source}: {error}") from None
+    except OSError as error:
+        hint = ""
+        if isinstance(error, (ConnectionResetError, BrokenPipeError, TimeoutError, SSLError)):
+            hint = "; a TLS port needs rediss://"
+            if source.tls is not None:
+                hint = "; check that the port has TLS, and --source-cacert, --source-cert and --source-key"
+        raise MigrationError(f"{source}: {error.strerror or error}{hint}") from None
+
+
+def _switch_on_signal(replica: Replica) -> None:
+    """Let the first SIGINT or SIGTERM ask for the switch, and the second give up."""
+
+    def switch(_number: int, _frame: object) -> None:
+        if replica.is_switching:
+            raise KeyboardInterrupt
+        replica.is_switching = True
+
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, switch)

@@ -1,0 +1,198 @@
+"""Sends what a source yields to the cluster, in batches, and counts what became of it.
+
+Guarantees: each batch has a request id, so it runs once although it is sent again after a failover. Batches of keys run
+side by side. Pieces and commands run in order, and commands run after all keys before them.
+Leaves to the caller: ``flush`` after the last part, and ``release_deadlines`` if deadlines are held.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from time import time_ns
+from typing import Any, Final
+from uuid import uuid4
+
+from kvservice import errors
+from kvservice.commands.rdb_file import keys_in
+from kvservice.commands.shebang import library_name
+from kvservice.keyspace.slots import SLOTS
+from kvservice.migration.command_reader import Write
+from kvservice.migration.rdb_reader import BATCH_BYTES, BATCH_KEYS, Keys, Library, Part, Piece, Refusal
+from kvservice.migration.rewriting import rewritten
+from kvservice.migration.target import Target
+from redan.migration.v1 import migration_pb2 as pb
+from redan_client.errors import RedanError, RequestError
+
+IN_FLIGHT_MAX: Final = 3
+"""One batch is applied, one is written to disk, and one travels."""
+BATCH_COMMANDS: Final = 1000
+"""Some 20 ms of a node's time."""
+
+
+class Loader:
+    """One import. Its methods raise RedanError when the cluster takes no more."""
+
+    def __init__(
+        self, target: Target, report: Callable[[Refusal], None], *, replaces: bool, holds_deadlines: bool
+    ) -> None:
+        self._target = target
+        self._report = report
+        self._replaces = replaces
+        self._options: dict[str, Any] = {"replace": replaces, "hold_deadlines": holds_deadlines}
+        self._threads = ThreadPoolExecutor(IN_FLIGHT_MAX)
+        self._in_flight: deque[tuple[Keys, Future[Any]]] = deque()
+        self._open: dict[int, Keys] = {}
+        """The batch that is being filled for each database. A file may alternate between databases."""
+        self._writes: list[Write] = []
+        self._write_bytes = 0
+        self._skips_pieces = False
+        self.keys = self.libraries = self.commands = self.expired = self.refused = 0
+
+    def add(self, part: Part | list[Write]) -> None:
+        """Send a part of an RDB file or a transaction, now or with a later batch."""
+        match part:
+            case Keys():
+                self._add_keys(part)
+            case Piece():
+                self._send_piece(part)
+            case Library():
+                self._load(part.source)
+            case Refusal():
+                self._refuse(part)
+            case _:
+                self._add_writes(part)
+
+    def flush(self) -> None:
+        """Return when the cluster has all that was added."""
+        while self._open:
+            self._send_keys(self._open.popitem()[1])
+        while self._in_flight:
+            self._await_keys()
+        writes, self._writes, self._write_bytes = self._writes, [], 0
+        for first in range(0, len(writes), BATCH_COMMANDS):
+            self._replay(writes[first : first + BATCH_COMMANDS])
+
+    def close(self) -> None:
+        """Wait for the batches that are under way, and send no more."""
+        self._threads.shutdown()
+
+    def _refuse(self, refusal: Refusal | pb.Refusal) -> None:
+        self.refused += 1
+        self._report(Refusal(refusal.database, refusal.key, refusal.reason))
+
+    def _count(self, response: pb.ImportKeysResponse | pb.ImportPieceResponse) -> int:
+        """Count and return how many keys the cluster has left out."""
+        self.expired += response.expired
+        for refusal in response.refusals:
+            self._refuse(refusal)
+        return response.expired + len(response.refusals)
+
+    # -- keys ---------------------------------------------------------------------------------------------------------
+
+    def _add_keys(self, keys: Keys) -> None:
+        if (batch := self._open.pop(keys.database, None)) is not None:
+            count = batch.key_count + keys.key_count
+            if count > BATCH_KEYS or len(batch.records) + len(keys.records) > BATCH_BYTES:
+                self._send_keys(batch)
+            else:
+                keys = Keys(keys.database, batch.records + keys.records, count)
+        if len(keys.records) > BATCH_BYTES:
+            self._send_keys(keys)
+        else:
+            self._open[keys.database] = keys
+
+    def _send_keys(self, keys: Keys) -> None:
+        # A long string travels alone: several in one entry of the log would delay the leader's heartbeats.
+        while len(self._in_flight) >= (1 if len(keys.records) > BATCH_BYTES else IN_FLIGHT_MAX):
+            self._await_keys()
+        request = pb.ImportKeysRequest(
+            database=keys.database, records=keys.records, request_id=uuid4().hex, **self._options
+        )
+        self._in_flight.append((keys, self._threads.submit(self._target.call, "ImportKeys", request)))
+
+    def _await_keys(self) -> None:
+        keys, future = self._in_flight.popleft()
+        try:
+            self.keys += keys.key_count - self._count(future.result())
+        except RedanError as error:
+            reason = _reason_of(error)
+            # With these limits no value is decoded.
+            for _deadline_ms, key, _body in keys_in(keys.records, keys.key_count, -1, 0)[1]:
+                self._refuse(Refusal(keys.database, key, reason))
+
+    def _send_piece(self, piece: Piece) -> None:
+        if self._skips_pieces and not piece.is_first:
+            return
+        request = pb.ImportPieceRequest(
+            database=piece.database, record=piece.record, first=piece.is_first, last=piece.is_last,
+            request_id=uuid4().hex, **self._options,
+        )  # fmt: skip
+        try:
+            self._skips_pieces = self._count(self._target.call("ImportPiece", request)) > 0
+        except RedanError as error:
+            self._refuse(Refusal(piece.database, piece.key, _reason_of(error)))
+            self._skips_pieces = True
+            if not piece.is_first:
+                self._run([Write(piece.database, [b"UNLINK", piece.key])])
+        self.keys += piece.is_last and not self._skips_pieces
+
+    def _load(self, source: bytes) -> None:
+        name = b""
+        with suppress(errors.RequestError):
+            name = library_name(source)
+        refusals = self._run([Write(0, [b"FUNCTION", b"LOAD", *[b"REPLACE"] * self._replaces, source])])
+        self.libraries += not refusals
+        for refusal in refusals:
+            self._refuse(Refusal(None, name, refusal.reason))
+
+    # -- commands -----------------------------------------------------------------------------------------------------
+
+    def _add_writes(self, writes: list[Write]) -> None:
+        if len(self._writes) + len(writes) > BATCH_COMMANDS or self._write_bytes > BATCH_BYTES:
+            self.flush()
+        now_ms = time_ns() // 1_000_000
+        for database, args in writes:
+            self._writes.append(Write(database, rewritten(args, now_ms)))
+            self._write_bytes += sum(map(len, args))
+
+    def _replay(self, writes: list[Write]) -> None:
+        refusals = self._run(writes)
+        self.commands += len(writes) - len(refusals)
+        for refusal in refusals:
+            self._refuse(refusal)
+
+    def _run(self, writes: list[Write]) -> list[pb.Refusal]:
+        """Run commands and return those that failed. A batch that is refused as a whole is halved."""
+        request = pb.ReplayRequest(request_id=uuid4().hex)
+        for database, args in writes:
+            request.commands.add(database=database, args=args)
+        try:
+            return list(self._target.call("Replay", request).refusals)
+        except RedanError as error:
+            if error.reason == "REPLY_NOT_KEPT":
+                return []  # an earlier attempt has run the batch
+            reason = _reason_of(error)
+        if half := len(writes) // 2:
+            return self._run(writes[:half]) + self._run(writes[half:])
+        [(database, args)] = writes
+        name = args[0].decode("utf-8", "replace")
+        return [pb.Refusal(database=database, key=b"".join(args[1:2]), reason=f"{name}: {reason}")]
+
+
+def _reason_of(error: RedanError) -> str:
+    """Return why the cluster refuses the content of a call. Raise an error that has any other cause."""
+    is_too_long = error.code == "RESOURCE_EXHAUSTED" and error.reason in ("", "MESSAGE_TOO_LONG")
+    if not (is_too_long or (isinstance(error, RequestError) and error.code == "INVALID_ARGUMENT")):
+        raise error
+    return str(error)
+
+
+def release_deadlines(target: Target) -> None:
+    """Give every key with a held deadline its real one (commands/importing). Raise RedanError."""
+    for database, keys in enumerate(target.key_counts()):
+        slot = 0
+        while keys and slot < SLOTS:
+            slot = target.call("ReleaseDeadlines", pb.ReleaseDeadlinesRequest(database=database, slot=slot)).next_slot

@@ -1,0 +1,219 @@
+"""An RDB file as a series of parts, each small enough for one call to the cluster.
+
+Values are not decoded here. A piece of a large collection is a record of the same type with a smaller count.
+Guarantees: every key is yielded, as data or as a refusal. Damage raises MigrationError, at the latest after the last
+key. Memory does not depend on the size of the file or of a collection; the groups of a stream are read at once.
+Reference: commands/rdb_file; rdb.h of Redis 7.4 and of Valkey 9.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from kvservice.commands import rdb_file as rdb
+from kvservice.commands.dump import crc64
+from kvservice.commands.rdb_file import Skip, counted, fixed, sequence, skip_length, skip_string
+from kvservice.commands.rdb_strings import BadPayload, byte_at, encoded_length, length_at, string_at
+from kvservice.migration.buffer import Buffer
+from kvservice.migration.errors import MigrationError
+
+BATCH_BYTES: Final = 128 * 1024
+BATCH_KEYS: Final = 2000
+"""A node stores so many strings in 3 ms, and so many small hashes in 30 ms."""
+
+HEADER_BYTES: Final = 9
+HEADER: Final = re.compile(rb"(REDIS|VALKEY)(\d+)")
+VERSIONS_MAX: Final = {b"REDIS": 14, b"VALKEY": 80}
+"""Redis 8.8 and Valkey 9."""
+CHECKSUM_SINCE: Final = 5
+MODULE, ZIPMAP = 7, 9
+
+
+class Keys(NamedTuple):
+    """Whole keys of one database."""
+
+    database: int
+    records: bytes
+    key_count: int
+
+
+class Piece(NamedTuple):
+    """Some elements of a large collection."""
+
+    database: int
+    key: bytes
+    record: bytes
+    is_first: bool
+    is_last: bool
+
+
+class Library(NamedTuple):
+    """A library of functions."""
+
+    source: bytes
+
+
+class Refusal(NamedTuple):
+    """Something that cannot be imported."""
+
+    database: int | None
+    """None for what is not a key."""
+    key: bytes
+    reason: str
+
+
+Part = Keys | Piece | Library | Refusal
+
+_IGNORED: Final[dict[int, Skip]] = {
+    rdb.SIZES: sequence(skip_length, skip_length),
+    rdb.SLOT_SIZES: sequence(skip_length, skip_length, skip_length),
+}
+_FIELD_DEADLINES: Final = "a hash whose fields expire (HEXPIRE), which Redan does not have"
+_UNSUPPORTED: Final[dict[tuple[bytes, int], tuple[Skip, str]]] = {
+    (b"REDIS", ZIPMAP): (skip_string, "a hash in the format of Redis 2.4; save the file with a newer redis-server"),
+    (b"REDIS", 24): (sequence(fixed(8), counted(skip_length, skip_string, skip_string)), _FIELD_DEADLINES),
+    (b"REDIS", 25): (sequence(fixed(8), skip_string), _FIELD_DEADLINES),
+    (b"VALKEY", 22): (counted(skip_string, skip_string, fixed(8)), _FIELD_DEADLINES),
+}
+_MODULE_FIELDS: Final[dict[int, Skip]] = {1: skip_length, 2: skip_length, 3: fixed(4), 4: fixed(8), 5: skip_string}
+_MODULE_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+
+
+def is_rdb(buffer: Buffer) -> bool:
+    """Tell whether an RDB file begins here."""
+    return buffer.peek(HEADER_BYTES).startswith(tuple(VERSIONS_MAX))
+
+
+class RdbReader:
+    """Reads one RDB file, and leaves the buffer behind its last byte."""
+
+    def __init__(self, buffer: Buffer) -> None:
+        self._buffer = buffer
+        self._checksum = 0
+        self._database = 0
+        self._server = b""
+        self.stream_database = 0
+        """The database in which the replication stream goes on. A source that is a replica itself sends no SELECT."""
+
+    def parts(self) -> Iterator[Part]:
+        """Yield what the file holds. Raise MigrationError."""
+        try:
+            version = self._header()
+            yield from self._records()
+        except BadPayload:
+            raise MigrationError(f"it is damaged: no valid record at byte {self._buffer.offset}") from None
+        if version >= CHECKSUM_SINCE:
+            written = int.from_bytes(self._buffer.take(fixed(8)), "little")
+            if written not in (0, self._checksum):
+                raise MigrationError("it is damaged: its checksum does not match its content")
+
+    def _take(self, skip: Skip) -> bytes:
+        taken = self._buffer.take(skip)
+        self._checksum = crc64(taken, self._checksum)
+        return taken
+
+    def _length(self) -> int:
+        return length_at(self._take(skip_length), 0)[0]
+
+    def _string(self) -> bytes:
+        return string_at(self._take(skip_string), 0)[0]
+
+    def _header(self) -> int:
+        header = HEADER.fullmatch(self._take(fixed(HEADER_BYTES)))
+        if header is None or not int(header[2]):
+            raise MigrationError("it is not an RDB file: its header has no version")
+        self._server, version = header[1], int(header[2])
+        if version > VERSIONS_MAX[self._server]:
+            raise MigrationError(
+                f"it has RDB version {version}, which is newer than Redan reads (up to {VERSIONS_MAX[self._server]})"
+            )
+        return version
+
+    def _records(self) -> Iterator[Part]:
+        buffer = self._buffer
+        while True:
+            count, end = rdb.skip_usual_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
+            if count:
+                yield Keys(self._database, self._take(fixed(end - buffer.at)), count)
+                continue
+            mark = buffer.parse(lambda content, at: (byte_at(content, at), at))
+            if mark not in (rdb.END, rdb.DATABASE, rdb.FUNCTIONS, rdb.MODULE_STATE, rdb.AUXILIARY, *_IGNORED):
+                yield from self._key()
+                continue
+            self._take(fixed(1))
+            if mark == rdb.END:
+                return
+            yield from self._opcode(mark)
+
+    def _opcode(self, mark: int) -> Iterator[Part]:
+        if mark == rdb.DATABASE:
+            self._database = self._length()
+            if self._database >> 31:
+                raise BadPayload
+        elif mark == rdb.FUNCTIONS:
+            yield Library(self._string())
+        elif mark == rdb.MODULE_STATE:
+            yield Refusal(None, self._module().encode(), "state of a module; Redan has no modules")
+        elif mark == rdb.AUXILIARY:
+            name, value = self._string(), self._string()
+            if name == b"repl-stream-db" and re.fullmatch(rb"\d{1,9}", value):
+                self.stream_database = int(value)
+        else:
+            self._take(_IGNORED[mark])
+
+    def _key(self) -> Iterator[Part]:
+        offset = self._buffer.offset
+        head = self._take(lambda content, at: rdb.head_at(content, at)[1])
+        (_deadline_ms, kind, key), _end = rdb.head_at(head, 0)
+        if kind in rdb.ELEMENTS:
+            yield from self._collection(head, kind, key)
+        elif kind in rdb.VALUES:
+            yield Keys(self._database, head + self._take(rdb.VALUES[kind]), 1)
+        elif kind == MODULE:
+            yield Refusal(self._database, key, f"a value of the module type {self._module()}; Redan has no modules")
+        elif (self._server, kind) in _UNSUPPORTED:
+            skip, reason = _UNSUPPORTED[self._server, kind]
+            self._take(skip)
+            yield Refusal(self._database, key, reason)
+        else:
+            raise MigrationError(
+                f"it is damaged or newer than Redan reads: the key {shown(key[:100])} at byte {offset} has the unknown "
+                f"type {kind}"
+            )
+
+    def _collection(self, head: bytes, kind: int, key: bytes) -> Iterator[Part]:
+        elements: list[bytes] = []
+        size, is_first = 0, True
+        for _ in range(self._length()):
+            element = self._take(rdb.ELEMENTS[kind])
+            if elements and size + len(element) > BATCH_BYTES:
+                yield Piece(self._database, key, _record(head, elements), is_first, is_last=False)
+                elements, size, is_first = [], 0, False
+            elements.append(element)
+            size += len(element)
+        record = _record(head, elements)
+        if kind in rdb.STREAM_STATES:
+            record += self._take(rdb.STREAM_STATES[kind])
+        yield Keys(self._database, record, 1) if is_first else Piece(self._database, key, record, False, is_last=True)
+
+    def _module(self) -> str:
+        """Skip what a module has written; return the name of its type."""
+        identifier = self._length()
+        while field := self._length():
+            if field not in _MODULE_FIELDS:
+                raise BadPayload
+            self._take(_MODULE_FIELDS[field])
+        # Nine letters of six bits each stand before a version of ten bits.
+        return "".join(_MODULE_LETTERS[identifier >> shift & 63] for shift in range(58, 9, -6))
+
+
+def _record(head: bytes, elements: list[bytes]) -> bytes:
+    return b"".join([head, encoded_length(len(elements)), *elements])
+
+
+def shown(key: bytes) -> str:
+    """Return a key in quotes, as redis-cli takes it."""
+    escaped = re.sub(rb'["\\]', rb"\\\g<0>", key)
+    return '"' + re.sub(rb"[^ -~]", lambda found: b"\\x%02x" % found[0][0], escaped).decode() + '"'

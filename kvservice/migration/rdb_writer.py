@@ -1,0 +1,91 @@
+"""The chunks of a snapshot (keyspace/image) as an RDB file of version 10, which Redis 7.0 and later load.
+
+A snapshot is ordered by slot, so the file may select a database many times. Redis accepts that.
+Guarantees: the file has the libraries, and the keys that were live at the snapshot's time. Memory is one chunk plus the
+largest collection, whose length has to be written before its elements.
+"""
+
+from __future__ import annotations
+
+from typing import Any, BinaryIO, Final
+
+from kvservice.commands import rdb_file as rdb
+from kvservice.commands.dump import VERSION_WRITTEN, crc64
+from kvservice.commands.importing import released
+from kvservice.commands.rdb_collections import body_pieces
+from kvservice.commands.rdb_strings import encoded_length, encoded_strings
+from kvservice.commands.rdb_values import STRING
+from kvservice.keyspace.cluster_settings import ClusterSettings
+from kvservice.keyspace.image import parts_and_records_of
+from kvservice.keyspace.kinds import KINDS_BY_CODE
+from kvservice.keyspace.libraries import Libraries
+from kvservice.keyspace.state_tables import FORMS
+from kvservice.keyspace.values import STRING_TYPES, text_of
+
+_LIMITS: Final = ClusterSettings().thresholds
+
+
+class RdbWriter:
+    """Writes one file."""
+
+    def __init__(self, file: BinaryIO, stamp_ms: int) -> None:
+        self._file = file
+        self._stamp_ms = stamp_ms
+        self._checksum = 0
+        self._database: int | None = None
+        self._last: tuple[int, bytes, int | None, Any] | None = None
+        """Database, name, deadline and value of a key that is not written yet, because more pieces may follow."""
+        self.keys = self.libraries = 0
+        self._write(b"REDIS%04d%c" % (VERSION_WRITTEN, rdb.AUXILIARY))
+        self._write(encoded_strings([b"ctime", b"%d" % (stamp_ms // 1000)]))
+
+    def add(self, chunk: bytes) -> int:
+        """Write what the next chunk holds; return how many keys begin in it."""
+        parts, records = parts_and_records_of(chunk)
+        for database, _slot, values, deadlines, others in parts:
+            for key, code, frozen in others or ():
+                if self._last is not None and self._last[:2] == (database, key):
+                    _form, items = frozen
+                    self._last[3].extend(items)
+                    del values[key]
+                else:
+                    values[key] = KINDS_BY_CODE[code].thawed(frozen)
+            for (key, value), deadline_ms in zip(values.items(), deadlines or [None] * len(values), strict=True):
+                if self._last is not None:
+                    self._write_key(*self._last)
+                self._last = database, key, deadline_ms, value
+        for code, record in records:
+            if code == FORMS[Libraries].code:
+                self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
+                self.libraries += 1
+        return sum(len(part[2]) for part in parts)
+
+    def finish(self) -> None:
+        """Write the last key and the checksum."""
+        if self._last is not None:
+            self._write_key(*self._last)
+        self._write(b"%c" % rdb.END)
+        self._write(self._checksum.to_bytes(8, "little"))
+
+    def _write_key(self, database: int, key: bytes, deadline_ms: int | None, value: Any) -> None:
+        head = b"" if database == self._database else b"%c%b" % (rdb.DATABASE, encoded_length(database))
+        if deadline_ms is not None:
+            deadline_ms = released(deadline_ms)
+            if deadline_ms <= self._stamp_ms:
+                return
+            head += b"%c%b" % (rdb.DEADLINE_MS, deadline_ms.to_bytes(8, "little"))
+        self._database = database
+        self.keys += 1
+        if type(value) in STRING_TYPES:
+            self._write(b"%b%c%b" % (head, STRING, encoded_strings([key, text_of(value)])))
+            return
+        pieces = filter(None, body_pieces(value, _LIMITS))
+        first = next(pieces)
+        # The name of the key stands between the type and the value.
+        self._write(head + first[:1] + encoded_strings([key]) + first[1:])
+        for piece in pieces:
+            self._write(piece)
+
+    def _write(self, content: bytes) -> None:
+        self._checksum = crc64(content, self._checksum)
+        self._file.write(content)

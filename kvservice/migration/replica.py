@@ -1,0 +1,191 @@
+"""Follows a running Redis as one of its replicas: its RDB file first, then every write until the switch.
+
+The switch: once it is asked for, the source's INFO is read every second. Nothing is left when two readings count the
+same number of changes and the cluster has the stream up to the offset of the first. Keys that expire are not counted
+as changes, so they do not delay the switch.
+
+Guarantees: the offset that the source is told is durable in the cluster, so WAIT on the source can be trusted. After a
+broken connection the stream continues behind the last whole transaction, or the import fails.
+Reference: redis/src/replication.c, syncWithMaster and slaveTryPartialResynchronization.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing, suppress
+from math import inf
+from time import monotonic, sleep
+from typing import Final
+
+from kvservice.commands.rdb_file import fixed
+from kvservice.migration.command_reader import CommandReader
+from kvservice.migration.display import Display
+from kvservice.migration.errors import MigrationError, TruncatedError
+from kvservice.migration.loader import Loader
+from kvservice.migration.rdb_reader import RdbReader
+from kvservice.migration.source import Link, Source
+
+SILENCE_SECONDS_MAX: Final = 60.0
+"""Redis's repl-timeout. A primary sends a PING every 10 seconds."""
+POLL_SECONDS: Final = 0.2
+QUIET_SECONDS: Final = 1.0
+FULL_SYNC: Final = re.compile(r"FULLRESYNC (\w+) (\d+)")
+RDB_START: Final = re.compile(r"\$(?:(\d+)|EOF:(\w{40}))")
+"""A file comes with its length. A transfer without a file names the mark that will follow it."""
+
+
+class Replica:
+    """One replication from a source. Its methods raise MigrationError, OSError, and the loader's errors."""
+
+    def __init__(self, source: Source, display: Display) -> None:
+        self._source = source
+        self._display = display
+        self._link = Link(source)
+        self._commands = CommandReader()
+        self._replication_id = ""
+        self._offset = 0
+        """The end of the last whole transaction that the loader was given."""
+        self._goal = inf
+        """The source's offset at the last reading of INFO."""
+        self._heard_s = self._looked_s = 0.0
+        self._changes: tuple[str | None, ...] = ()
+        """The source's count of changes at the last reading during the switch."""
+        self._has_caught_up = self._has_warned = self._is_done = False
+        self.is_switching = False
+        """Set by the caller, also from a signal handler."""
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._link.close()
+
+    def begin(self) -> None:
+        """Ask the source for all of its data."""
+        fields = self._source.info()
+        if "redan_version" in fields:
+            raise MigrationError("it is a node of Redan; copy its data with `redan export` or `redan backup`")
+        if fields.get("cluster_enabled") == "1":
+            with closing(Link(self._source)) as link:
+                if "cluster_size:1" not in link.ask("CLUSTER", "INFO").split():
+                    raise MigrationError("it is one shard of a Redis Cluster; import the RDB file of each primary")
+        self._display.say(f"waiting for the snapshot of {self._source}")
+        answer = FULL_SYNC.match(self._psync("?", -1))
+        if answer is None:
+            raise MigrationError("it does not answer PSYNC as Redis does")
+        self._replication_id, self._offset = answer[1], int(answer[2])
+
+    def _psync(self, replication_id: str, offset: int) -> str:
+        self._link.ask("REPLCONF", "capa", "eof", "capa", "psync2")
+        # Valkey 9 sends its newest types only to a replica that names a version. Other servers refuse this option.
+        with suppress(MigrationError):
+            self._link.ask("REPLCONF", "version", "9.0.0")
+        self._link.socket.settimeout(SILENCE_SECONDS_MAX)
+        return self._link.ask("PSYNC", replication_id, str(offset))
+
+    def copy(self, loader: Loader) -> None:
+        """Load the source's snapshot into the cluster."""
+        buffer = self._link.buffer
+        try:
+            start = RDB_START.fullmatch(line := self._link.line())
+            if start is None:
+                raise MigrationError(f"it sends no snapshot: {line}")
+            reader, shown = RdbReader(buffer), buffer.offset
+            with self._display.bar("copying", int(start[1]) if start[1] else None) as advance:
+                for part in reader.parts():
+                    loader.add(part)
+                    advance(buffer.offset - shown)
+                    shown = buffer.offset
+                loader.flush()
+            buffer.take(fixed(len(start[2] or "")))
+        except (TruncatedError, ConnectionResetError):
+            raise MigrationError(
+                "it closed the connection during the copy; its log says why (client-output-buffer-limit?)"
+            ) from None
+        self._commands.database = reader.stream_database
+
+    def follow(self, loader: Loader) -> None:
+        """Replay the source's writes; return when the switch is asked for and nothing is left."""
+        while True:
+            buffer = self._link.buffer
+            buffer.read = lambda size: self._receive(loader, size)
+            self._link.socket.settimeout(POLL_SECONDS)
+            self._heard_s, origin = monotonic(), self._offset - buffer.offset
+            with suppress(TruncatedError):
+                for writes in self._commands.transactions(buffer):
+                    loader.add(writes)
+                    self._offset = origin + buffer.offset
+            if self._is_done:
+                return
+            self._reconnect()
+
+    def _receive(self, loader: Loader, size: int) -> bytes:
+        """Apply what has arrived, then wait for more. Return nothing after the switch or a broken connection."""
+        loader.flush()
+        while True:
+            self._maybe_look(loader)
+            if self._is_done:
+                return b""
+            try:
+                self._link.send("REPLCONF", "ACK", str(self._offset))
+                received = self._link.socket.recv(size)
+            except OSError as error:
+                if not isinstance(error, TimeoutError) or monotonic() - self._heard_s > SILENCE_SECONDS_MAX:
+                    return b""
+            else:
+                self._heard_s = monotonic()
+                return received
+
+    def _maybe_look(self, loader: Loader) -> None:
+        """Once a second, show how far the cluster is behind, and find out whether the switch is complete."""
+        if monotonic() - self._looked_s < QUIET_SECONDS:
+            return
+        is_switching = self.is_switching
+        try:
+            fields = self._source.info()
+        except (OSError, MigrationError) as error:
+            self._display.status(f"following: the source's INFO cannot be read: {error}")
+            return
+        finally:
+            self._looked_s = monotonic()
+        if fields.get("master_replid") != self._replication_id:
+            return  # the source has restarted or failed over, which also ends the connection
+        goal = int(fields["master_repl_offset"])
+        self._display.status(f"following: {loader.commands:,} commands replayed, {goal - self._offset:,} bytes behind")
+        # The stream is never empty under load, so the cluster is compared with the reading of a second ago.
+        has_caught_up = self._offset >= min(goal, self._goal)
+        self._goal = goal
+        if has_caught_up and not self._has_caught_up:
+            self._has_caught_up = True
+            self._display.say("in sync; to switch, stop all writes to the source and press Ctrl-C (or send SIGTERM)")
+        if is_switching:
+            self._switch(fields, has_caught_up=has_caught_up)
+
+    def _switch(self, fields: dict[str, str], *, has_caught_up: bool) -> None:
+        if fields.get("master_link_status") == "down":
+            raise MigrationError("it is a replica without a link to its primary, so writes may be missing")
+        changes = tuple(map(fields.get, ("rdb_changes_since_last_save", "rdb_last_save_time")))
+        if not self._changes:
+            self._display.say("switching: waiting for one second without writes; press Ctrl-C again to give up")
+        elif changes == self._changes:
+            self._is_done = has_caught_up
+        elif not self._has_warned:
+            self._has_warned = True
+            self._display.say("the source still takes writes; following it until they stop")
+        self._changes = changes
+
+    def _reconnect(self) -> None:
+        self._display.say(f"lost the connection to {self._source}; trying again for {SILENCE_SECONDS_MAX:.0f} s")
+        deadline_s = monotonic() + SILENCE_SECONDS_MAX
+        while True:
+            self._link.close()
+            sleep(POLL_SECONDS)
+            try:
+                self._link = Link(self._source)
+                answer, _, new_id = self._psync(self._replication_id, self._offset + 1).partition(" ")
+                break
+            except (OSError, MigrationError) as error:
+                if monotonic() > deadline_s:
+                    raise MigrationError(f"it is gone, so its last writes may be missing: {error}") from None
+        if answer != "CONTINUE":
+            raise MigrationError("it no longer has the writes that were missed; raise its repl-backlog-size")
+        self._replication_id = new_id or self._replication_id
+        self._display.say("connected again; no write was missed")

@@ -1,0 +1,182 @@
+"""A redis-server on a TCP port, `redan import` as a process, and all that a server holds as plain values.
+
+SOURCE_SERVER names another program to test with, such as a valkey-server.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from io import StringIO
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+from kvservice.cli.program import run_command
+from tests.harness.cluster_processes import free_ports
+from tests.harness.oracle import REDIS_SERVER
+from tests.harness.process import POLL_S, ROOT, TIMEOUT_S, NodeProcess
+
+PROGRAM = os.environ.get("SOURCE_SERVER", REDIS_SERVER)
+RECORDED = Path(__file__).parent / "recorded"
+LIBRARY = "#!lua name=shop\nredis.register_function('price', function() return 1 end)"
+
+
+def until(condition: Callable[[], object]) -> None:
+    """Wait for a condition; a server that does not answer has not met it yet."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        with suppress(redis.ConnectionError):
+            if condition():
+                return
+        assert time.monotonic() < deadline
+        time.sleep(POLL_S)
+
+
+class Server:
+    """A client of a Redis or a node, whose replies are plain RESP2 values in latin-1."""
+
+    def __init__(self, port: int) -> None:
+        self.port = port
+        self.url = f"redis://127.0.0.1:{port}"
+        self._connection = redis.Connection(
+            "127.0.0.1", port, protocol=2, encoding="latin-1", decode_responses=True, socket_timeout=TIMEOUT_S,
+            retry=Retry(NoBackoff(), 0),
+        )  # fmt: skip
+
+    def __call__(self, words: str, *args: Any) -> Any:
+        """Run a command."""
+        self._connection.send_command(*words.split(), *args)
+        return self._connection.read_response()
+
+    def close(self) -> None:
+        """Close the connection."""
+        self._connection.disconnect()
+
+    @property
+    def is_6(self) -> bool:
+        """Whether it is a Redis 6, which has neither functions nor PEXPIRETIME."""
+        return "redis_version:6" in self("INFO server")
+
+    def content(self) -> dict[str, Any]:
+        """Return keys and libraries in the form of expected.json, without encodings."""
+        databases = {}
+        for number in reversed(range(16)):
+            self("SELECT", number)
+            if keys := self("KEYS *"):
+                databases[str(number)] = {key: self._described(key) for key in keys}
+        return {"databases": databases, "functions": [each[-1] for each in self("FUNCTION LIST WITHCODE")]}
+
+    def _described(self, key: str) -> dict[str, Any]:
+        kind = self("TYPE", key)
+        value = {
+            "string": lambda: self("GET", key),
+            "list": lambda: self("LRANGE", key, 0, -1),
+            "set": lambda: sorted(self("SMEMBERS", key)),
+            "hash": lambda: paired(self("HGETALL", key)),
+            "zset": lambda: scored(paired(self("ZRANGE", key, 0, -1, "WITHSCORES")).items()),
+            "stream": lambda: _stream(paired(self("XINFO STREAM", key, "FULL", "COUNT", 0))),
+        }[kind]()
+        return {"type": kind, "pexpiretime": self("PEXPIRETIME", key), "value": value}
+
+
+def paired(flat: list[Any]) -> dict[Any, Any]:
+    return dict(zip(flat[::2], flat[1::2], strict=True))
+
+
+def scored(pairs: Any) -> list[tuple[str, float]]:
+    return [(member, float(score)) for member, score in pairs]
+
+
+def _stream(fields: dict[str, Any]) -> dict[str, Any]:
+    groups = [
+        {
+            **{name: group[name] for name in ("name", "last-delivered-id", "entries-read")},
+            "pending": [[entry, consumer, count] for entry, consumer, _time, count in group["pending"]],
+            "consumers": [
+                {"name": each["name"], "pending": [[entry, count] for entry, _time, count in each["pending"]]}
+                for each in map(paired, group["consumers"])
+            ],
+        }
+        for group in map(paired, fields["groups"])
+    ]
+    names = ("entries", "entries-added", "last-generated-id", "max-deleted-entry-id")
+    return {"groups": groups, **{name: fields[name] for name in names}}
+
+
+@contextmanager
+def redis_server(folder: Path, *options: str) -> Iterator[Server]:
+    """Run a redis-server that loads the files in a folder."""
+    if PROGRAM is None:
+        pytest.skip("redis-server is not installed")
+    folder.mkdir(exist_ok=True)
+    server = Server(free_ports(1)[0])
+    command = [PROGRAM, "--bind", "127.0.0.1", "--port", str(server.port), "--save", "", "--logfile", "redis.log"]
+    if b" v=6." not in subprocess.check_output([PROGRAM, "--version"]):
+        command += ["--enable-debug-command", "yes"]
+    with subprocess.Popen([*command, "--repl-diskless-sync-delay", "0", *options], cwd=folder) as process:
+        try:
+            until(lambda: process.poll() is not None or server("PING"))
+            assert process.poll() is None, (folder / "redis.log").read_text()
+            yield server
+        finally:
+            server.close()
+            process.kill()
+
+
+class Ended(NamedTuple):
+    """Exit code, standard output and standard error."""
+
+    code: int
+    listed: str
+    said: str
+
+
+class Node(Server):
+    """A client of a node, and the command line aimed at it."""
+
+    def __init__(self, process: NodeProcess) -> None:
+        super().__init__(process.addresses["resp"][1])
+        self.endpoint = "{}:{}".format(*process.addresses["grpc"])
+
+    def redan(self, *arguments: object) -> Ended:
+        """Run a command of `redan` in this process."""
+        with redirect_stdout(StringIO()) as listed, redirect_stderr(StringIO()) as said:
+            code = run_command([*map(str, arguments), "--endpoint", self.endpoint])
+        return Ended(code, listed.getvalue(), said.getvalue())
+
+
+class Following(subprocess.Popen[bytes]):
+    """`redan import` of a running server, which is killed when its context ends."""
+
+    def __init__(self, folder: Path, node: Node, *arguments: str) -> None:
+        self._log = folder / "import.log"
+        with self._log.open("wb") as log:
+            command = [sys.executable, "-m", "kvservice", "import", *arguments, "--endpoint", node.endpoint]
+            super().__init__(command, cwd=ROOT, stdout=log, stderr=log)
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+        self.wait()
+
+    @property
+    def said(self) -> str:
+        """All that it has printed."""
+        return self._log.read_text()
+
+    def until_it_says(self, text: str) -> None:
+        """Wait for a message."""
+        until(lambda: text in self.said or self.poll() is not None)
+        assert text in self.said, self.said
+
+    def ends_with(self, code: int, text: str) -> None:
+        """Wait for its end."""
+        assert (self.wait(TIMEOUT_S), text in self.said) == (code, True), self.said

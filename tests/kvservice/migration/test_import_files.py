@@ -1,0 +1,210 @@
+"""Files of Redis are imported, what cannot be taken is named, and redis-server loads an export."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import random
+import shutil
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvservice.protocol.encoding import encode_command
+from tests.harness.cluster_processes import free_ports
+from tests.kvservice.migration.servers import LIBRARY, RECORDED, Node, Server, redis_server, scored
+
+ALL_TYPES = RECORDED / "all-types-7.2.rdb"
+RDB = ALL_TYPES.read_bytes()
+
+
+def expected(name: str) -> dict[str, Any]:
+    content = (RECORDED / name).read_bytes()
+    found = json.loads(gzip.decompress(content) if name.endswith(".gz") else content)
+    for keys in found["databases"].values():
+        for key in keys.values():
+            del key["encoding"]
+            if key["type"] == "zset":
+                key["value"] = scored(key["value"])
+    return found
+
+
+def logged(commands: str) -> bytes:
+    return b"".join(encode_command(command.encode().split()) for command in commands.split(";"))
+
+
+@pytest.mark.parametrize(
+    ("path", "answer"),
+    [
+        ("all-types-7.0.rdb", "all-types-7.0.expected.json.gz"),
+        ("all-types-7.2.rdb", "all-types-7.2.expected.json.gz"),
+        ("append-only-7.0/appendonlydir", "append-only-7.0/expected.json"),
+        ("append-only-7.2/appendonlydir/appendonly.aof.manifest", "append-only-7.2/expected.json"),
+        ("append-only-7.2-commands/appendonlydir", "append-only-7.2-commands/expected.json.gz"),
+    ],
+)
+def test_a_recorded_file_is_imported_and_redis_loads_the_export(
+    node: Node, tmp_path: Path, path: str, answer: str
+) -> None:
+    ended = node.redan("import", RECORDED / path)
+    assert ended[:2] == (0, ""), ended
+    assert node.content() == expected(answer)
+    assert node.redan("export", "--rdb", tmp_path / "dump.rdb").code == 0
+    with redis_server(tmp_path) as loaded:
+        assert loaded.content() == expected(answer)
+
+
+def test_collections_larger_than_a_value_may_be_go_in_and_out(node: Node, source: Server, tmp_path: Path) -> None:
+    fill = """for i = 1, 8000 do local text = redis.sha1hex(i)
+        redis.call('RPUSH', 'list', text) redis.call('SADD', 'set', text) redis.call('HSET', 'hash', text, i)
+        redis.call('ZADD', 'zset', i % 100, text) redis.call('XADD', 'stream', i, 'f', text) end"""
+    source("EVAL", fill, 0)
+    source("XGROUP CREATE stream readers 0")
+    source("XREADGROUP GROUP readers ann COUNT 3000 STREAMS stream >")
+    source("EXPIRE hash 100000")
+    source("SAVE")
+    assert min(len(source("DUMP", key)) for key in source("KEYS *")) > 200 * 1024
+    node("RPUSH list mine")
+
+    assert node.redan("import", tmp_path / "dump.rdb").listed.startswith('db0 "list": the key exists')
+    assert node("LRANGE list 0 -1") == ["mine"]
+    assert "keys: 5," in node.redan("import", tmp_path / "dump.rdb", "--replace").said
+    assert node.content() == source.content()
+
+    assert node.redan("export", "--rdb", tmp_path / "dump.rdb", "--force").code == 0
+    with redis_server(tmp_path) as loaded:
+        assert loaded.content() == source.content()
+
+
+def test_what_cannot_be_taken_is_listed_and_the_rest_is_imported(node: Node, source: Server, tmp_path: Path) -> None:
+    source("MSET fine 1 long", "v" * 300_000, "k" * 70_000, 1, 'a"\n\x1b', "theirs")
+    source("SET huge", random.Random(1).randbytes(3_000_000))
+    source("FUNCTION LOAD", LIBRARY)
+    source("COPY fine far DB 19")
+    source("SAVE")
+    node("SET", 'a"\n\x1b', "mine")
+    node("FUNCTION LOAD", LIBRARY)
+
+    ended = node.redan("import", tmp_path / "dump.rdb")
+
+    reasons = dict(line.split(": ", 1) for line in ended.listed.splitlines())
+    assert (ended.code, len(reasons)) == (4, 6), ended
+    assert "value-bytes-max" in reasons['db0 "long"']
+    assert "key-bytes-max" in reasons[f'db0 "{"k" * 70_000}"']
+    assert "max" in reasons['db0 "huge"']
+    assert "0..15" in reasons['db19 "far"']
+    assert "exists" in reasons[r'db0 "a\"\x0a\x1b"']
+    assert "exists" in reasons['"shop"']
+    assert node("MGET fine", 'a"\n\x1b') == ["1", "mine"]
+
+
+def test_old_commands_find_the_keys_that_they_found_in_redis(node: Node, tmp_path: Path) -> None:
+    later = int(time.time()) + 100_000
+    base = b"REDIS0009\xfc" + (1000).to_bytes(8, "little") + b"\x00\x04base\xc0\x05\xff" + bytes(8)
+    commands = f"""INCR base; PERSIST base; SET gone 1 PXAT 1000; INCR gone; RPUSH renewed a; EXPIREAT renewed 1;
+        RPUSH renewed b; EXPIREAT renewed {later} GT; SADD old a; PEXPIREAT old 5; SUNIONSTORE copy old;
+        RENAME old moved; MOVE moved 3; SET far 1 PXAT {2**53}"""
+    (tmp_path / "appendonly.aof").write_bytes(base + b"#TS:1700000000\r\n" + logged(commands))
+    assert node.redan("import", tmp_path / "appendonly.aof").code == 0
+    assert sorted(node("KEYS *")) == ["base", "copy", "far", "renewed"]
+    with redis_server(tmp_path, "--appendonly", "yes") as loaded:
+        assert node.content() == loaded.content()
+    (tmp_path / "dump.rdb").write_bytes(base)
+    assert "already expired: 1" in node.redan("import", tmp_path / "dump.rdb").said
+
+
+def test_deadlines_are_released_in_a_slot_with_very_many_keys(node: Node, tmp_path: Path) -> None:
+    (tmp_path / "a.aof").write_bytes(logged(";".join(f"SET {{tag}}{number} v PXAT 5" for number in range(6000))))
+    assert node.redan("import", tmp_path / "a.aof").code == 0
+    assert node("DBSIZE") == 0
+
+
+def test_commands_that_fail_are_listed_by_key(node: Node, tmp_path: Path) -> None:
+    commands = "INCR n; JSON.SET doc $ secret; LPUSH n x; SETRANGE wide 300000 x; CONFIG RESETSTAT; REDAN.WATCH w k"
+    (tmp_path / "a.aof").write_bytes(logged(commands + "; SELECT 19; SET far 1; SELECT 0; INCR n"))
+    ended = node.redan("import", tmp_path / "a.aof")
+    assert ended.code == 4
+    listed = [line.split('"')[1] for line in ended.listed.splitlines()]
+    assert sorted(listed) == ["RESETSTAT", "doc", "far", "n", "w", "wide"]
+    assert "secret" not in ended.listed
+    assert (node("KEYS *"), node("GET n")) == (["n"], "2")
+
+
+def test_commands_are_replayed_only_into_an_empty_cluster(node: Node, tmp_path: Path) -> None:
+    (tmp_path / "a.aof").write_bytes(logged("FLUSHALL"))
+    node("SELECT 15")
+    node("SET mine 1")
+    ended = node.redan("import", tmp_path / "a.aof", "--replace")
+    assert (ended.code, "--flush" in ended.said, node("GET mine")) == (1, True, "1")
+    assert node.redan("import", ALL_TYPES, "--flush").code == 0
+    assert node("GET mine") is None
+
+
+WRONG_FILES = {
+    "it is empty": b"",
+    "it is truncated": RDB[:30_000],
+    "checksum": RDB.replace(b"price", b"prize"),
+    "gunzip": gzip.compress(RDB),
+    "RDB version 99, which is newer": b"REDIS0099" + RDB[9:],
+    'the key "k" at byte 9 has the unknown type 60': b"REDIS0012\x3c\x01k",
+    "not an RDB file, an append-only file": b"# redis.conf\nport 6379\n",
+    "redis-check-aof": logged("SET a 1; SET b 2")[:-3],
+    "MULTI has no EXEC": logged("SET a 1; MULTI; SET b 2"),
+    "no valid command at byte 27": logged("SET a 1") + b"rubbish\r\n",
+}
+
+
+@pytest.mark.parametrize("cause", WRONG_FILES)
+def test_a_wrong_file_is_named_with_its_cause_and_changes_nothing(node: Node, tmp_path: Path, cause: str) -> None:
+    (tmp_path / "file").write_bytes(WRONG_FILES[cause])
+    node("SET mine 1")
+    ended = node.redan("import", tmp_path / "file", "--flush")
+    assert cause in ended.said.partition(f"redan: {tmp_path}/file: ")[2]
+    assert (ended.code, node("KEYS *")) == (1, ["mine"])
+
+
+def test_a_manifest_may_be_edited_but_names_only_files_beside_it(node: Node, tmp_path: Path) -> None:
+    folder = shutil.copytree(RECORDED / "append-only-7.2/appendonlydir", tmp_path / "appendonlydir")
+    manifest = folder / "appendonly.aof.manifest"
+    manifest.write_text(f"# mine\n\nfile old seq 1 type h\n{manifest.read_text()}", "utf-8-sig", newline="\r\n")
+    assert node.redan("import", folder).code == 0
+    assert "name one of these in it: appendonlydir" in node.redan("import", tmp_path).said
+    for line, cause in (("file ../a seq 1 type b", "line 1 is not"), ("file lost seq 1 type i", "lost: No such file")):
+        manifest.write_text(line)
+        assert cause in node.redan("import", folder).said
+
+
+def test_a_user_needs_the_rights_for_all_that_is_written(node: Node, tmp_path: Path) -> None:
+    node("ACL SETUSER some on nopass +@all ~app:*")
+    node("ACL SETUSER most on nopass +@all ~* -flushall")
+    (tmp_path / "a.aof").write_bytes(logged("SET a 1; FLUSHALL"))
+    for arguments in (
+        ("import", ALL_TYPES, "--user", "some"),
+        ("import", tmp_path / "a.aof", "--user", "most"),
+        ("export", "--rdb", tmp_path / "dump.rdb", "--user", "some"),
+    ):
+        ended = node.redan(*arguments)
+        assert (ended.code, "permission" in ended.said) == (1, True), ended
+    assert node("DBSIZE") == 0
+    assert [path.name for path in tmp_path.iterdir()] == ["a.aof"]
+
+
+def test_a_cluster_that_is_full_or_away_ends_the_import(node: Node, source: Server, tmp_path: Path) -> None:
+    source("DEBUG POPULATE 50000")
+    source("SAVE")
+    node("CONFIG SET maxmemory", int(node("INFO memory").split("used_memory:")[1].split()[0]) + 1_000_000)
+    ended = node.redan("import", tmp_path / "dump.rdb")
+    assert (ended.code, "maxmemory" in ended.said, "incomplete" in ended.said) == (1, True, True), ended
+    node.endpoint = f"127.0.0.1:{free_ports(1)[0]}"
+    ended = node.redan("import", ALL_TYPES, "--timeout", "0.2")
+    assert (ended.code, node.endpoint in ended.said) == (1, True)
+
+
+def test_an_export_overwrites_nothing_unasked(node: Node, tmp_path: Path) -> None:
+    (tmp_path / "dump.rdb").write_text("mine")
+    for name, cause in (("dump.rdb", "--force"), ("", "not a regular file"), ("no/dump.rdb", "not a directory")):
+        ended = node.redan("export", "--rdb", tmp_path / name)
+        assert (ended.code, cause in ended.said) == (2, True)
+    assert (tmp_path / "dump.rdb").read_text() == "mine"

@@ -1,0 +1,200 @@
+"""A running Redis is followed until the switch, and every write arrives once."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from itertools import count
+from pathlib import Path
+from threading import Event
+from typing import Any
+
+import pytest
+
+from kvservice.migration.target import Target
+from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.cluster_processes import ClusterProcesses, free_ports
+from tests.harness.process import ROOT, TIMEOUT_S
+from tests.kvservice.migration.servers import LIBRARY, Following, Node, Server, redis_server, until
+
+WRITES = """MULTI; INCR rounds; RPUSH order {n}; SELECT 3; INCR rounds; SELECT 0; EXEC; HINCRBYFLOAT hash {k} 0.5;
+    SADD set {n} a{n}; SPOP set; ZINCRBY zset 1 {k}; APPEND text{k} x; EXPIRE text{k} 9000; SETEX session{k} 9000 {n};
+    XADD stream MAXLEN ~ 50 LIMIT 500 * n {n}; XREADGROUP GROUP readers ann STREAMS stream >; PUBLISH news {n};
+    LPUSH jobs {n}; BRPOPLPUSH jobs done 1; EVAL return(redis.call('INCR',KEYS[1])) 1 scripted; SET brief{k} 1 PX 20"""
+
+
+@contextmanager
+def writing(server: Server, commands: str) -> Iterator[None]:
+    """Repeat commands from another thread."""
+    stopping = Event()
+
+    def write() -> None:
+        with closing(Server(server.port)) as client:
+            for number in count():
+                for command in commands.format(n=number, k=number % 50).split(";"):
+                    client(command)
+                if stopping.wait(0.002):
+                    return
+
+    with ThreadPoolExecutor(1) as thread:
+        writer = thread.submit(write)
+        try:
+            yield
+        finally:
+            stopping.set()
+            writer.result()
+
+
+def until_more_rounds(server: Server) -> None:
+    goal = int(server("GET rounds") or 0) + 50
+    until(lambda: int(server("GET rounds") or 0) >= goal)
+
+
+def test_a_switch_under_writes_survives_a_dead_leader_and_a_cut_link(source: Server, tmp_path: Path) -> None:
+    source("DEBUG POPULATE 20000")
+    source("CONFIG SET repl-backlog-size 64mb")
+    source("XGROUP CREATE stream readers 0 MKSTREAM")
+    with ClusterProcesses(tmp_path, 3, "--enable-debug-command", "yes") as cluster:
+        with Following(tmp_path, Node(cluster.leader()), source.url) as following:
+            with writing(source, WRITES):
+                following.until_it_says("in sync")
+                cluster.leader().kill()
+                until_more_rounds(source)
+                source("CLIENT KILL TYPE replica")
+                following.until_it_says("connected again")
+                following.send_signal(signal.SIGINT)
+                following.until_it_says("still takes writes")
+                until_more_rounds(source)
+            following.ends_with(0, "nothing is left")
+        source("DEL", *(f"brief{number}" for number in range(50)))
+        cluster.until_all_applied()
+        for process in cluster.running():
+            with closing(Node(process)) as node:
+                until(lambda: not node("KEYS brief*"))
+                assert node("DEBUG DIGEST") == source("DEBUG DIGEST")
+                assert node("XPENDING stream readers") == source("XPENDING stream readers")
+                assert 8000 < node("TTL text1") <= 9000
+                assert source.is_6 or node("PEXPIRETIME session1") == source("PEXPIRETIME session1")
+
+
+def test_a_batch_that_is_sent_twice_runs_once(
+    node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source("SET counter 1")
+    source("SADD large", *(f"member{number}" for number in range(30_000)))
+    source("CONFIG SET appendfsync always")
+    source("CONFIG SET appendonly yes")
+    until(lambda: "aof_rewrite_in_progress:0" in source("INFO persistence"))
+    source("INCR counter")
+    call: Callable[..., Any] = Target.call
+    monkeypatch.setattr(Target, "call", lambda *arguments: [call(*arguments), call(*arguments)][1])
+    assert node.redan("import", next(tmp_path.glob("appendonly*")))[:2] == (0, "")
+    assert node("DEBUG DIGEST") == source("DEBUG DIGEST")
+
+
+def test_wait_on_the_source_tells_that_the_cluster_has_a_write(node: Node, source: Server, tmp_path: Path) -> None:
+    source("CONFIG SET repl-diskless-sync no")
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        source("RPUSH list a b")
+        source("RESTORE copy 9000000", source("DUMP list"))
+        if not source.is_6:
+            source("FUNCTION LOAD", LIBRARY)
+            source("FUNCTION RESTORE", source("FUNCTION DUMP"), "FLUSH")
+        assert source("WAIT 1 50000") == 1
+        assert node("LRANGE copy 0 -1") == ["a", "b"]
+        assert source.is_6 or node("FCALL price 0") == 1
+    # The import was killed.
+    assert node("TTL copy") > 9000
+    assert node.redan("import", "--release-deadlines").code == 0
+    assert 8000 < node("TTL copy") <= 9000
+
+
+def test_keys_that_go_on_expiring_do_not_delay_the_switch(node: Node, source: Server, tmp_path: Path) -> None:
+    source("EVAL", "for i = 1, 20000 do redis.call('SET', i, 1, 'PX', i * 10) end", 0)
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        following.terminate()
+        following.ends_with(0, "nothing is left")
+    assert "still takes writes" not in following.said
+
+
+def test_a_gap_in_the_stream_fails_the_import(node: Node, source: Server, tmp_path: Path) -> None:
+    source("SET session 1 EX 9000")
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        source("DEBUG CHANGE-REPL-ID")
+        source("CLIENT KILL TYPE replica")
+        following.ends_with(1, "no longer has the writes")
+    assert 8000 < node("TTL session") <= 9000
+
+
+@pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
+def test_tls_and_a_user_of_the_source_are_checked(node: Node, tmp_path: Path) -> None:
+    signer, [port] = authority(tmp_path, "ca"), free_ports(1)
+    certificate(tmp_path, "own", signer)
+    options = f"--tls-port {port} --tls-cert-file own.crt --tls-key-file own.key --tls-ca-cert-file ca.pem"
+    trust = ("--source-cacert", signer)
+    tls = (*trust, "--source-cert", tmp_path / "own.crt", "--source-key", tmp_path / "own.key")
+    (tmp_path / "password").write_bytes(b"s3cr/t\r\n")
+    with redis_server(tmp_path, *options.split()) as source:
+        source("SET greeting hello")
+        source("ACL SETUSER mover on >s3cr/t +psync +replconf +info")
+        source("ACL SETUSER idle on >s3cr/t +info")
+        source("CONFIG SET requirepass other")
+        for start, more, code, cause in (
+            ("rediss://", (), 1, "certificate verify failed"),
+            ("rediss://", trust, 1, "--source-cert"),
+            ("redis://", (), 1, "rediss://"),
+            ("rediss://", tls, 1, "--source-password-file"),
+            ("rediss://mover:s3cr@", tls, 1, "WRONGPASS"),
+            ("rediss://idle:s3cr%2Ft@", tls, 1, "+psync"),
+            ("rediss://mover:s3cr/t@", tls, 2, "percent-encoded"),
+            ("mover:s3cr@", (), 2, "redis://HOST:PORT"),
+            ("rediss://mover@", (*tls, "--source-password-file", tmp_path / "password"), 0, "keys: 1,"),
+        ):
+            ended = node.redan("import", f"{start}127.0.0.1:{port}", "--no-follow", *more)
+            assert (ended.code, cause in ended.said, "s3cr" in ended.said) == (code, True, False), ended
+    assert "a node of Redan" in node.redan("import", node.url, "--flush").said
+    assert node("GET greeting") == "hello"
+
+
+def test_an_export_under_writes_shows_one_moment(node: Node, tmp_path: Path) -> None:
+    node("DEBUG POPULATE 20000")
+    counters = ["rounds", *"abcdefgh"]
+    with writing(node, ";".join(["MULTI", *(f"INCR {name}" for name in counters), "EXEC"])):
+        until_more_rounds(node)
+        acknowledged = int(node("GET rounds"))
+        assert node.redan("export", "--rdb", tmp_path / "dump.rdb").code == 0
+    with redis_server(tmp_path) as loaded:
+        [rounds] = set(loaded("MGET", *counters))
+        assert int(rounds) >= acknowledged
+        assert loaded("DBSIZE") == 20_009
+
+
+def test_the_walk_through_of_the_manual_prints_what_it_shows(
+    node: Node, source: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    steps = re.findall(r"^\$ (.+)\n((?:[^$`].*\n)*)", (ROOT / "docs/migrate.md").read_text(), re.MULTILINE)
+    assert len(steps) > 5
+    for line, shown in steps:
+        program, *arguments = shlex.split(line.replace("6380", str(source.port)))
+        if program == "redis-cli":
+            command = [program, "--no-raw", "-p", str(node.port), *arguments]
+            printed = subprocess.check_output(command, text=True, timeout=TIMEOUT_S)
+        elif "^C" in shown:
+            with Following(tmp_path, node, *arguments[1:]) as following:
+                following.until_it_says("in sync")
+                following.send_signal(signal.SIGINT)
+                following.ends_with(0, "")
+            printed = following.said
+        else:
+            printed = "".join(node.redan(*arguments)[1:])
+        varying = re.compile(r"\^C\n|following: .*\n|in [\d.]+ s|as of .* UTC|127.0.0.1:\d+")
+        assert varying.sub("", printed) == varying.sub("", shown)
