@@ -98,7 +98,7 @@ def import_(
         refuse("SOURCE is not a file; write a server as redis://HOST:PORT")
     elif any((no_follow, password_file, cacert, cert, key)):
         refuse("--no-follow and the options --source-… need a redis:// or rediss:// URL")
-    with _running(connection, timeout) as (target, display):
+    with _running(connection) as display, _target(connection, timeout) as target:
         if release:
             release_deadlines(target)
             display.say("all keys have their real deadlines")
@@ -124,32 +124,39 @@ def export(
         refuse(f"{rdb} exists; --force overwrites it")
     if not (os.path.isdir(rdb.parent) and os.access(rdb.parent, os.W_OK)):
         refuse(f"{rdb.parent} is not a directory that you may write to")
+    from kvservice.backup.source import Sources
     from kvservice.migration import exporter
 
-    with _running(connection, timeout) as (target, display):
-        exporter.export(target, rdb, display)
+    sources = Sources(connection.endpoints, connection.aio_channel, connection.metadata, timeout)
+    with _running(connection) as display:
+        exporter.export(sources, rdb, display)
+
+
+def _target(connection: Connection, timeout: float) -> Target:
+    from kvservice.migration.target import Target
+    from redan_client import Settings
+
+    settings = Settings(timeout=timeout, attempt_timeout=ATTEMPT_SECONDS)
+    return Target(
+        connection.endpoints, user=connection.user, password=connection.password, tls=connection.tls, settings=settings
+    )
 
 
 @contextmanager
-def _running(connection: Connection, timeout: float) -> Iterator[tuple[Target, Display]]:
-    """Yield the cluster and the display; turn a failure or a signal into a message and an exit code."""
+def _running(connection: Connection) -> Iterator[Display]:
+    """Yield the display; turn a failure or a signal into a message and an exit code."""
     from kvservice.migration.display import Display
     from kvservice.migration.errors import MigrationError
-    from kvservice.migration.target import Target
-    from redan_client import RedanError, Settings
+    from redan_client import RedanError
 
     connection.check()
-    display, settings = Display(), Settings(timeout=timeout, attempt_timeout=ATTEMPT_SECONDS)
+    display = Display()
     stopping = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup ignores it
         stopping.append(signal.SIGHUP)
     handlers = {number: signal.signal(number, signal.default_int_handler) for number in stopping}
     try:
-        with Target(
-            connection.endpoints, user=connection.user, password=connection.password, tls=connection.tls,
-            settings=settings,
-        ) as target:  # fmt: skip
-            yield target, display
+        yield display
         return
     except MigrationError as error:
         problem = str(error)

@@ -1,64 +1,78 @@
-"""The steps of an export: fetch a new snapshot from a node, and convert it to an RDB file.
+"""The steps of an export: ask a node for a new snapshot, and convert it to an RDB file while it arrives.
 
 Guarantees: the file shows one moment, after every write that was acknowledged before the export began. It gets its name
-only when it is complete and durable. Only its owner may read it.
-Cost: the compressed snapshot lies beside the file until the export ends.
+only when it is complete and synced. Only its owner may read it.
+Leaves to the caller: trying again if the node fails.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, aclosing
 from datetime import UTC, datetime
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import mkstemp
 
+import aiofiles
+import zstandard
+
+from kvservice.backup.errors import BackupError
+from kvservice.backup.source import Source, Sources
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError
 from kvservice.migration.rdb_writer import RdbWriter
-from kvservice.migration.target import Target
-from persistence.disk import RealDisk
-from persistence.errors import StorageError
-from persistence.snapshot import SnapshotReader
-from persistence.snapshot_files import snapshot_path
-from redan.backup.v1.backup_pb2 import ReadSnapshotResponse
+from persistence.snapshot_copy import SnapshotParser
+from persistence.snapshot_format import KIND_FOOTER, KIND_ZSTD
 
 
-def export(target: Target, path: Path, display: Display) -> None:
-    """Write the cluster's keys and libraries to a file. Raise MigrationError, OSError, RedanError."""
-    with TemporaryDirectory(prefix=".redan-export-", dir=path.parent) as name:
-        folder = Path(name)
-        snapshot, keys = target.read_snapshot(lambda responses: _fetch(responses, folder, display))
-        written = folder / "dump.rdb"
-        written.touch(0o600)
-        try:
-            with (
-                SnapshotReader.open(snapshot, RealDisk()) as reader,
-                written.open("wb") as file,
-                display.bar("writing", keys, "keys") as advance,
-            ):
-                writer = RdbWriter(file, reader.meta.stamp_ms)
-                for chunk in reader.chunks():
-                    advance(writer.add(chunk))
-                writer.finish()
-                file.flush()
-                os.fsync(file.fileno())
-        except StorageError as error:
-            raise MigrationError(f"the node's snapshot cannot be read: {error}") from None
-        written.replace(path)
-    moment = datetime.fromtimestamp(reader.meta.stamp_ms / 1000, UTC)
+def export(sources: Sources, path: Path, display: Display) -> None:
+    """Write the cluster's keys and libraries to a file. Raise MigrationError, OSError."""
+    handle, name = mkstemp(prefix=".redan-export-", dir=path.parent)
+    try:
+        writer = asyncio.run(_write(sources, name, display))
+        os.fsync(handle)
+        os.replace(name, path)
+    except BackupError as error:
+        raise MigrationError(str(error)) from None
+    finally:
+        os.close(handle)
+        Path(name).unlink(missing_ok=True)
+    moment = datetime.fromtimestamp(writer.stamp_ms / 1000, UTC)
     display.say(f"wrote {path} as of {moment:%F %T} UTC; keys: {writer.keys:,}, libraries: {writer.libraries}")
 
 
-def _fetch(responses: Iterator[ReadSnapshotResponse], folder: Path, display: Display) -> tuple[Path, int]:
-    """Save a snapshot; return its path and its number of keys. Its own checksums are verified when it is read."""
-    for response in responses:
-        if response.HasField("file"):
-            break
-        display.status(f"taking a snapshot: {response.keys_saved:,} keys")
-    described = response.file
-    path = snapshot_path(folder, described.index, described.term)
-    with path.open("wb") as file, display.bar("fetching", described.size_bytes) as advance:
-        for response in responses:
-            advance(file.write(response.content))
-    return path, described.keys
+async def _write(sources: Sources, name: str, display: Display) -> RdbWriter:
+    try:
+        source = (await sources.find(with_members=False))[0]
+        await source.begin()
+        async with aiofiles.open(name, "wb") as file:
+            return await _convert(source, file.write, display)
+    finally:
+        await sources.close()
+
+
+async def _convert(source: Source, write: Callable[[bytes], Awaitable[int]], display: Display) -> RdbWriter:
+    parser = SnapshotParser()
+    with ExitStack() as stack:
+        async with aclosing(source.snapshot(None, 0)) as items:
+            async for item in items:
+                if isinstance(item, int):
+                    display.status(f"taking a snapshot: {item:,} keys")
+                elif not isinstance(item, bytes):
+                    writer = RdbWriter(item.stamp_ms)
+                    advance = stack.enter_context(display.bar("exporting", item.size_bytes))
+                else:
+                    try:
+                        for header, stored in parser.feed(item):
+                            if header.kind != KIND_FOOTER:
+                                chunk = zstandard.decompress(stored) if header.kind == KIND_ZSTD else stored
+                                await write(writer.convert(chunk))
+                    except ValueError as error:
+                        raise MigrationError(f"{source.endpoint}: its snapshot cannot be read: {error}") from None
+                    advance(len(item))
+    if not parser.is_finished:
+        raise MigrationError(f"{source.endpoint}: its snapshot is incomplete")
+    await write(writer.finish())
+    return writer

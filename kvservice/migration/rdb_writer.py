@@ -7,7 +7,7 @@ largest collection, whose length has to be written before its elements.
 
 from __future__ import annotations
 
-from typing import Any, BinaryIO, Final
+from typing import Any, Final
 
 from kvservice.commands import rdb_file as rdb
 from kvservice.commands.dump import VERSION_WRITTEN, crc64
@@ -26,11 +26,12 @@ _LIMITS: Final = ClusterSettings().thresholds
 
 
 class RdbWriter:
-    """Writes one file."""
+    """Makes the bytes of one file."""
 
-    def __init__(self, file: BinaryIO, stamp_ms: int) -> None:
-        self._file = file
-        self._stamp_ms = stamp_ms
+    def __init__(self, stamp_ms: int) -> None:
+        self._pending: list[bytes] = []
+        self._write = self._pending.append
+        self.stamp_ms = stamp_ms
         self._checksum = 0
         self._database: int | None = None
         self._last: tuple[int, bytes, int | None, Any] | None = None
@@ -39,8 +40,8 @@ class RdbWriter:
         self._write(b"REDIS%04d%c" % (VERSION_WRITTEN, rdb.AUXILIARY))
         self._write(encoded_strings([b"ctime", b"%d" % (stamp_ms // 1000)]))
 
-    def add(self, chunk: bytes) -> int:
-        """Write what the next chunk holds; return how many keys begin in it."""
+    def convert(self, chunk: bytes) -> bytes:
+        """Take the next chunk; return the next bytes of the file."""
         parts, records = parts_and_records_of(chunk)
         for database, _slot, values, deadlines, others in parts:
             for key, code, frozen in others or ():
@@ -58,20 +59,20 @@ class RdbWriter:
             if code == FORMS[Libraries].code:
                 self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
                 self.libraries += 1
-        return sum(len(part[2]) for part in parts)
+        return self._take()
 
-    def finish(self) -> None:
-        """Write the last key and the checksum."""
+    def finish(self) -> bytes:
+        """Return the last key and the checksum."""
         if self._last is not None:
             self._write_key(*self._last)
         self._write(b"%c" % rdb.END)
-        self._write(self._checksum.to_bytes(8, "little"))
+        return self._take() + self._checksum.to_bytes(8, "little")
 
     def _write_key(self, database: int, key: bytes, deadline_ms: int | None, value: Any) -> None:
         head = b"" if database == self._database else b"%c%b" % (rdb.DATABASE, encoded_length(database))
         if deadline_ms is not None:
             deadline_ms = released(deadline_ms)
-            if deadline_ms <= self._stamp_ms:
+            if deadline_ms <= self.stamp_ms:
                 return
             head += b"%c%b" % (rdb.DEADLINE_MS, deadline_ms.to_bytes(8, "little"))
         self._database = database
@@ -86,6 +87,8 @@ class RdbWriter:
         for piece in pieces:
             self._write(piece)
 
-    def _write(self, content: bytes) -> None:
+    def _take(self) -> bytes:
+        content = b"".join(self._pending)
+        self._pending.clear()
         self._checksum = crc64(content, self._checksum)
-        self._file.write(content)
+        return content

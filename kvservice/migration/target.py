@@ -1,4 +1,4 @@
-"""The cluster of an import or export: the Python client, with the calls of two more services.
+"""The cluster that an import writes to: the Python client, with the calls of MigrationService added.
 
 Guarantees: calls find the leader and are repeated by the client's own rules. Several threads may call at once.
 Leaves to the caller: a request id on each write that must not run twice.
@@ -6,16 +6,13 @@ Leaves to the caller: a request id on each write that must not run twice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
 from itertools import count
 from time import monotonic
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 from google.protobuf.message import Message
 
-from redan.backup.v1 import backup_pb2
-from redan.backup.v1.backup_pb2_grpc import BackupServiceStub
 from redan.migration.v1.migration_pb2_grpc import MigrationServiceStub
 from redan_client import Client
 from redan_client.calls import Call
@@ -25,8 +22,6 @@ from redan_client.stubs import kv_pb2
 FIRST_ANSWER_SECONDS: Final = 5.0
 """An endpoint that has never answered is probably mistyped, so it is not waited for as long as a failover."""
 
-Result = TypeVar("Result")
-
 
 class Target(Client):
     """A client for all databases of a cluster."""
@@ -35,29 +30,12 @@ class Target(Client):
 
     def call(self, method: str, request: Message) -> Any:
         """Return the response of a method of MigrationService. Raise RedanError."""
-
-        def attempt(channel: grpc.Channel, seconds: float) -> Any:
-            return getattr(MigrationServiceStub(channel), method)(request, timeout=seconds, metadata=self._metadata)
-
-        return self._repeat(attempt)
-
-    def read_snapshot(self, save: Callable[[Iterator[backup_pb2.ReadSnapshotResponse]], Result]) -> Result:
-        """Give ``save`` a snapshot that has every acknowledged write; another if its node fails. Raise RedanError."""
-
-        def attempt(channel: grpc.Channel, seconds: float) -> Result:
-            stub: Any = BackupServiceStub(channel)
-            stub.BeginBackup(backup_pb2.BeginBackupRequest(), timeout=seconds, metadata=self._metadata)
-            self._has_answered = True
-            return save(stub.ReadSnapshot(backup_pb2.ReadSnapshotRequest(), metadata=self._metadata))
-
-        return self._repeat(attempt)
-
-    def _repeat(self, attempt: Callable[[grpc.Channel, float], Result]) -> Result:
         attempts, started_s = self._attempts(), monotonic()
         while True:
             address = self._find(attempts)
+            send = getattr(MigrationServiceStub(self._channel(address)), method)
             try:
-                result = attempt(self._channel(address), attempts.seconds(monotonic()))
+                response = send(request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
             except grpc.RpcError as failure:
                 error = error_of_failure(failure)
                 if not (self._has_answered or error.reason) and monotonic() - started_s > FIRST_ANSWER_SECONDS:
@@ -65,7 +43,7 @@ class Target(Client):
                 self._pause(attempts, address, error, runs_once=True)
             else:
                 self._has_answered = True
-                return result
+                return response
 
     def key_counts(self) -> list[int]:
         """Return how many keys each database has. Raise RedanError."""

@@ -14,11 +14,13 @@ from google.protobuf.message_factory import GetMessageClass
 from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
+from redan.migration.v1 import migration_pb2
 
 SERVICES: Final = (
     kv_pb2.DESCRIPTOR.services_by_name["KVService"],
     cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
     backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
+    migration_pb2.DESCRIPTOR.services_by_name["MigrationService"],
 )
 METHODS: Final[dict[str, MethodDescriptor]] = {
     method.name: method for service in SERVICES for method in service.methods
@@ -92,6 +94,10 @@ RIGHT: Final[dict[str, Message]] = {
     "ReadSnapshot": backup_pb2.ReadSnapshotRequest(),
     "ReadLog": backup_pb2.ReadLogRequest(first_index=1),
     "RecordBackup": backup_pb2.RecordBackupRequest(target="/backups"),
+    "ImportKeys": migration_pb2.ImportKeysRequest(records=b"\x00\x08imported\x01v", replace=True),
+    "ImportPiece": migration_pb2.ImportPieceRequest(record=b"\x01\x06pieces\x01\x01v", replace=True, first=True),
+    "Replay": migration_pb2.ReplayRequest(commands=[{"args": [b"SET", b"replayed", b"v"]}]),
+    "ReleaseDeadlines": migration_pb2.ReleaseDeadlinesRequest(),
 }
 """By the name of the call."""
 

@@ -17,6 +17,7 @@ from google.protobuf.message_factory import GetMessageClass
 from google.protobuf.timestamp_pb2 import Timestamp
 
 from redan.kv.v1 import kv_pb2
+from redan.migration.v1.migration_pb2 import ReplayedCommand
 from tests.kvservice.api.every_call import METHODS, altered
 
 KEY_BYTES_MAX: Final = 100
@@ -44,6 +45,7 @@ def _token(version: int, size: int = 13) -> str:
 
 
 ANY: Final = (
+    "first hold_deadlines last replace "
     "batch_id count delta force highest if_all_absent if_absent if_present keep_ttl keys_only offset persist rank "
     "return_previous reverse stop with_attached with_previous with_values resume snapshot_index size_bytes log_index"
 )
@@ -116,6 +118,10 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
     ("ReadSnapshot", "offset"): [(1, "offset")],
     ("ReadLog", "first_index"): [(0, "first_index")],
     ("RecordBackup", "target"): [("", "target"), ("a\nb", "target"), ("a" * 1025, "target")],
+    ("ImportKeys", "records"): [],
+    ("ImportPiece", "record"): [],
+    ("Replay", "commands"): [([ReplayedCommand(args=[b"PING"])] * 10_001, "commands")],
+    ("ReleaseDeadlines", "slot"): [(16_384, "slot")],
     ("AddMember", "name"): [("", "name"), ("a b", "name")],
     ("AddMember", "peer_address"): [("", "peer_address"), ("host:99999", "peer_address")],
     ("PromoteMember", "name"): [("", "name")],
@@ -134,6 +140,8 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
 }
 """The same for one call, where its field is unlike others of the name; nothing where CONTRADICTIONS have it."""
 CONTRADICTIONS: Final[list[Row]] = [
+    Row("ImportKeys", altered("ImportKeys", records=b"rubbish"), ("INVALID_ARGUMENT", "INVALID_REQUEST")),
+    Row("ImportPiece", altered("ImportPiece", record=b"rubbish"), ("INVALID_ARGUMENT", "INVALID_REQUEST")),
     Row("Set", altered("Set", lease_id=NO_LEASE), LEASE_NOT_FOUND),
     Row("Expire", altered("Expire", persist=True, condition=kv_pb2.EXPIRE_CONDITION_IF_LATER), INVALID, ("condition",)),
     Row("Expire", altered("Expire", persist=False), INVALID, ("expiry",)),

@@ -54,7 +54,8 @@ class Server:
 
     def __call__(self, words: str, *args: Any) -> Any:
         """Run a command."""
-        self._connection.send_command(*words.split(), *args)
+        encoded = [arg.encode("latin-1") if isinstance(arg, str) else arg for arg in args]
+        self._connection.send_command(*words.split(), *encoded)
         return self._connection.read_response()
 
     def close(self) -> None:

@@ -180,13 +180,13 @@ def test_a_user_needs_the_rights_for_all_that_is_written(node: Node, tmp_path: P
     node("ACL SETUSER some on nopass +@all ~app:*")
     node("ACL SETUSER most on nopass +@all ~* -flushall")
     (tmp_path / "a.aof").write_bytes(logged("SET a 1; FLUSHALL"))
-    for arguments in (
-        ("import", ALL_TYPES, "--user", "some"),
-        ("import", tmp_path / "a.aof", "--user", "most"),
-        ("export", "--rdb", tmp_path / "dump.rdb", "--user", "some"),
+    for cause, *arguments in (
+        ("No permissions", "import", ALL_TYPES, "--user", "some"),
+        ("'flushall'", "import", tmp_path / "a.aof", "--user", "most"),
+        ("+@all", "export", "--rdb", tmp_path / "dump.rdb", "--user", "some"),
     ):
         ended = node.redan(*arguments)
-        assert (ended.code, "permission" in ended.said) == (1, True), ended
+        assert (ended.code, cause in ended.said) == (1, True), ended
     assert node("DBSIZE") == 0
     assert [path.name for path in tmp_path.iterdir()] == ["a.aof"]
 
