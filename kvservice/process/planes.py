@@ -14,21 +14,27 @@ from kvservice.http.health import NodeHealth
 from kvservice.http.metrics import add_log_metrics, node_registry
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.settings.values import HostPort
+from kvservice.vitals.monitor import Vitals
+from kvservice.web.application import WebApplication
 
 
 class Planes:
     """gRPC and admin HTTP of one node."""
 
-    def __init__(self, service: Service, health: NodeHealth, members: Members, lag: LoopLag) -> None:
+    def __init__(self, service: Service, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals) -> None:
         self._service = service
-        self._registry = node_registry(service.this_node, lag)
-        self._admin = AdminPlane(service.config.admin_addr, self._registry, health)
-        self._api = ApiServer(service, health, members)
-        self._registry.register(CallMetrics(self._api.gate))
+        self.registry = node_registry(service.this_node, lag)
+        self._api = ApiServer(service, health, members, vitals)
+        self._web = WebApplication(service, vitals, self._api.gate)
+        self._admin = AdminPlane(service.config.admin_addr, self.registry, health, self._web)
+        self.registry.register(CallMetrics(self._api.gate))
 
     async def start(self) -> None:
         """Bind both; raises OSError if an address cannot be had."""
         await self._admin.start()
+        tls, tls_address = self._service.this_node.client_tls, self._service.config.admin_tls_addr
+        if tls is not None and tls_address is not None:
+            await self._admin.start_tls(tls_address, tls)
         await self._api.start()
 
     @property
@@ -36,9 +42,14 @@ class Planes:
         """Where gRPC clients reach this node; the port is the true one once it has started."""
         return self._api.address
 
+    @property
+    def grpc_tls_address(self) -> HostPort | None:
+        """Where they reach it by TLS, if they do."""
+        return self._api.tls_address
+
     def log_opened(self) -> None:
         """Let metrics show log and consensus, which exist now."""
-        add_log_metrics(self._registry, self._service.this_node)
+        add_log_metrics(self.registry, self._service.this_node)
 
     async def stop_api(self) -> None:
         """Finish gRPC calls that run, and close."""
@@ -46,4 +57,5 @@ class Planes:
 
     async def stop_admin(self) -> None:
         """Close the probes, last of all."""
+        self._web.end_all()
         await self._admin.stop()

@@ -1,0 +1,35 @@
+// Signing in, and what a page shows when the node refuses to answer.
+
+import { authenticate } from "./api.js";
+import { printable } from "./bytes.js";
+import { ask, lineField } from "./dialogs.js";
+import { button, draw, h } from "./dom.js";
+
+let onSignIn;
+
+export function startAccount(listener) {
+  onSignIn = listener;
+  draw("account", button("Sign in", signIn, { class: "quiet" }));
+}
+
+async function signIn() {
+  const fields = [
+    lineField("User", { placeholder: "default", autocomplete: "username" }),
+    lineField("Password", { type: "password", autocomplete: "current-password" }),
+  ];
+  async function submit(name, password) {
+    try {
+      const { user } = await authenticate(name.trim() || "default", password);
+      draw("account", h("span.soft", null, printable(user)), button("Sign out", () => location.reload(), { class: "quiet" }));
+    } catch (error) {
+      throw new Error(error.code === "WRONGPASS" ? "The user or the password is wrong." : error.message);
+    }
+  }
+  if (await ask({ title: "Sign in", fields, action: "Sign in", submit })) onSignIn?.();
+}
+
+export function refusal(error) {
+  const needsUser = ["NOAUTH", "WRONGPASS", "NOPERM", "DENIED"].includes(error.code);
+  const text = error.code === "NOAUTH" ? "This cluster has a password. Sign in to see this." : error.message;
+  return h("div.refusal", { role: "status" }, h("p", null, text), needsUser && h("p.row", null, button("Sign in", signIn)));
+}

@@ -1,0 +1,56 @@
+// The page Activity: slow commands and clients of all nodes, and the largest keys.
+
+import { refusal } from "./account.js";
+import { get } from "./api.js";
+import { printable } from "./bytes.js";
+import { block, draw, mono, soft, table } from "./dom.js";
+import { ago, count, duration, milliseconds, size } from "./format.js";
+import { keyLink } from "./keys.js";
+
+const SLOW_COLUMNS = [
+  ["Command", (row) => mono(printable(row.command)), "wide"],
+  ["Took", (row) => milliseconds(row.took_ms), "number"],
+  ["When", (row) => ago(row.time), "number"],
+  ["Client", (row) => row.client],
+  ["Node", (row) => row.node],
+];
+const CLIENT_COLUMNS = [
+  ["Address", (row) => mono(row.address)],
+  ["Name", (row) => row.name || null],
+  ["User", (row) => row.user],
+  ["Node", (row) => row.node],
+  ["Last command", (row) => row.last],
+  ["Idle", (row) => duration(row.idle_s), "number"],
+  ["Memory", (row) => size(row.bytes), "number"],
+  ["Library", (row) => row.library || null],
+];
+
+const rowsOrNone = (text, columns, rows) => (rows.length ? [soft(text), table(columns, rows)] : soft("None."));
+
+export const notAsked = (nodes) => nodes.length > 0 && soft(`Without ${nodes.join(", ")}, which did not answer.`);
+
+// Each of the two requests takes rights of its own, so one may be refused alone.
+export async function showActivity({ db }) {
+  const [activity, survey] = await Promise.allSettled([get("activity"), get("survey", { db })]);
+  if (activity.reason && survey.reason) {
+    draw("activity-tables", refusal(activity.reason));
+    return false;
+  }
+  const part = (title, { value, reason }, view) => block(title, reason ? refusal(reason) : view(value, db));
+  draw("activity-tables", part("Slow commands", activity, slowCommands), part(`Largest keys of database ${db}`, survey, largestKeys), part("Clients", activity, clients));
+  return !activity.reason && !survey.reason;
+}
+
+function slowCommands({ slow, not_asked: missing }) {
+  return [notAsked(missing), rowsOrNone("Other clients waited while these ran. The newest first.", SLOW_COLUMNS, slow)];
+}
+
+function largestKeys({ big, time, complete }, db) {
+  const columns = [["Key", (row) => keyLink(row.key, db), "wide"], ["Type", (row) => row.type], ["Size", (row) => size(row.bytes), "number"]];
+  return [soft(complete ? `Counted ${ago(time)}.` : "Still counting."), big.length > 0 && table(columns, big)];
+}
+
+function clients({ clients: rows, client_count: total, not_asked: missing }) {
+  const text = `${count(rows.length)} of ${count(total)}, those with the most memory first.`;
+  return [notAsked(missing), rowsOrNone(text, CLIENT_COLUMNS, rows)];
+}

@@ -1,0 +1,81 @@
+// Starts the console: shows the page that the address names, and polls the node while the tab is visible.
+
+import { startAccount } from "./account.js";
+import { showActivity } from "./activity.js";
+import { addressOf, currentAddress, go } from "./address.js";
+import { call, url } from "./api.js";
+import { showBackups } from "./backups.js";
+import { drawCharts } from "./charts.js";
+import { byId } from "./dom.js";
+import { setNodeTime } from "./format.js";
+import { showKeys, startKeys } from "./keys.js";
+import { drawNow, drawSilence } from "./now.js";
+
+const CLUSTER_POLL_MS = 2000;
+const PAGE_POLL_MS = 5000;
+const SILENCE_MS = 5000;
+
+// Each resolves to whether it should be refreshed. Polling what was refused would fill ACL LOG.
+const PAGES = { now: showHistory, keys: showKeys, activity: showActivity, backups: showBackups };
+
+let cluster = null;
+let visits = 0;
+
+async function pause(ms) {
+  await new Promise((resolve) => setTimeout(resolve, ms));
+  if (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+}
+
+async function showCluster() {
+  try {
+    cluster = await call("GET", url("cluster"), { timeoutMs: SILENCE_MS });
+  } catch (error) {
+    drawSilence(error, cluster);
+    return;
+  }
+  setNodeTime(cluster.time);
+  drawNow(cluster);
+}
+
+async function showHistory() {
+  // If the node does not answer, the verdict says so.
+  const history = await call("GET", url("history")).catch(() => null);
+  await firstAnswer;
+  if (history) drawCharts(history, cluster?.keys > 0);
+  return true;
+}
+
+async function showPage() {
+  const address = currentAddress();
+  const wanted = address.page === "key" ? "keys" : address.page;
+  const page = Object.hasOwn(PAGES, wanted) ? wanted : "now";
+  for (const link of document.querySelectorAll("nav a")) {
+    const name = link.dataset.page;
+    byId(`page-${name}`).hidden = name !== page;
+    link.ariaCurrent = name === page ? "page" : null;
+    link.href = addressOf(name, "", address.db);
+  }
+  const visit = ++visits;
+  while (visit === visits && (await PAGES[page](address))) await pause(PAGE_POLL_MS);
+}
+
+byId("skip").onclick = (event) => {
+  event.preventDefault(); // the address must keep naming the page
+  byId("main").focus();
+};
+for (const link of document.querySelectorAll("nav a")) {
+  link.onclick = () => {
+    if (link.hash === location.hash) go(link.hash);
+    scrollTo(0, 0);
+  };
+}
+startAccount(showPage);
+startKeys();
+addEventListener("hashchange", showPage);
+const firstAnswer = showCluster();
+showPage();
+await firstAnswer;
+for (;;) {
+  await pause(CLUSTER_POLL_MS);
+  await showCluster();
+}

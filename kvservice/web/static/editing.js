@@ -1,0 +1,130 @@
+// The dialogs that change keys. Each change is one transaction, on the condition that what it replaces is still what
+// the page has shown. So it never overwrites what somebody else wrote meanwhile.
+
+import { ApiError, url, writer } from "./api.js";
+import { printable } from "./bytes.js";
+import { ask, bytesField, lineField } from "./dialogs.js";
+import { h } from "./dom.js";
+import { count, size } from "./format.js";
+import { TYPES, entryName, scoreField } from "./types.js";
+
+const CHANGED = "Somebody else has changed this since it was loaded. Close this dialog to see it as it is now.";
+const GONE = "The key does not exist any more.";
+
+// `transaction` turns the values of the form's fields into { compare, commands }. `conflict` says why compare failed.
+function change(db, { transaction, conflict = CHANGED, ...form }) {
+  const write = writer();
+  async function submit(...values) {
+    const { succeeded, replies } = await write("POST", url("transaction"), { db, ...transaction(...values) });
+    if (!succeeded) throw new ApiError({ message: conflict, applied: "no" });
+    const failed = replies.find((reply) => reply?.error);
+    if (failed) throw new ApiError(failed.error);
+  }
+  return ask({ action: "Save", ...form, submit });
+}
+
+// Members of sets and entries of streams never change, so they have no digest.
+function unchanged({ key, type }, entry) {
+  const [part] = TYPES[type].parts;
+  return entry.digest ? [{ key, [part]: entry[part], digest: entry.digest }] : [];
+}
+
+function expiryField(ttlMs) {
+  const value = ttlMs && Math.ceil(ttlMs / 1000);
+  const { element, read } = lineField("Expires in (seconds)", { type: "number", min: 1, max: 1e12, placeholder: "never", value });
+  return { element, read: () => Number(read()) };
+}
+
+// Lets the user choose a type, and shows the fields of that type.
+function contentField() {
+  const options = Object.entries(TYPES).map(([value, { label }]) => h("option", { value }, label));
+  const select = h("select", { onchange: showFields, "aria-label": "Type" }, options);
+  const list = h("div");
+  let fields;
+  function showFields() {
+    fields = TYPES[select.value].fields();
+    list.replaceChildren(...fields.map((field) => field.element));
+  }
+  showFields();
+  return {
+    element: h("div", null, h("label.field", null, "Type", select), list),
+    read: () => ({ type: TYPES[select.value], values: fields.map((field) => field.read()) }),
+  };
+}
+
+// Resolves to the name of the new key, or to null.
+export async function addKey(db, prefix) {
+  let name;
+  const isAdded = await change(db, {
+    title: `New key in database ${db}`,
+    fields: [bytesField("Name", prefix, 1), contentField(), expiryField()],
+    conflict: "A key with this name exists already.",
+    transaction(key, { type, values }, seconds) {
+      if (key === "") throw new Error("Give the key a name.");
+      name = key;
+      const expiry = seconds ? [["EXPIRE", key, seconds]] : [];
+      return { compare: [{ key, exists: false }], commands: [...type.add(key, ...values), ...expiry] };
+    },
+  });
+  return isAdded ? name : null;
+}
+
+export function editString({ db, key, value, digest }) {
+  return change(db, {
+    title: `Edit ${printable(key)}`,
+    fields: [bytesField("Value", value, 12)],
+    transaction: (typed) => ({ compare: [{ key, digest }], commands: [["SET", key, typed, "KEEPTTL"]] }),
+  });
+}
+
+export function changeExpiry({ db, key, ttl_ms: ttlMs }) {
+  return change(db, {
+    title: `Expiry of ${printable(key)}`,
+    text: "Leave it empty to keep the key for good.",
+    fields: [expiryField(ttlMs)],
+    conflict: GONE,
+    transaction: (seconds) => ({ compare: [{ key, exists: true }], commands: [seconds ? ["EXPIRE", key, seconds] : ["PERSIST", key]] }),
+  });
+}
+
+export function deleteKey({ db, key, type, length, digest }) {
+  const content = type === "string" ? size(length) : `${count(length)} ${length === 1 ? "entry" : "entries"}`;
+  return change(db, {
+    title: `Delete ${printable(key)}?`,
+    text: `${TYPES[type].label} of ${content} in database ${db}. It cannot be brought back from here.`,
+    action: "Delete key",
+    isDangerous: true,
+    transaction: () => ({ compare: digest ? [{ key, digest }] : [], commands: [["DEL", key]] }),
+  });
+}
+
+export function addEntry({ db, key, type }) {
+  const { fields, add, isNew, parts } = TYPES[type];
+  return change(db, {
+    title: `Add to ${printable(key)}`,
+    fields: fields(),
+    conflict: isNew ? `This ${parts[0]} exists already, or the key does not exist any more.` : GONE,
+    // A key that has expired meanwhile would come back without its expiry.
+    transaction: (...values) => ({ compare: [{ key, exists: true }, ...(isNew ? [isNew(key, ...values)] : [])], commands: add(key, ...values) }),
+  });
+}
+
+export function editEntry(key, entry) {
+  return change(key.db, {
+    title: `Edit ${entryName(key, entry)}`,
+    fields: [key.type === "zset" ? scoreField(entry.score) : bytesField("Value", entry.value)],
+    transaction: (typed) => ({ compare: unchanged(key, entry), commands: TYPES[key.type].edit(key.key, entry, typed) }),
+  });
+}
+
+export function removeEntry(key, entry) {
+  // Made once: a second press must send the same request to be recognized as a repetition.
+  const commands = TYPES[key.type].remove(key.key, entry);
+  return change(key.db, {
+    title: `Remove ${entryName(key, entry)}?`,
+    text: `From ${printable(key.key)}.`,
+    action: "Remove",
+    isDangerous: true,
+    transaction: () => ({ compare: unchanged(key, entry), commands }),
+  });
+}

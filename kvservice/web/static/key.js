@@ -1,0 +1,132 @@
+// The key that is open: its value or its entries, and the buttons that change it (editing.js).
+
+import { refusal } from "./account.js";
+import { go } from "./address.js";
+import { get } from "./api.js";
+import { hexDump, isText, printable } from "./bytes.js";
+import { notice } from "./dialogs.js";
+import { button, byId, draw, h, mono, soft, table } from "./dom.js";
+import { addEntry, changeExpiry, deleteKey, editEntry, editString, removeEntry } from "./editing.js";
+import { count, duration, indentedJson, size } from "./format.js";
+import { TYPES, entryName } from "./types.js";
+
+// A longer value is cut and cannot be edited here: saving it would drop the rest.
+const VALUE_BYTES_MAX = 256 * 1024;
+const CELL_CHARACTERS_MAX = 300;
+
+let opened = null;
+
+export function shown(value) {
+  if (value === "") return h("span.tag", null, "empty");
+  const text = printable(value);
+  const start = text.length > CELL_CHARACTERS_MAX ? `${text.slice(0, CELL_CHARACTERS_MAX)}…` : text;
+  return [mono(start), !isText(value) && [" ", h("span.tag", null, "binary")]];
+}
+
+export function closeKey() {
+  opened = null;
+  byId("page-keys").classList.remove("has-key");
+  draw("key-pane");
+}
+
+// `back` is the address of the list. `onLoad` is told the name and the key whenever it has been read.
+export function openKey({ db, name, back, onLoad }) {
+  opened = { db, name, back, onLoad, view: null, key: null };
+  byId("page-keys").classList.add("has-key");
+  drawPane(soft("Loading…"));
+  byId("key-pane").focus();
+  load();
+}
+
+async function load(cursor) {
+  const asked = opened;
+  const earlier = cursor && asked.key.entries;
+  try {
+    const key = await get("key", { key: asked.name, db: asked.db, cursor, truncate: VALUE_BYTES_MAX });
+    if (asked !== opened) return;
+    if (earlier && key.type === asked.key.type) key.entries = [...earlier, ...key.entries];
+    opened.key = { ...key, db: asked.db };
+    opened.onLoad(asked.name, key);
+    drawKey();
+  } catch (error) {
+    if (asked !== opened) return;
+    if (error.code === "NO_SUCH_KEY") opened.onLoad(asked.name, null);
+    drawPane(refusal(error));
+  }
+}
+
+function drawPane(...content) {
+  const reload = button("Reload", () => load(), { class: "quiet far" });
+  draw("key-pane", h("a.back", { href: opened.back }, "Back to the list"), h("div.title", null, h("h2", null, shown(opened.name)), reload), content);
+  // The button that had the focus may have gone with its entry.
+  if (document.activeElement === document.body) byId("key-pane").focus({ preventScroll: true });
+}
+
+// The key is read again after a cancelled dialog too, which may have met somebody else's change.
+const editing = (dialog, ...target) => async () => {
+  if (await dialog(...target)) notice("Saved");
+  if (opened) await load();
+};
+
+function drawKey() {
+  const { key, back } = opened;
+  async function remove() {
+    if (await deleteKey(key)) {
+      notice("Deleted");
+      go(back);
+    } else if (opened) {
+      await load();
+    }
+  }
+  const expiry = key.ttl_ms === null ? "does not expire" : key.ttl_ms && `expires in ${duration(key.ttl_ms / 1000)}`;
+  const facts = [TYPES[key.type].label, key.bytes && `${size(key.bytes)} in memory`, expiry];
+  drawPane(soft(facts.filter(Boolean).join(", ")),
+    h("p.row", null,
+      key.entries ? button("Add entry", editing(addEntry, key)) : !key.truncated && button("Edit value", editing(editString, key)),
+      button("Expiry", editing(changeExpiry, key)),
+      button("Delete key", remove, { class: "danger far" })),
+    key.entries ? entriesView(key) : stringView(key));
+}
+
+function stringView({ value, length, truncated }) {
+  const json = isText(value) && indentedJson(value);
+  const views = {
+    ...(json && { JSON: () => json }),
+    ...(isText(value) && { Text: () => value }),
+    Hex: () => hexDump(value, byId("key-pane").clientWidth < 680 ? 8 : 16),
+  };
+  const chosen = opened.view in views ? opened.view : Object.keys(views)[0];
+  const choose = (name) => () => {
+    opened.view = name;
+    drawKey();
+  };
+  return [
+    h("p.row.views", { role: "group", "aria-label": "Show the value as" },
+      Object.keys(views).map((name) => button(name, choose(name), { "aria-pressed": String(name === chosen) })),
+      h("span.soft.far", null, `${size(length)} of ${isText(value) ? "text" : "binary data"}`)),
+    h("pre", { tabindex: 0 }, views[chosen]()),
+    truncated && soft(`Only the first ${size(VALUE_BYTES_MAX)} are shown, so the value cannot be edited here.`),
+  ];
+}
+
+const COLUMNS = {
+  field: ["Field", (entry) => shown(entry.field)],
+  index: ["Index", (entry) => entry.index],
+  member: ["Member", (entry) => shown(entry.member)],
+  id: ["ID", (entry) => mono(entry.id)],
+  score: ["Score", (entry) => mono(entry.score)],
+  value: ["Value", (entry) => [shown(entry.value), entry.truncated && h("span.tag", null, "too long to edit")], "wide"],
+  fields: ["Fields", (entry) => entry.fields.map(([field, value]) => h("div", null, h("b", null, shown(field)), " ", shown(value))), "wide"],
+};
+
+function entriesView(key) {
+  const type = TYPES[key.type];
+  const action = (text, dialog, entry) =>
+    button(text, editing(dialog, key, entry), { class: "quiet", "aria-label": `${text} ${entryName(key, entry)}` });
+  const actions = (entry) => [type.edit && !entry.truncated && action("Edit", editEntry, entry), action("Remove", removeEntry, entry)];
+  return [
+    table([...type.parts.map((part) => COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
+    h("p.row", null, h("span.soft", null, `${count(key.entries.length)} of ${count(key.length)}`),
+      key.cursor && button("Show more", () => load(key.cursor))),
+  ];
+}

@@ -1,0 +1,82 @@
+// The page Now: the verdict, alarms, nodes and events. The words come from the node, as for `redan ctl status`.
+
+import { copyable } from "./dialogs.js";
+import { byId, draw, h, mono, soft, table } from "./dom.js";
+import { clock, count, duration, since, size } from "./format.js";
+
+const EVENTS_SHOWN = 8;
+let showsAllEvents = false;
+
+export function drawNow(cluster) {
+  byId("name").textContent = cluster.cluster.name;
+  drawVerdict(cluster.state, cluster.headline, [cluster.spare, cluster.speed], `seen by ${cluster.node}`);
+  drawQuorum(cluster);
+  draw("alarms", cluster.alarms.map(alarm), cluster.keys === 0 && cluster.state === "well" && firstStep(cluster));
+  draw("members", table(MEMBER_COLUMNS, cluster.members));
+  drawEvents(cluster.events);
+}
+
+// The old figures stay on the page, in grey.
+export function drawSilence(error, lastCluster) {
+  const note = lastCluster ? `no answer since ${clock(lastCluster.time)}` : "";
+  const advice = [lastCluster && `The figures below are from ${clock(lastCluster.time)}.`, "Every other node has this console too."];
+  if (error.code === "NO_ANSWER") drawVerdict("unknown", "This node does not answer", advice, note);
+  else drawVerdict("unknown", "This node refuses to answer", [error.message], note);
+  draw("quorum");
+}
+
+function drawVerdict(state, headline, sentences, note) {
+  document.body.dataset.state = state;
+  document.title = `${headline} · ${byId("name").textContent}`;
+  document.querySelector("meta[name=theme-color]").content = getComputedStyle(byId("verdict")).backgroundColor;
+  draw("asked", note);
+  draw("answers", h("h1", { id: "headline" }, headline), sentences.filter(Boolean).map((text) => h("p", null, text)));
+}
+
+// Voters that answer come first, and a line stands behind the majority. What is solid beyond the line may fail.
+function drawQuorum({ members, majority, leader }) {
+  const voters = members.filter((member) => member.voter).sort((a, b) => b.up - a.up || (b.name === leader) - (a.name === leader));
+  const voter = ({ up, name, role }) => h(up ? "li.up" : "li.gone", null, h("b", null, name), h("span", null, up ? role : "no answer"));
+  const group = (label, some) => some.length > 0 &&
+    h("div", { "data-nodes": some.length }, h("p", null, label), h("ol", { "aria-label": label }, some.map(voter)));
+  draw("quorum", group(`${majority} needed`, voters.slice(0, majority)), group("to spare", voters.slice(majority)));
+}
+
+function alarm({ level, title, text, commands, since: start }) {
+  return h("article.alarm", { "data-level": level },
+    h("div", null, h("h2", null, title), start && soft(`since ${clock(start)}, for ${since(start)}`)),
+    h("div", null, h("p", null, text), commands.map(copyable)));
+}
+
+function firstStep({ members, node }) {
+  const address = members.find((member) => member.name === node)?.address.match(/^\[?(.+?)\]?:(\d+)$/);
+  const target = address ? `-h ${address[1]} -p ${address[2]} ` : "";
+  const text = "Write the first one from any Redis client, or on the page Keys.";
+  return alarm({ title: "No keys yet", text, commands: [`redis-cli ${target}SET greeting hello`] });
+}
+
+function readiness(member) {
+  if (!member.up) return h("span.gone", null, `no answer for ${duration(member.silent_s)}`);
+  return member.not_ready.length ? h("span.late", null, member.not_ready.join(", ")) : "ready";
+}
+
+const MEMBER_COLUMNS = [
+  ["Node", (member) => [h("b", null, member.name), member.up && ` ${member.role}`]],
+  ["State", readiness],
+  ["Behind", (member) => member.lag !== null && count(member.lag), "number"],
+  ["Term", (member) => member.term, "number"],
+  ["Up for", (member) => member.uptime_s !== null && duration(member.uptime_s), "number"],
+  ["Disk free", (member) => member.disk_free_bytes !== null && size(member.disk_free_bytes), "number"],
+  ["Version", (member) => member.version],
+  ["Address", (member) => mono(member.address)],
+];
+
+function drawEvents(events) {
+  function onclick() {
+    showsAllEvents = !showsAllEvents;
+    drawEvents(events);
+  }
+  const item = ({ time, text }) => h("li", null, h("time", { title: new Date(time * 1000).toISOString() }, clock(time)), h("span", null, text));
+  draw("events", h("ol", null, (showsAllEvents ? events : events.slice(0, EVENTS_SHOWN)).map(item)),
+    events.length > EVENTS_SHOWN && h("button.quiet", { onclick }, showsAllEvents ? "Show fewer" : `Show all ${events.length}`));
+}
