@@ -1,8 +1,8 @@
-"""Generates what follows from elsewhere: the table of README.md, and what values.schema.json says of settings.
+"""Generates what follows from elsewhere: the table of README.md, the settings in values.schema.json, defaults.json.
 
 Guarantees: a value of values.yaml without a comment that begins with "--" ends with an error, so the table is whole.
     With --check nothing is written; exit code 1 says that a file is stale.
-Leaves to the caller: the rest of both files, which people write.
+Leaves to the caller: the rest of the first two files, which people write.
 """
 
 import argparse
@@ -34,10 +34,15 @@ OWNED = {
     "shutdown_delay_seconds",
     "shutdown_timeout_seconds",
     "tls_auth_clients",
+    "aclfile",
+    "admin_hosts",
+    "cluster_name",
 }
 OWNED_ENDINGS = ("_addr",)
-# Where certificates lie follows from peerTls.existingSecret and clientTls.existingSecret, which the chart mounts.
+# Where certificates lie follows from peerTls and clientTls, whose secrets the chart mounts.
 FILES = ("peer_tls_cert", "peer_tls_key", "peer_tls_ca", "tls_cert", "tls_key", "tls_ca")
+# The parts of values.yaml that have grown since the first release; see redan.addDefaults in templates/_names.tpl.
+GROWN = ("peerTls", "clientTls", "users", "console", "service", "backup", "restore")
 # Whole numbers beyond this lose digits on their way through YAML's floats.
 EXACT_MAX = 2**53 - 1
 
@@ -112,12 +117,17 @@ def generated() -> dict[Path, str]:
     _, ends, after = rest.partition(TABLE_ENDS)
     if not begins or not ends:
         raise ValueError("README.md has no place for the table")
-    filled = before + begins + table((CHART / "values.yaml").read_text(encoding="utf-8")) + ends + after
-    return {schema_file: json.dumps(schema, indent=2, ensure_ascii=False) + "\n", readme_file: filled}
+    values = (CHART / "values.yaml").read_text(encoding="utf-8")
+    defaults = {name: value for name, value in yaml.safe_load(values).items() if name in GROWN}
+    return {
+        schema_file: json.dumps(schema, indent=2, ensure_ascii=False) + "\n",
+        readme_file: before + begins + table(values) + ends + after,
+        CHART / "files" / "defaults.json": json.dumps(defaults, indent=2) + "\n",
+    }
 
 
 def main() -> None:
-    """Write both files, or tell what is stale."""
+    """Write the files, or tell what is stale."""
     parser = argparse.ArgumentParser(description="Generate the README table and the schema of settings.")
     parser.add_argument("--check", action="store_true", help="write nothing; exit code 1 if a file is stale")
     arguments = parser.parse_args()

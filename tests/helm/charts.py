@@ -27,6 +27,8 @@ RELEASE: Final = "keys"
 NAMESPACE: Final = "shop"
 KUBERNETES: Final = tuple(f"1.{minor}" for minor in range(29, 38))
 OPERATOR_API: Final = "monitoring.coreos.com/v1"
+CERT_MANAGER_API: Final = "cert-manager.io/v1"
+CUSTOM_APIS: Final = (OPERATOR_API, CERT_MANAGER_API)
 TOOL_SECONDS_MAX: Final = 240.0
 
 Manifest = dict[str, Any]
@@ -101,3 +103,18 @@ def all_ci_manifests() -> list[Manifest]:
         json.dumps(manifest, sort_keys=True): manifest for name in CI_FILES for manifest in manifests(*ci_options(name))
     }
     return list(seen.values())
+
+
+def pod_spec_of(manifest: Manifest) -> dict[str, Any] | None:
+    """Return the specification of the pods of an object; None if it has none."""
+    match manifest["kind"]:
+        case "Pod":
+            spec = manifest["spec"]
+        case "StatefulSet" | "Job":
+            spec = manifest["spec"]["template"]["spec"]
+        case "CronJob":
+            spec = manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+        case _:
+            return None
+    assert isinstance(spec, dict)
+    return spec

@@ -15,6 +15,7 @@ import http.client
 import os
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -65,6 +66,8 @@ class Pod:
     def __init__(self, stateful_set: Manifest, name: str, address: str, folder: Path) -> None:
         self.name = name
         self.address = address
+        self.loopback = f"{address}0"
+        """What stands for the pod's own 127.0.0.1."""
         self.volume = folder / name
         self._folder = folder
         pod_spec = stateful_set["spec"]["template"]["spec"]
@@ -80,6 +83,7 @@ class Pod:
 
     def _placed(self, text: str) -> str:
         """Return a text of the manifest with this pod's places."""
+        text = text.replace("127.0.0.1:", f"{self.loopback}:")
         text = text.replace("/etc/redan", str(self._folder / "etc")).replace("[::]", self.address)
         text = text.replace("/run/secrets/redan", str(self._folder / "secrets")).replace("$(REDAN_NAME)", self.name)
         return str(self.volume) if text == "/data" else text
@@ -98,13 +102,18 @@ class Pod:
                 self._start()
             return is_over
 
-    def _start(self) -> None:
-        self.starts += 1
-        self.volume.mkdir(exist_ok=True)
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables of its container."""
         environment = {"PATH": _path(), "REDAN_LOG_FORMAT": "json"}
         for variable in self._container["env"]:
             is_name = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath") == "metadata.name"
             environment[variable["name"]] = self.name if is_name else self._placed(variable["value"])
+        return environment
+
+    def _start(self) -> None:
+        self.starts += 1
+        self.volume.mkdir(exist_ok=True)
         command = [self._placed(word) for word in (*self._container["command"], *self._container["args"])]
         with self.log_path.open("ab") as output:
             self._process = subprocess.Popen(
@@ -113,7 +122,7 @@ class Pod:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                env=environment,
+                env=self.environment,
             )
 
     @property
@@ -132,6 +141,11 @@ class Pod:
         ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
         timeout = self._container[f"{kind}Probe"].get("timeoutSeconds", PROBE_SECONDS)
         connection = http.client.HTTPConnection(self.address, ports[asked["port"]], timeout=timeout)
+        if asked.get("scheme") == "HTTPS":
+            # The kubelet verifies no certificate and shows none.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            connection = http.client.HTTPSConnection(self.address, connection.port, timeout=timeout, context=context)
         try:
             connection.request("GET", asked["path"])
             return 200 <= connection.getresponse().status < 400
@@ -208,6 +222,7 @@ class PodSet:
         (self._folder / "secrets-cluster" / "secret").write_text(CLUSTER_SECRET)
         names = [f"{RELEASE}-redan-{ordinal}" for ordinal in range(PODS_MAX)]
         lines = [f"{self._network}.{ordinal + 1} {name}.{self.domain}" for ordinal, name in enumerate(names)]
+        lines.append(f"{self._network}.1 {RELEASE}-redan")  # the service, as if it always chose the first pod
         (self._folder / "hosts").write_text("\n".join(["127.0.0.1 localhost", *lines]) + "\n")
         return self
 

@@ -9,24 +9,19 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.helm.charts import CHART, CI_FILES, Manifest, all_ci_manifests, ci_options, manifests, one, rendered
+from tests.helm.charts import (
+    CHART,
+    CI_FILES,
+    Manifest,
+    all_ci_manifests,
+    ci_options,
+    manifests,
+    one,
+    pod_spec_of,
+    rendered,
+)
 
 DOMAIN = "keys-redan-peers.shop.svc.cluster.local"
-
-
-def pod_spec_of(manifest: Manifest) -> dict[str, Any] | None:
-    """Return the specification of the pods of an object; None if it has none."""
-    match manifest["kind"]:
-        case "Pod":
-            spec = manifest["spec"]
-        case "StatefulSet" | "Job":
-            spec = manifest["spec"]["template"]["spec"]
-        case "CronJob":
-            spec = manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
-        case _:
-            return None
-    assert isinstance(spec, dict)
-    return spec
 
 
 def node(*options: str) -> dict[str, Any]:
@@ -140,6 +135,7 @@ def test_every_pod_is_restricted() -> None:
         assert pod["seccompProfile"] == {"type": "RuntimeDefault"}
         assert not {"hostNetwork", "hostPID", "hostIPC"} & set(spec)
         (container,) = spec["containers"]
+        assert all(first["securityContext"] == container["securityContext"] for first in spec.get("initContainers", ()))
         assert container["securityContext"]["allowPrivilegeEscalation"] is False
         assert container["securityContext"]["readOnlyRootFilesystem"] is True
         assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
@@ -258,6 +254,7 @@ def test_names_in_lists_that_helm_4_merges_are_unique() -> None:
 
 def test_long_names_leave_room_for_what_is_hung_on_them() -> None:
     options = ("--set", f"fullnameOverride={'n' * 60}", *ci_options("monitoring-values.yaml"))
+    options += ("--set", "backup.enabled=true,peerTls.issuedBy=certManager,clientTls.issuedBy=certManager")
     text = rendered("helm4", *options)
     assert json.dumps(text).count("n" * 45) == 0
     for manifest in manifests(*options):

@@ -13,6 +13,7 @@ import yaml
 from tests.helm.charts import (
     CHART,
     CI_FILES,
+    CUSTOM_APIS,
     HELMS,
     KUBERNETES,
     NAMESPACE,
@@ -54,7 +55,7 @@ def test_both_helms_render_the_same(name: str) -> None:
 
 @pytest.mark.timeout(300)
 def test_every_object_fits_the_strict_schemas_of_kubernetes() -> None:
-    native = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] != OPERATOR_API]
+    native = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] not in CUSTOM_APIS]
     script = str(ROOT / ".ci" / "chart-tools" / "validate_manifests.py")
     code, text = ran(tool("venv/bin/python"), script, *KUBERNETES, given=json.dumps(native))
     assert code == 0, text
@@ -71,10 +72,16 @@ def test_the_schemas_of_kubernetes_find_a_misspelt_field() -> None:
     assert "publishNotReadyAdresses" in text
 
 
-def test_the_objects_for_prometheus_fit_its_operator() -> None:
+def test_the_objects_for_prometheus_and_cert_manager_fit_their_schemas() -> None:
     tool("node_modules")
-    watched = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] == OPERATOR_API]
-    assert {manifest["kind"] for manifest in watched} == {"ServiceMonitor", "PodMonitor", "PrometheusRule"}
+    watched = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] in CUSTOM_APIS]
+    assert {manifest["kind"] for manifest in watched} == {
+        "ServiceMonitor",
+        "PodMonitor",
+        "PrometheusRule",
+        "Certificate",
+        "Issuer",
+    }
     assert ran(program("node"), tool("validate_objects.js"), given=json.dumps(watched)) == (0, "")
 
 
@@ -148,11 +155,12 @@ def test_every_switch_alone_renders_to_what_kubernetes_takes() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text(encoding="utf-8"))
     switches = list(every_switch(schema))
     assert len(switches) > 30
+    switches[switches.index("clientTls.only=true")] += ",clientTls.existingSecret=mine"
     seen = {
         json.dumps(manifest, sort_keys=True): manifest
         for switch in switches
         for manifest in manifests("--set", switch)
-        if manifest["apiVersion"] != OPERATOR_API
+        if manifest["apiVersion"] not in CUSTOM_APIS
     }
     script = str(ROOT / ".ci" / "chart-tools" / "validate_manifests.py")
     code, text = ran(tool("venv/bin/python"), script, KUBERNETES[0], KUBERNETES[-1], given=json.dumps([*seen.values()]))

@@ -75,7 +75,7 @@ def api() -> Iterator[FakeApi]:
 def created(api: FakeApi) -> int:
     connection = http.client.HTTPConnection("127.0.0.1", api.server_port, timeout=10)
     try:
-        secret = make_secret.manifest("keys-redan-auth", "password", "keys")
+        secret = make_secret.manifest("keys-redan-auth", {"password": make_secret.password()}, "keys")
         return make_secret.create(connection, "a-token", "shop", secret)
     finally:
         connection.close()
@@ -93,7 +93,7 @@ def test_a_password_is_made_once_and_never_changed(api: FakeApi, capsys: pytest.
 
 
 def test_two_passwords_are_never_the_same() -> None:
-    made = {json.dumps(make_secret.manifest("a", "password", "b")) for _ in range(100)}
+    made = {make_secret.password() for _ in range(100)}
     assert len(made) == 100
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,8 @@ import yaml
 
 from helm.redan import generate
 from kvservice.settings.sources import load_config
-from tests.helm.charts import CHART, CI_FILES, HELMS, NAMESPACE, RELEASE, ci_options, one, ran, tool
+from tests.helm.charts import CHART, CI_FILES, HELMS, NAMESPACE, RELEASE, ci_options, one, ran, rendered, tool
+from tests.released.releases import RELEASES, label
 
 
 def refusal(helm: str, *options: str) -> str:
@@ -38,6 +40,13 @@ def refusal(helm: str, *options: str) -> str:
         ("clusterSecret.existingsecret=x", ("clusterSecret", "existingsecret", "not allowed")),
         ("clusterSecret.secretKey=a/b", ("secretKey",)),
         ("peerTls.secret=x", ("peerTls", "secret", "not allowed")),
+        ("clientTls.only=true", ("clientTls.only needs a certificate",)),
+        ("peerTls.existingSecret=x,peerTls.issuedBy=selfSigned", ("peerTls", "not both")),
+        ("clientTls.issuerRef.name=x", ("needs clientTls.issuedBy=certManager",)),
+        ("console.hosts={https://x}", ("hosts",)),
+        ("backup.enabled=true,backup.s3.existingSecret=x", ("need s3.url",)),
+        ("restore.existingClaim=x", ("restore needs replicaCount=1",)),
+        ("restore.toIndex=5", ("need restore.existingClaim",)),
         ("settings.fsync=sometimes", ("fsync", "always")),
         ("settings.databases=0", ("databases", "1")),
         ("persistence.retention.whenScaled=Keep", ("whenScaled", "Retain")),
@@ -65,6 +74,16 @@ def test_a_kubernetes_that_is_too_old_is_refused(helm: str) -> None:
 def test_two_ways_to_scrape_are_one_too_many(helm: str) -> None:
     switches = "monitoring.serviceMonitor.enabled=true,monitoring.podMonitor.enabled=true"
     assert "would count every node twice" in refusal(helm, "--set", switches)
+
+
+@pytest.mark.parametrize("helm", HELMS)
+@pytest.mark.parametrize("release", RELEASES, ids=label)
+def test_the_values_of_a_release_are_enough_as_with_reuse_values(helm: str, release: Path, tmp_path: Path) -> None:
+    chart = shutil.copytree(CHART, tmp_path / "redan")
+    shutil.copyfile(release / "chart-values.yaml", chart / "values.yaml")
+    for options in ((), ci_options("tls-only-values.yaml")):
+        again = ran(tool(helm), "template", RELEASE, str(chart), "--namespace", NAMESPACE, *options)
+        assert again == (0, rendered(helm, *options))
 
 
 def test_the_table_and_the_schema_of_settings_are_as_generated() -> None:

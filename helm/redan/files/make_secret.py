@@ -1,8 +1,8 @@
-"""Makes the secrets of clients and of nodes, unless they exist: a job runs this before the first pods.
+"""Makes passwords and self-signed certificates as secrets, unless they exist: a job runs this before the first pods.
 
 Guarantees: a secret that exists is neither read nor changed, so what is in it stays the same for the life of the
-    namespace's secret. Each has 190 bits from the system's generator, and is printed nowhere. Exit code 0 only when all
-    secrets are there.
+    namespace's secret. A password has 190 bits from the system's generator. Each secret of certificates has an
+    authority of its own, whose key is thrown away. Nothing secret is printed. Exit code 0 only when all are there.
 Leaves to the caller: the right to create secrets, and taking them away when nobody needs them any more.
 Reference: Kubernetes API, core/v1 Secret; how a pod finds the API: KUBERNETES_SERVICE_HOST and the mounted token.
 """
@@ -14,28 +14,71 @@ import json
 import os
 import secrets
 import ssl
+import subprocess
 import sys
+import tempfile
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 PASSWORD_CHARACTERS = 32  # letters and digits: they need no quotes in a shell, a URL or a TOML file
 ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
+CERTIFICATE_DAYS = 3650  # nothing renews them
 CREATED = 201
 CONFLICT = 409
 ANSWER_SECONDS = 30
 ANSWER_BYTES_MAX = 65536
 
 
-def manifest(name: str, key: str, instance: str) -> dict[str, object]:
-    """Return a secret with a new password under the key."""
-    password = "".join(secrets.choice(ALPHABET) for _ in range(PASSWORD_CHARACTERS))
+def password() -> bytes:
+    """Return a new password."""
+    return "".join(secrets.choice(ALPHABET) for _ in range(PASSWORD_CHARACTERS)).encode()
+
+
+def certificates(name: str, hosts: str, *, for_peers: bool) -> dict[str, bytes]:
+    """Return ca.crt, tls.crt and tls.key for hosts with commas; for clients also client.crt and client.key."""
+    with tempfile.TemporaryDirectory() as folder:
+
+        def issue(stem: str, *extensions: str) -> None:
+            command = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+            command += ["-config", os.devnull, "-days", str(CERTIFICATE_DAYS), "-subj", f"/O={name}/CN={stem}"]
+            command += ["-keyout", f"{stem}.key", "-out", f"{stem}.crt"]
+            if stem != "ca":
+                command += ["-CA", "ca.crt", "-CAkey", "ca.key"]
+            for extension in extensions:
+                command += ["-addext", extension]
+            subprocess.run(command, cwd=folder, check=True, timeout=ANSWER_SECONDS)
+
+        issue("ca", "basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign")
+        names = "subjectAltName=" + ",".join(f"DNS:{host}" for host in hosts.split(","))
+        if for_peers:
+            issue("tls", names, "extendedKeyUsage=serverAuth,clientAuth")
+        else:
+            issue("tls", names, "extendedKeyUsage=serverAuth")
+            issue("client", "extendedKeyUsage=clientAuth")
+        return {file.name: file.read_bytes() for file in Path(folder).iterdir() if file.name != "ca.key"}
+
+
+def wanted(arguments: argparse.Namespace) -> Iterator[tuple[str, dict[str, bytes]]]:
+    """Yield the name and new files of each secret."""
+    for named in arguments.secret:
+        name, _, key = named.partition("/")
+        yield name, {key: password()}
+    for named, for_peers in ((arguments.client_tls, False), (arguments.peer_tls, True)):
+        if named:
+            name, _, hosts = named.partition("/")
+            yield name, certificates(name, hosts, for_peers=for_peers)
+
+
+def manifest(name: str, files: dict[str, bytes], instance: str) -> dict[str, object]:
+    """Return a secret with these files."""
     labels = {"app.kubernetes.io/name": "redan", "app.kubernetes.io/instance": instance}
     return {
         "apiVersion": "v1",
         "kind": "Secret",
         "metadata": {"name": name, "labels": labels},
         "type": "Opaque",
-        "data": {key: base64.b64encode(password.encode()).decode()},
+        "data": {key: base64.b64encode(content).decode() for key, content in files.items()},
     }
 
 
@@ -54,21 +97,27 @@ def create(connection: http.client.HTTPConnection, token: str, namespace: str, s
     return response.status
 
 
-def main() -> None:
-    """Create the secrets; exit code 1 if one could not be."""
-    parser = argparse.ArgumentParser(description="Make secrets with a random password each, unless they exist.")
+def parse(words: Sequence[str]) -> argparse.Namespace:
+    """Read the arguments of the job."""
+    parser = argparse.ArgumentParser(description="Make secrets with a password or certificates, unless they exist.")
     for option in ("namespace", "instance"):
         parser.add_argument(f"--{option}", required=True)
-    parser.add_argument("--secret", required=True, action="append", metavar="NAME/KEY", help="may be given again")
-    arguments = parser.parse_args()
+    parser.add_argument("--secret", default=[], action="append", metavar="NAME/KEY", help="may be given again")
+    parser.add_argument("--client-tls", metavar="NAME/HOST,…", help="certificates of the nodes and of one client")
+    parser.add_argument("--peer-tls", metavar="NAME/HOST,…", help="a certificate that nodes show each other")
+    return parser.parse_args(words)
+
+
+def main() -> None:
+    """Create the secrets; exit code 1 if one could not be."""
+    arguments = parse(sys.argv[1:])
     trusted = ssl.create_default_context(cafile=str(ACCOUNT / "ca.crt"))
     host, port = os.environ["KUBERNETES_SERVICE_HOST"], int(os.environ.get("KUBERNETES_SERVICE_PORT", "443"))
     token = (ACCOUNT / "token").read_text(encoding="ascii")
     is_missing = False
-    for named in arguments.secret:
-        name, _, key = named.partition("/")
+    for name, files in wanted(arguments):
         connection = http.client.HTTPSConnection(host, port, timeout=ANSWER_SECONDS, context=trusted)
-        status = create(connection, token, arguments.namespace, manifest(name, key, arguments.instance))
+        status = create(connection, token, arguments.namespace, manifest(name, files, arguments.instance))
         connection.close()
         if status == CREATED:
             print(f"secret: {name} made")

@@ -2,10 +2,12 @@
 
 Guarantees: its keys are new ones that expire after a minute. Exit code 0 only if both values came back; else one line
     says which step failed. Each step takes at most DEADLINE_SECONDS.
-Leaves to the caller: a service that leads to nodes which are ready.
+Leaves to the caller: a service that leads to nodes which are ready. User and TLS come as for `redan ctl`, in REDANCTL_…
+    variables.
 """
 
 import argparse
+import os
 import secrets
 import socket
 import sys
@@ -16,6 +18,8 @@ from time import monotonic, sleep
 import grpc
 
 from redan.kv.v1 import kv_pb2
+from redan_client import Tls
+from redan_client.channels import credentials_of, open_channel
 
 DEADLINE_SECONDS = 30.0
 KEY_SECONDS = 60
@@ -26,9 +30,11 @@ REPLY_BYTES_MAX = 4096
 class RespCaller:
     """As much of RESP2 as a round trip needs."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, tls: Tls | None) -> None:
         host, _, port = address.rpartition(":")
         self._socket = socket.create_connection((host, int(port)), DEADLINE_SECONDS)
+        if tls is not None:
+            self._socket = tls.ssl_context().wrap_socket(self._socket, server_hostname=tls.server_name)
         self._replies = self._socket.makefile("rb")
 
     def call(self, *words: bytes) -> bytes:
@@ -53,14 +59,21 @@ def await_value(read: Callable[[], bytes], wanted: bytes, what: str) -> None:
         sleep(POLL_SECONDS)
 
 
+def tls_of_environment() -> Tls | None:
+    """Return how to connect by TLS; None without. Raises OSError, ValueError."""
+    name, authority, cert, key = (os.environ.get(f"REDANCTL_{end}") for end in ("SERVER_NAME", "CACERT", "CERT", "KEY"))
+    return Tls(authority, cert=cert, key=key, server_name=name) if name else None
+
+
 def round_trip(resp_address: str, grpc_address: str, password: str) -> None:
     """Go both ways. Raises ValueError, OSError, grpc.RpcError."""
     stem = f"redan-test-{secrets.token_hex(8)}".encode()
-    caller = RespCaller(resp_address)
-    if password:
-        caller.call(b"AUTH", password.encode())
-    metadata = (("authorization", f"Bearer {password}"),) if password else ()
-    with grpc.insecure_channel(grpc_address, options=[("grpc.enable_http_proxy", 0)]) as channel:
+    tls, user = tls_of_environment(), os.environ.get("REDANCTL_USER")
+    caller = RespCaller(resp_address, tls)
+    if password or user:
+        caller.call(b"AUTH", (user or "default").encode(), password.encode())
+    metadata = credentials_of(password, user)
+    with open_channel(grpc, grpc_address, tls) as channel:
         read = channel.unary_unary(
             "/redan.kv.v1.KVService/Get",
             request_serializer=kv_pb2.GetRequest.SerializeToString,

@@ -10,7 +10,8 @@ D. else: the nodes found a cluster together, or this one lost its disk. `redan s
 Guarantees: nothing is written, and nothing decided that `redan serve` does not check again. SIGTERM ends the process at
     any time: the first process of a container loses a signal for which it has no handler. A wrong guess ends with exit
     code 2, and the container asks anew.
-Leaves to the caller: all other settings, as REDAN_… variables and in the file that REDAN_CONFIG names.
+Leaves to the caller: all other settings, as REDAN_… variables and in the file that REDAN_CONFIG names. User and TLS
+    for asking the others come as REDANCTL_… variables.
 """
 
 import signal
@@ -58,13 +59,13 @@ def has_log(directory: Path) -> bool:
     return wal.is_dir() and any(wal.iterdir())
 
 
-def members_by(others: Collection[str], domain: str, password_file: str) -> set[str] | None:
+def members_by(others: Collection[str], domain: str, port: int, password_file: str) -> set[str] | None:
     """Return the members of the cluster that the others are in, None if none of them says that it is in one."""
     if not others:
         return None
     command = ["redan", "ctl", "members", "--output", "json", "--timeout", str(ASK_SECONDS)]
     for other in others:
-        command += ["--endpoint", f"{other}.{domain}:{GRPC_PORT}"]
+        command += ["--endpoint", f"{other}.{domain}:{port}"]
     if password_file:
         command += ["--password-file", password_file]
     try:
@@ -83,12 +84,14 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Start one node of a StatefulSet.")
     parser.add_argument("--domain", required=True, help="domain of the service that gives each pod a name")
     parser.add_argument("--replicas-file", required=True, type=Path, help="file with the number of replicas")
+    parser.add_argument("--grpc-port", type=int, default=GRPC_PORT, help="where the other nodes are asked")
     arguments = parser.parse_args()
     name = os.environ["REDAN_NAME"]
     replicas = int(arguments.replicas_file.read_text(encoding="ascii"))
     members = None
     if not has_log(Path(os.environ["REDAN_DATA_DIR"])):
-        members = members_by(others_of(name, replicas), arguments.domain, os.environ.get("REDAN_REQUIREPASS_FILE", ""))
+        password_file = os.environ.get("REDAN_REQUIREPASS_FILE", "")
+        members = members_by(others_of(name, replicas), arguments.domain, arguments.grpc_port, password_file)
     command = ["redan", "serve", *flags(name, replicas, arguments.domain, members)]
     print(f"start: {' '.join(command)}", file=sys.stderr, flush=True)
     # A program that took the place of this one would begin without a handler for SIGTERM.

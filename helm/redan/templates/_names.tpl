@@ -1,5 +1,11 @@
 {{- /* Names, labels and parts that several objects share. */ -}}
 
+{{- /* `helm upgrade --reuse-values` passes the defaults of the installed chart in place of ours. A template that reads
+values which were added since begins with this. */ -}}
+{{- define "redan.addDefaults" -}}
+{{- $_ := merge .Values (.Files.Get "files/defaults.json" | fromJson) -}}
+{{- end -}}
+
 {{- /* 44 characters leave room for "-4", the hash that a StatefulSet adds to labels, and the longest suffix below. */ -}}
 {{- define "redan.fullname" -}}
 {{- if .Values.fullnameOverride -}}
@@ -16,6 +22,25 @@
 
 {{- define "redan.peers" -}}
 {{ include "redan.fullname" . }}-peers
+{{- end -}}
+
+{{- define "redan.admin" -}}
+{{ include "redan.fullname" . }}-admin
+{{- end -}}
+
+{{- /* Takes (list CONTEXT NAME): the four ways in which DNS knows a service or a pod, with commas. */ -}}
+{{- define "redan.dnsNames" -}}
+{{- $context := index . 0 -}}
+{{- $name := printf "%s.%s" (index . 1) $context.Release.Namespace -}}
+{{ index . 1 }},{{ $name }},{{ $name }}.svc,{{ $name }}.svc.{{ $context.Values.clusterDomain }}
+{{- end -}}
+
+{{- define "redan.adminHosts" -}}
+{{- $hosts := .Values.console.hosts -}}
+{{- range list (include "redan.admin" .) (include "redan.peers" .) (printf "$(REDAN_NAME).%s" (include "redan.peers" .)) -}}
+{{- $hosts = append $hosts (include "redan.dnsNames" (list $ .)) -}}
+{{- end -}}
+{{- join "," $hosts -}}
 {{- end -}}
 
 {{- define "redan.domain" -}}
@@ -80,22 +105,6 @@ requests:
 limits:
   memory: 256Mi
   ephemeral-storage: 64Mi
-{{- end -}}
-
-{{- define "redan.passwordMount" -}}
-- name: password
-  mountPath: /run/secrets/redan
-  readOnly: true
-{{- end -}}
-
-{{- define "redan.passwordVolume" -}}
-- name: password
-  secret:
-    secretName: {{ include "redan.secret" . }}
-    defaultMode: 0440
-    items:
-      - key: {{ .Values.auth.secretKey }}
-        path: password
 {{- end -}}
 
 {{- define "redan.pullSecrets" -}}

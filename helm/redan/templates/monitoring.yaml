@@ -1,3 +1,4 @@
+{{- include "redan.addDefaults" . -}}
 {{- $monitoring := .Values.monitoring -}}
 {{- if and $monitoring.serviceMonitor.enabled $monitoring.podMonitor.enabled }}
 {{- fail "monitoring: serviceMonitor and podMonitor would count every node twice; enable one of them" }}
@@ -19,8 +20,8 @@ spec:
     matchLabels:
       {{- include "redan.selector" (list . "peers") | nindent 6 }}
   endpoints:
-    - port: http-admin
-      path: /metrics
+    - path: /metrics
+      {{- include "redan.scrapePort" . | nindent 6 }}
       interval: {{ $monitoring.serviceMonitor.interval }}
 {{- end }}
 {{- if $monitoring.podMonitor.enabled }}
@@ -39,8 +40,8 @@ spec:
     matchLabels:
       {{- include "redan.selector" (list . "node") | nindent 6 }}
   podMetricsEndpoints:
-    - port: http-admin
-      path: /metrics
+    - path: /metrics
+      {{- include "redan.scrapePort" . | nindent 6 }}
       interval: {{ $monitoring.podMonitor.interval }}
 {{- end }}
 {{- if $monitoring.prometheusRule.enabled }}

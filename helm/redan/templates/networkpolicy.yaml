@@ -1,3 +1,6 @@
+{{- include "redan.addDefaults" . -}}
+{{- $tls := include "redan.clientTlsSecret" . -}}
+{{- $plain := not .Values.clientTls.only -}}
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -19,12 +22,14 @@ spec:
               {{- include "redan.selector" (list . "node") | nindent 14 }}
       ports:
         - port: grpc-peer
-        - port: grpc-client
-    # Clients, and the test and the snapshots of this release.
+        - port: {{ $plain | ternary "grpc-client" "grpc-tls" }}
+    # Clients, and the jobs of this release.
     - ports:
+        {{- if $plain }}
         - port: resp
         - port: grpc-client
-        {{- if .Values.clientTls.existingSecret }}
+        {{- end }}
+        {{- if $tls }}
         - port: resp-tls
         - port: grpc-tls
         {{- end }}
@@ -35,9 +40,14 @@ spec:
               {{- include "redan.selector" (list $ "task") | nindent 14 }}
         {{- toYaml . | nindent 8 }}
       {{- end }}
-    # Metrics and probes.
+    # Console, metrics and probes.
     - ports:
+        {{- if $plain }}
         - port: http-admin
+        {{- end }}
+        {{- if $tls }}
+        - port: https-admin
+        {{- end }}
       {{- with .Values.networkPolicy.adminFrom }}
       from:
         {{- toYaml . | nindent 8 }}

@@ -1,7 +1,10 @@
+{{- include "redan.addDefaults" . -}}
 {{- $password := and .Values.auth.enabled (not .Values.auth.existingSecret) -}}
 {{- $ofNodes := and .Values.clusterSecret.enabled (not .Values.clusterSecret.existingSecret) -}}
-{{- if or $password $ofNodes }}
-{{- /* A password that a template invents is another one at each rendering. So none is invented here: a job makes the
+{{- $clientTls := eq .Values.clientTls.issuedBy "selfSigned" -}}
+{{- $peerTls := eq .Values.peerTls.issuedBy "selfSigned" -}}
+{{- if or $password $ofNodes $clientTls $peerTls }}
+{{- /* A password or key that a template invents is another one at each rendering. So none is invented here: a job makes the
 secrets where there are none, before the first pods, and finds them there ever after. */ -}}
 {{- $name := printf "%s-secrets" (include "redan.fullname" .) }}
 apiVersion: v1
@@ -96,9 +99,24 @@ spec:
             {{- if $ofNodes }}
             - --secret={{ include "redan.clusterSecret" . }}/{{ .Values.clusterSecret.secretKey }}
             {{- end }}
+            {{- if $clientTls }}
+            - --client-tls={{ include "redan.clientTlsSecret" . }}/{{ include "redan.certificateNames" . }}
+            {{- end }}
+            {{- if $peerTls }}
+            - --peer-tls={{ include "redan.peerTlsSecret" . }}/*.{{ include "redan.domain" . }}
+            {{- end }}
             - --instance={{ .Release.Name }}
           resources:
             {{- include "redan.shortResources" . | nindent 12 }}
           securityContext:
             {{- include "redan.containerSecurity" . | nindent 12 }}
+          volumeMounts:
+            - name: tmp
+              mountPath: /tmp
+      volumes:
+        # In memory, because openssl writes private keys there.
+        - name: tmp
+          emptyDir:
+            medium: Memory
+            sizeLimit: 1Mi
 {{- end }}

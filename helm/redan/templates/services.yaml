@@ -1,3 +1,6 @@
+{{- include "redan.addDefaults" . -}}
+{{- $tls := include "redan.clientTlsSecret" . -}}
+{{- $plain := not .Values.clientTls.only -}}
 # For clients: every node that is ready. Each of them serves every command.
 apiVersion: v1
 kind: Service
@@ -15,6 +18,7 @@ spec:
   selector:
     {{- include "redan.selector" (list . "node") | nindent 4 }}
   ports:
+    {{- if $plain }}
     - name: resp
       port: {{ .Values.service.respPort }}
       targetPort: resp
@@ -24,7 +28,8 @@ spec:
       targetPort: grpc-client
       appProtocol: kubernetes.io/h2c
       protocol: TCP
-    {{- if .Values.clientTls.existingSecret }}
+    {{- end }}
+    {{- if $tls }}
     - name: resp-tls
       port: {{ .Values.service.respTlsPort }}
       targetPort: resp-tls
@@ -49,6 +54,12 @@ spec:
   selector:
     {{- include "redan.selector" (list . "node") | nindent 4 }}
   ports:
+    - name: grpc-peer
+      port: 7401
+      targetPort: grpc-peer
+      appProtocol: kubernetes.io/h2c
+      protocol: TCP
+    {{- if $plain }}
     - name: resp
       port: 6379
       targetPort: resp
@@ -58,13 +69,54 @@ spec:
       targetPort: grpc-client
       appProtocol: kubernetes.io/h2c
       protocol: TCP
-    - name: grpc-peer
-      port: 7401
-      targetPort: grpc-peer
-      appProtocol: kubernetes.io/h2c
-      protocol: TCP
     - name: http-admin
       port: 7402
       targetPort: http-admin
       appProtocol: http
       protocol: TCP
+    {{- end }}
+    {{- if $tls }}
+    - name: resp-tls
+      port: 6380
+      targetPort: resp-tls
+      protocol: TCP
+    - name: grpc-tls
+      port: 7443
+      targetPort: grpc-tls
+      protocol: TCP
+    - name: https-admin
+      port: 7444
+      targetPort: https-admin
+      appProtocol: https
+      protocol: TCP
+    {{- end }}
+---
+# For the console and the HTTP API. It stays inside the cluster whatever service.type is. While no node is ready, the
+# console is still reached by the service above.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "redan.admin" . }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "redan.labels" (list . "admin") | nindent 4 }}
+spec:
+  # Charts and lists of clients are those of one node.
+  sessionAffinity: ClientIP
+  selector:
+    {{- include "redan.selector" (list . "node") | nindent 4 }}
+  ports:
+    {{- if $plain }}
+    - name: http-admin
+      port: 7402
+      targetPort: http-admin
+      appProtocol: http
+      protocol: TCP
+    {{- end }}
+    {{- if $tls }}
+    - name: https-admin
+      port: 7444
+      targetPort: https-admin
+      appProtocol: https
+      protocol: TCP
+    {{- end }}

@@ -1,3 +1,4 @@
+{{- include "redan.addDefaults" . -}}
 {{- if .Values.snapshots.enabled }}
 apiVersion: batch/v1
 kind: CronJob
@@ -34,22 +35,10 @@ spec:
               imagePullPolicy: {{ .Values.image.pullPolicy }}
               command: [redan, ctl, snapshot]
               args:
-                {{- range $ordinal := until (int .Values.replicaCount) }}
-                - --endpoint={{ include "redan.fullname" $ }}-{{ $ordinal }}.{{ include "redan.domain" $ }}:7400
-                {{- end }}
-                {{- if .Values.auth.enabled }}
-                - --password-file=/run/secrets/redan/password
-                {{- end }}
+                {{- include "redan.callerArgs" . | trim | nindent 16 }}
               resources:
                 {{- include "redan.shortResources" . | nindent 16 }}
               securityContext:
                 {{- include "redan.containerSecurity" . | nindent 16 }}
-              {{- if .Values.auth.enabled }}
-              volumeMounts:
-                {{- include "redan.passwordMount" . | nindent 16 }}
-              {{- end }}
-          {{- if .Values.auth.enabled }}
-          volumes:
-            {{- include "redan.passwordVolume" . | nindent 12 }}
-          {{- end }}
+          {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 10 }}{{ end }}
 {{- end }}

@@ -1,5 +1,9 @@
+{{- include "redan.addDefaults" . -}}
 {{- $selector := include "redan.selector" (list . "node") -}}
 {{- $domain := include "redan.domain" . -}}
+{{- $peerTls := include "redan.peerTlsSecret" . -}}
+{{- $clientTls := include "redan.clientTlsSecret" . -}}
+{{- $plainHost := .Values.clientTls.only | ternary "127.0.0.1" "[::]" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -77,6 +81,12 @@ spec:
         {{- end }}
         {{- end }}
       {{- end }}
+      {{- if or .Values.restore.existingClaim .Values.restore.s3.url }}
+      initContainers:
+        {{- include "redan.restoreContainer" . | nindent 8 }}
+      {{- else if or .Values.restore.toIndex .Values.restore.toTime }}
+      {{- fail "restore.toIndex and restore.toTime need restore.existingClaim or restore.s3.url" }}
+      {{- end }}
       containers:
         - name: redan
           image: {{ include "redan.image" . }}
@@ -87,6 +97,9 @@ spec:
           args:
             - --domain={{ $domain }}
             - --replicas-file=/etc/redan/replicas
+            {{- if .Values.clientTls.only }}
+            - --grpc-port=7443
+            {{- end }}
           env:
             - name: REDAN_NAME
               valueFrom:
@@ -97,19 +110,23 @@ spec:
             - name: REDAN_DATA_DIR
               value: /data
             - name: REDAN_RESP_ADDR
-              value: "[::]:6379"
+              value: "{{ $plainHost }}:6379"
             - name: REDAN_GRPC_ADDR
-              value: "[::]:7400"
+              value: "{{ $plainHost }}:7400"
             - name: REDAN_PEER_ADDR
               value: "[::]:7401"
             - name: REDAN_ADMIN_ADDR
-              value: "[::]:7402"
+              value: "{{ $plainHost }}:7402"
             - name: REDAN_ADVERTISE_RESP_ADDR
               value: $(REDAN_NAME).{{ $domain }}:6379
             - name: REDAN_ADVERTISE_GRPC_ADDR
               value: $(REDAN_NAME).{{ $domain }}:7400
             - name: REDAN_ADVERTISE_PEER_ADDR
               value: $(REDAN_NAME).{{ $domain }}:7401
+            - name: REDAN_ADMIN_HOSTS
+              value: {{ include "redan.adminHosts" . | quote }}
+            - name: REDAN_CLUSTER_NAME
+              value: {{ .Values.console.clusterName | default (printf "%s/%s" .Release.Namespace .Release.Name | trunc 100) | quote }}
             - name: REDAN_SHUTDOWN_TIMEOUT_SECONDS
               value: {{ .Values.shutdown.drainSeconds | quote }}
             {{- if .Values.auth.enabled }}
@@ -124,7 +141,7 @@ spec:
             - name: REDAN_CLUSTER_SECRET_FILE
               value: /run/secrets/redan-cluster/secret
             {{- end }}
-            {{- if .Values.peerTls.existingSecret }}
+            {{- if $peerTls }}
             - name: REDAN_PEER_TLS_CERT
               value: /run/secrets/redan-peer-tls/tls.crt
             - name: REDAN_PEER_TLS_KEY
@@ -132,11 +149,17 @@ spec:
             - name: REDAN_PEER_TLS_CA
               value: /run/secrets/redan-peer-tls/ca.crt
             {{- end }}
-            {{- if .Values.clientTls.existingSecret }}
+            {{- if $clientTls }}
             - name: REDAN_RESP_TLS_ADDR
               value: "[::]:6380"
             - name: REDAN_GRPC_TLS_ADDR
               value: "[::]:7443"
+            - name: REDAN_ADMIN_TLS_ADDR
+              value: "[::]:7444"
+            - name: REDAN_ADVERTISE_RESP_TLS_ADDR
+              value: $(REDAN_NAME).{{ $domain }}:6380
+            - name: REDAN_ADVERTISE_GRPC_TLS_ADDR
+              value: $(REDAN_NAME).{{ $domain }}:7443
             - name: REDAN_TLS_CERT
               value: /run/secrets/redan-tls/tls.crt
             - name: REDAN_TLS_KEY
@@ -148,35 +171,48 @@ spec:
               value: /run/secrets/redan-tls/ca.crt
             {{- end }}
             {{- end }}
+            {{- if .Values.users.existingSecret }}
+            - name: REDAN_ACLFILE
+              value: /run/secrets/redan-users/users.acl
+            {{- end }}
+            {{- if .Values.clientTls.only }}
+            - name: REDANCTL_ENDPOINT
+              value: $(REDAN_NAME).{{ $domain }}:7443
+            {{- end }}
+            {{- with include "redan.callerEnv" . }}{{ trim . | nindent 12 }}{{ end }}
           ports:
+            - name: grpc-peer
+              containerPort: 7401
+            {{- if not .Values.clientTls.only }}
             - name: resp
               containerPort: 6379
             - name: grpc-client
               containerPort: 7400
-            - name: grpc-peer
-              containerPort: 7401
             - name: http-admin
               containerPort: 7402
-            {{- if .Values.clientTls.existingSecret }}
+            {{- end }}
+            {{- if $clientTls }}
             - name: resp-tls
               containerPort: 6380
             - name: grpc-tls
               containerPort: 7443
+            - name: https-admin
+              containerPort: 7444
             {{- end }}
           startupProbe:
             httpGet:
               path: /startupz
-              port: http-admin
+              {{- include "redan.probePort" . | nindent 14 }}
             {{- toYaml .Values.probes.startup | nindent 12 }}
           livenessProbe:
             httpGet:
               path: /livez
-              port: http-admin
+              {{- include "redan.probePort" . | nindent 14 }}
             {{- toYaml .Values.probes.liveness | nindent 12 }}
           readinessProbe:
             httpGet:
               path: /readyz
-              port: http-admin
+              {{- include "redan.probePort" . | nindent 14 }}
             {{- toYaml .Values.probes.readiness | nindent 12 }}
           lifecycle:
             # Only waits, until no client is sent here any more; who belongs to the cluster is not touched.
@@ -195,20 +231,23 @@ spec:
             - name: settings
               mountPath: /etc/redan
               readOnly: true
-            {{- if .Values.auth.enabled }}
-            {{- include "redan.passwordMount" . | nindent 12 }}
+            {{- with include "redan.callerMounts" . }}{{ trim . | nindent 12 }}{{ end }}
+            {{- if .Values.users.existingSecret }}
+            - name: users
+              mountPath: /run/secrets/redan-users
+              readOnly: true
             {{- end }}
             {{- if .Values.clusterSecret.enabled }}
             - name: cluster-secret
               mountPath: /run/secrets/redan-cluster
               readOnly: true
             {{- end }}
-            {{- if .Values.peerTls.existingSecret }}
+            {{- if $peerTls }}
             - name: peer-tls
               mountPath: /run/secrets/redan-peer-tls
               readOnly: true
             {{- end }}
-            {{- if .Values.clientTls.existingSecret }}
+            {{- if $clientTls }}
             - name: client-tls
               mountPath: /run/secrets/redan-tls
               readOnly: true
@@ -225,8 +264,21 @@ spec:
                   name: {{ include "redan.fullname" . }}-settings
               - configMap:
                   name: {{ include "redan.fullname" . }}-replicas
-        {{- if .Values.auth.enabled }}
-        {{- include "redan.passwordVolume" . | nindent 8 }}
+        {{- with include "redan.callerVolumes" . }}{{ trim . | nindent 8 }}{{ end }}
+        {{- with .Values.users.existingSecret }}
+        - name: users
+          secret:
+            secretName: {{ . }}
+            defaultMode: 0440
+            items:
+              - key: {{ $.Values.users.secretKey }}
+                path: users.acl
+        {{- end }}
+        {{- with .Values.restore.existingClaim }}
+        - name: backup
+          persistentVolumeClaim:
+            claimName: {{ . }}
+            readOnly: true
         {{- end }}
         {{- if .Values.clusterSecret.enabled }}
         - name: cluster-secret
@@ -237,7 +289,7 @@ spec:
               - key: {{ .Values.clusterSecret.secretKey }}
                 path: secret
         {{- end }}
-        {{- with .Values.peerTls.existingSecret }}
+        {{- with $peerTls }}
         - name: peer-tls
           secret:
             secretName: {{ . }}
@@ -251,10 +303,10 @@ spec:
                 path: ca.crt
         {{- end }}
         {{- with .Values.clientTls }}
-        {{- if .existingSecret }}
+        {{- if $clientTls }}
         - name: client-tls
           secret:
-            secretName: {{ .existingSecret }}
+            secretName: {{ $clientTls }}
             defaultMode: 0440
             items:
               - key: tls.crt

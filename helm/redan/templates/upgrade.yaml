@@ -1,3 +1,4 @@
+{{- include "redan.addDefaults" . -}}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -29,21 +30,9 @@ spec:
         - -c
         - {{ .Files.Get "files/check_majority.py" | toYaml | nindent 10 | trim }}
       args:
-        {{- range $ordinal := until (int .Values.replicaCount) }}
-        - --endpoint={{ include "redan.fullname" $ }}-{{ $ordinal }}.{{ include "redan.domain" $ }}:7400
-        {{- end }}
-        {{- if .Values.auth.enabled }}
-        - --password-file=/run/secrets/redan/password
-        {{- end }}
+        {{- include "redan.callerArgs" . | trim | nindent 8 }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
       securityContext:
         {{- include "redan.containerSecurity" . | nindent 8 }}
-      {{- if .Values.auth.enabled }}
-      volumeMounts:
-        {{- include "redan.passwordMount" . | nindent 8 }}
-      {{- end }}
-  {{- if .Values.auth.enabled }}
-  volumes:
-    {{- include "redan.passwordVolume" . | nindent 4 }}
-  {{- end }}
+  {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}

@@ -1,3 +1,4 @@
+{{- include "redan.addDefaults" . -}}
 apiVersion: v1
 kind: Pod
 metadata:
@@ -25,8 +26,8 @@ spec:
         - -c
         - {{ .Files.Get "files/round_trip.py" | toYaml | nindent 10 | trim }}
       args:
-        - --resp={{ include "redan.fullname" . }}:{{ .Values.service.respPort }}
-        - --grpc={{ include "redan.fullname" . }}:{{ .Values.service.grpcPort }}
+        - --resp={{ include "redan.fullname" . }}:{{ .Values.clientTls.only | ternary .Values.service.respTlsPort .Values.service.respPort }}
+        - --grpc={{ include "redan.fullname" . }}:{{ .Values.clientTls.only | ternary .Values.service.grpcTlsPort .Values.service.grpcPort }}
         {{- if .Values.auth.enabled }}
         - --password-file=/run/secrets/redan/password
         {{- end }}
@@ -34,11 +35,4 @@ spec:
         {{- include "redan.shortResources" . | nindent 8 }}
       securityContext:
         {{- include "redan.containerSecurity" . | nindent 8 }}
-      {{- if .Values.auth.enabled }}
-      volumeMounts:
-        {{- include "redan.passwordMount" . | nindent 8 }}
-      {{- end }}
-  {{- if .Values.auth.enabled }}
-  volumes:
-    {{- include "redan.passwordVolume" . | nindent 4 }}
-  {{- end }}
+  {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}

@@ -1,0 +1,75 @@
+{{- /* Takes the values `backup` or `restore`. The root of a volume may hold lost+found, so backups get a folder. */ -}}
+{{- define "redan.backupTarget" -}}
+{{- if and (not .s3.url) (or .s3.endpoint .s3.region .s3.existingSecret) -}}
+{{- fail "s3.endpoint, s3.region and s3.existingSecret need s3.url" -}}
+{{- else if and .s3.url .existingClaim -}}
+{{- fail "backups are in s3.url or in existingClaim, not in both" -}}
+{{- end -}}
+{{- .s3.url | default "/backup/redan" | quote -}}
+{{- end -}}
+
+{{- /* Takes the values `backup.s3` or `restore.s3`. */ -}}
+{{- define "redan.s3Env" -}}
+{{- with .endpoint }}
+- name: AWS_ENDPOINT_URL
+  value: {{ . | quote }}
+{{- end }}
+{{- with .region }}
+- name: AWS_REGION
+  value: {{ . | quote }}
+{{- end }}
+{{- if .existingSecret }}
+{{- range list "AWS_ACCESS_KEY_ID" "AWS_SECRET_ACCESS_KEY" }}
+- name: {{ . }}
+  valueFrom:
+    secretKeyRef:
+      name: {{ $.existingSecret }}
+      key: {{ . }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- /* Fills an empty volume before the node starts. Beside running nodes, a pod that lost its volume would found a
+second cluster, so there must be no other node. */ -}}
+{{- define "redan.restoreContainer" -}}
+{{- $restore := .Values.restore -}}
+{{- if ne (int .Values.replicaCount) 1 -}}
+{{- fail "restore needs replicaCount=1: restore one node, upgrade without restore, then add nodes" -}}
+{{- else if not .Values.persistence.enabled -}}
+{{- fail "restore needs persistence.enabled: the restored data would go with the pod" -}}
+{{- else if and $restore.toIndex $restore.toTime -}}
+{{- fail "restore: set toIndex or toTime, not both" -}}
+{{- end -}}
+- name: restore
+  image: {{ include "redan.image" . }}
+  imagePullPolicy: {{ .Values.image.pullPolicy }}
+  command: [redan, restore]
+  args:
+    - {{ include "redan.backupTarget" $restore }}
+    - --data-dir
+    - /data
+    - --name={{ include "redan.fullname" . }}-0
+    - --if-empty
+    {{- with $restore.toIndex }}
+    - --to-index={{ int64 . }}
+    {{- end }}
+    {{- with $restore.toTime }}
+    - {{ printf "--to-time=%s" . | quote }}
+    {{- end }}
+  {{- with include "redan.s3Env" $restore.s3 }}
+  env:
+    {{- trim . | nindent 4 }}
+  {{- end }}
+  resources:
+    {{- toYaml .Values.resources | nindent 4 }}
+  securityContext:
+    {{- include "redan.containerSecurity" . | nindent 4 }}
+  volumeMounts:
+    - name: data
+      mountPath: /data
+    {{- if $restore.existingClaim }}
+    - name: backup
+      mountPath: /backup
+      readOnly: true
+    {{- end }}
+{{- end -}}

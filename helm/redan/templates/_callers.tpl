@@ -1,0 +1,94 @@
+{{- /* What a container needs to call the nodes: hooks, jobs, and `redan ctl` in a node's pod. Callers use TLS once the
+other ports are closed. Until then some pods may have no TLS yet. Each list below may be empty. */ -}}
+
+{{- define "redan.callerPort" -}}
+{{- .Values.clientTls.only | ternary 7443 7400 -}}
+{{- end -}}
+
+{{- define "redan.callerArgs" -}}
+{{- range $ordinal := until (int .Values.replicaCount) }}
+- --endpoint={{ include "redan.fullname" $ }}-{{ $ordinal }}.{{ include "redan.domain" $ }}:{{ include "redan.callerPort" $ }}
+{{- end }}
+{{- if .Values.auth.enabled }}
+- --password-file=/run/secrets/redan/password
+{{- end }}
+{{- end -}}
+
+{{- define "redan.callerEnv" -}}
+{{- $tls := .Values.clientTls -}}
+{{- with .Values.users.jobUser }}
+- name: REDANCTL_USER
+  value: {{ . | quote }}
+{{- end }}
+{{- if $tls.only }}
+- name: REDANCTL_SERVER_NAME
+  value: {{ include "redan.serverName" . }}
+{{- if not $tls.publicAuthority }}
+- name: REDANCTL_CACERT
+  value: /run/secrets/redan-ca/ca.crt
+{{- end }}
+{{- if eq $tls.authClients "yes" }}
+- name: REDANCTL_CERT
+  value: /run/secrets/redan-caller/tls.crt
+- name: REDANCTL_KEY
+  value: /run/secrets/redan-caller/tls.key
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "redan.callerMounts" -}}
+{{- $paths := dict "password" "redan" "ca" "redan-ca" "caller" "redan-caller" -}}
+{{- range include "redan.callerVolumes" . | fromYamlArray }}
+- name: {{ .name }}
+  mountPath: /run/secrets/{{ index $paths .name }}
+  readOnly: true
+{{- end }}
+{{- end -}}
+
+{{- define "redan.callerVolumes" -}}
+{{- $tls := .Values.clientTls -}}
+{{- if .Values.auth.enabled }}
+- name: password
+  secret:
+    secretName: {{ include "redan.secret" . }}
+    defaultMode: 0440
+    items:
+      - key: {{ .Values.auth.secretKey }}
+        path: password
+{{- end }}
+{{- if and $tls.only (not $tls.publicAuthority) }}
+- name: ca
+  secret:
+    secretName: {{ include "redan.clientTlsSecret" . }}
+    defaultMode: 0440
+    items:
+      - key: ca.crt
+        path: ca.crt
+{{- end }}
+{{- if and $tls.only (eq $tls.authClients "yes") }}
+{{- $own := include "redan.callerCertificate" . | fromYaml }}
+- name: caller
+  secret:
+    secretName: {{ $own.secret }}
+    defaultMode: 0440
+    items:
+      - key: {{ $own.stem }}.crt
+        path: tls.crt
+      - key: {{ $own.stem }}.key
+        path: tls.key
+{{- end }}
+{{- end -}}
+
+{{- /* The end of a pod whose only container calls the nodes. It is indented like the key `containers`. */ -}}
+{{- define "redan.callerAccess" -}}
+{{- with include "redan.callerEnv" . }}
+    env:
+      {{- trim . | nindent 6 }}
+{{- end }}
+{{- with include "redan.callerVolumes" . }}
+    volumeMounts:
+      {{- include "redan.callerMounts" $ | trim | nindent 6 }}
+volumes:
+  {{- trim . | nindent 2 }}
+{{- end }}
+{{- end -}}

@@ -1,0 +1,87 @@
+{{- /* The secret of a kind of TLS, or nothing if that kind is off. Takes (list VALUES KEY GENERATED-NAME). */ -}}
+{{- define "redan.tlsSecret" -}}
+{{- $key := index . 1 -}}
+{{- $tls := index (index . 0) $key -}}
+{{- if and $tls.issuerRef (ne $tls.issuedBy "certManager") -}}
+{{- fail (printf "%s.issuerRef needs %s.issuedBy=certManager" $key $key) -}}
+{{- else if eq $tls.issuedBy "none" -}}
+{{- $tls.existingSecret -}}
+{{- else if $tls.existingSecret -}}
+{{- fail (printf "%s: set existingSecret or issuedBy, not both" $key) -}}
+{{- else -}}
+{{- index . 2 -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "redan.peerTlsSecret" -}}
+{{- include "redan.tlsSecret" (list .Values "peerTls" (printf "%s-peer-tls" (include "redan.fullname" .))) -}}
+{{- end -}}
+
+{{- define "redan.clientTlsSecret" -}}
+{{- $secret := include "redan.tlsSecret" (list .Values "clientTls" (printf "%s-tls" (include "redan.fullname" .))) -}}
+{{- if and .Values.clientTls.only (not $secret) -}}
+{{- fail "clientTls.only needs a certificate: set clientTls.existingSecret or clientTls.issuedBy" -}}
+{{- end -}}
+{{- $secret -}}
+{{- end -}}
+
+{{- /* The name that the chart's own callers expect in the certificate, whichever pod they reach. */ -}}
+{{- define "redan.serverName" -}}
+{{- .Values.clientTls.serverName | default (printf "%s.%s.svc.%s" (include "redan.fullname" .) .Release.Namespace .Values.clusterDomain) -}}
+{{- end -}}
+
+{{- /* The names in a generated certificate for clients, with commas. localhost is for kubectl port-forward. */ -}}
+{{- define "redan.certificateNames" -}}
+{{- $names := list (include "redan.serverName" .) "localhost" -}}
+{{- range $service := list (include "redan.fullname" .) (include "redan.admin" .) (include "redan.peers" .) -}}
+{{- $names = concat $names (include "redan.dnsNames" (list $ $service) | splitList ",") -}}
+{{- end -}}
+{{- concat $names (list (printf "*.%s" (include "redan.domain" .))) .Values.console.hosts .Values.clientTls.dnsNames | uniq | join "," -}}
+{{- end -}}
+
+{{- /* Where the chart's own callers find their client certificate: a secret, and the stem of its two keys. */ -}}
+{{- define "redan.callerCertificate" -}}
+{{- $tls := .Values.clientTls -}}
+{{- $secret := include "redan.clientTlsSecret" . -}}
+secret: {{ $tls.clientSecret | default (eq $tls.issuedBy "certManager" | ternary (printf "%s-client" $secret) $secret) | quote }}
+stem: {{ and (eq $tls.issuedBy "selfSigned") (not $tls.clientSecret) | ternary "client" "tls" }}
+{{- end -}}
+
+{{- /* The admin port for a probe. The kubelet verifies no certificate, and probes are asked for none. */ -}}
+{{- define "redan.probePort" -}}
+{{- if .Values.clientTls.only -}}
+port: https-admin
+scheme: HTTPS
+{{- else -}}
+port: http-admin
+{{- end -}}
+{{- end -}}
+
+{{- /* The admin port for a ServiceMonitor or a PodMonitor. */ -}}
+{{- define "redan.scrapePort" -}}
+{{- $tls := .Values.clientTls -}}
+{{- if $tls.only -}}
+port: https-admin
+scheme: https
+tlsConfig:
+  serverName: {{ include "redan.serverName" . }}
+  {{- if not $tls.publicAuthority }}
+  ca:
+    secret:
+      name: {{ include "redan.clientTlsSecret" . }}
+      key: ca.crt
+  {{- end }}
+  {{- if eq $tls.authClients "yes" }}
+  {{- $own := include "redan.callerCertificate" . | fromYaml }}
+  cert:
+    secret:
+      name: {{ $own.secret }}
+      key: {{ $own.stem }}.crt
+  keySecret:
+    name: {{ $own.secret }}
+    key: {{ $own.stem }}.key
+  {{- end }}
+{{- else -}}
+port: http-admin
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,79 @@
+{{- include "redan.addDefaults" . -}}
+{{- /* Objects of cert-manager. Without an issuerRef, clients and nodes each get an authority of their own, so that the
+certificate of a client never passes for that of a node. */ -}}
+
+{{- define "redan.certManagerObject" -}}
+{{- $context := index . 0 -}}
+apiVersion: cert-manager.io/v1
+kind: {{ index . 1 }}
+metadata:
+  name: {{ index . 2 }}
+  namespace: {{ $context.Release.Namespace }}
+  labels:
+    {{- include "redan.labels" (list $context "node") | nindent 4 }}
+{{- end -}}
+
+{{- range $key, $secret := dict "clientTls" (include "redan.clientTlsSecret" .) "peerTls" (include "redan.peerTlsSecret" .) }}
+{{- $tls := index $.Values $key }}
+{{- if eq $tls.issuedBy "certManager" }}
+{{- $issuer := $tls.issuerRef | default (dict "name" (printf "%s-ca" $secret)) }}
+{{- if not $tls.issuerRef }}
+---
+{{ include "redan.certManagerObject" (list $ "Issuer" (printf "%s-root" $secret)) }}
+spec:
+  selfSigned: {}
+---
+{{ include "redan.certManagerObject" (list $ "Certificate" $issuer.name) }}
+spec:
+  secretName: {{ $issuer.name }}
+  commonName: {{ $issuer.name }}
+  isCA: true
+  duration: 87600h
+  # A renewed authority keeps its key, so that what it signed before stays valid.
+  privateKey:
+    algorithm: ECDSA
+    rotationPolicy: Never
+  issuerRef:
+    name: {{ $secret }}-root
+---
+{{ include "redan.certManagerObject" (list $ "Issuer" $issuer.name) }}
+spec:
+  ca:
+    secretName: {{ $issuer.name }}
+{{- end }}
+---
+{{ include "redan.certManagerObject" (list $ "Certificate" $secret) }}
+spec:
+  secretName: {{ $secret }}
+  # Nodes warn 30 days before the end, which is when cert-manager would renew by default.
+  duration: 2160h
+  renewBefore: 960h
+  privateKey:
+    algorithm: ECDSA
+    rotationPolicy: Always
+  issuerRef:
+    {{- toYaml $issuer | nindent 4 }}
+  {{- if eq $key "peerTls" }}
+  usages: [digital signature, server auth, client auth]
+  dnsNames: ["*.{{ include "redan.domain" $ }}"]
+  {{- else }}
+  usages: [digital signature, server auth]
+  dnsNames:
+    {{- include "redan.certificateNames" $ | splitList "," | toYaml | nindent 4 }}
+  {{- end }}
+{{- if and (eq $key "clientTls") (not $tls.clientSecret) }}
+---
+# Issued also while no client needs it: the check before an upgrade to authClients=yes mounts it.
+{{ include "redan.certManagerObject" (list $ "Certificate" (printf "%s-client" $secret)) }}
+spec:
+  secretName: {{ $secret }}-client
+  commonName: {{ $secret }}-client
+  privateKey:
+    algorithm: ECDSA
+    rotationPolicy: Always
+  issuerRef:
+    {{- toYaml $issuer | nindent 4 }}
+  usages: [digital signature, client auth]
+{{- end }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,56 @@
+"""The objects of a release with TLS fit each other, wherever its certificates come from."""
+
+import json
+
+import pytest
+
+from tests.helm.charts import CI_FILES, ci_options, manifests, one, pod_spec_of
+
+ONLY = "clientTls.only=true,clientTls.authClients=yes,backup.enabled=true,monitoring.podMonitor.enabled=true"
+
+
+def secrets_of(*options: str) -> dict[str, str]:
+    """Return the secret of each volume of any pod."""
+    specs = filter(None, map(pod_spec_of, manifests(*options)))
+    volumes = [volume for spec in specs for volume in spec.get("volumes", ()) if "secret" in volume]
+    return {volume["name"]: volume["secret"]["secretName"] for volume in volumes}
+
+
+@pytest.mark.parametrize("name", CI_FILES)
+def test_services_policies_and_monitors_name_only_ports_that_pods_open(name: str) -> None:
+    options = ci_options(name)
+    opened = {port["name"] for port in pod_spec_of(one("StatefulSet", *options))["containers"][0]["ports"]}
+    for manifest in manifests(*options):
+        spec = manifest.get("spec", {})
+        assert {port["targetPort"] for port in spec.get("ports", ())} <= opened
+        assert {found["port"] for found in spec.get("endpoints", spec.get("podMetricsEndpoints", ()))} <= opened
+        if manifest["kind"] == "NetworkPolicy":
+            assert {port["port"] for rule in spec["ingress"] for port in rule["ports"]} == opened
+
+
+def test_cert_manager_issues_what_is_mounted_and_no_client_passes_for_a_node() -> None:
+    options = ("--set", f"{ONLY},clientTls.issuedBy=certManager,peerTls.issuedBy=certManager")
+    objects = manifests(*options)
+    issued = {found["spec"]["secretName"]: found["spec"] for found in objects if found["kind"] == "Certificate"}
+    issuers = {found["metadata"]["name"]: found["spec"] for found in objects if found["kind"] == "Issuer"}
+    server, caller, peer = (issued[secrets_of(*options)[name]] for name in ("client-tls", "caller", "peer-tls"))
+    assert server["issuerRef"] == caller["issuerRef"] != peer["issuerRef"]
+    for leaf in (server, peer):
+        authority = issued[issuers[leaf["issuerRef"]["name"]]["ca"]["secretName"]]
+        assert authority["isCA"]
+        assert issuers[authority["issuerRef"]["name"]] == {"selfSigned": {}}
+    assert peer["dnsNames"] == ["*.keys-redan-peers.shop.svc.cluster.local"]
+    (scraped,) = one("PodMonitor", *options)["spec"]["podMetricsEndpoints"]
+    assert {scraped["tlsConfig"]["serverName"], "keys-redan", *peer["dnsNames"]} <= set(server["dnsNames"])
+
+
+def test_jobs_show_the_named_certificate_or_else_that_of_the_nodes() -> None:
+    existing = f"{ONLY},clientTls.existingSecret=mine"
+    assert secrets_of("--set", existing)["caller"] == "mine"
+    assert secrets_of("--set", f"{existing},clientTls.clientSecret=jobs")["caller"] == "jobs"
+
+
+def test_a_certificate_of_a_public_authority_needs_no_ca_file() -> None:
+    public = "clientTls.existingSecret=mine,clientTls.authClients=no,clientTls.publicAuthority=true"
+    objects = [found for found in manifests("--set", ONLY, "--set", public) if found["kind"] != "Job"]
+    assert "ca.crt" not in json.dumps(objects)
