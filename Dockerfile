@@ -1,7 +1,7 @@
 # syntax=docker/dockerfile:1
 # Build: docker build -t redan .
 # Run:   docker run --read-only --tmpfs /tmp -p 6379:6379 -p 7400:7400 -v redan:/data -e REDAN_REQUIREPASS=… redan
-# Three nodes and Prometheus: compose.yaml.
+# Three nodes and Prometheus: compose.yaml. With TLS and users: compose/tls.yaml, compose/users.yaml.
 #
 # The first stage has the compiler, pip and the sources, the second only what runs. Nothing is written outside /data.
 # A mirror of PyPI: docker build --secret id=pip.conf,src=pip.conf … leaves nothing of it in the image.
@@ -33,10 +33,11 @@ RUN /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir /wheels 
     && /opt/build/bin/pip --python /opt/redan/bin/python install --no-index --no-deps /wheels/*.whl
 
 FROM python:3.11-slim-bookworm
-# The server of gRPC clients needs libnghttp2. The base brings a pip of its own, which nothing here needs.
+# The server of gRPC clients needs libnghttp2, backups to S3 need authorities, and the chart's certificates need openssl.
+# The base brings a pip of its own, which nothing here needs.
 # hadolint ignore=DL3008
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends libnghttp2-14 \
+    && apt-get install --yes --no-install-recommends ca-certificates libnghttp2-14 openssl \
     && rm -rf /var/lib/apt/lists/* \
     && rm -rf /usr/local/bin/pip* /usr/local/lib/python3.11/ensurepip /usr/local/lib/python3.11/site-packages/* \
     && groupadd --gid 10001 redan \
@@ -63,7 +64,8 @@ LABEL org.opencontainers.image.title="Redan" \
 USER 10001:10001
 WORKDIR /data
 VOLUME /data
-EXPOSE 6379 7400 7401 7402
+# The last three are for TLS: REDAN_RESP_TLS_ADDR, REDAN_GRPC_TLS_ADDR and REDAN_ADMIN_TLS_ADDR open them.
+EXPOSE 6379 7400 7401 7402 6380 7443 7444
 STOPSIGNAL SIGTERM
 # Past every proxy that the container is told of.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=60s \

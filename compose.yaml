@@ -6,6 +6,7 @@
 #   REDISCLI_AUTH=$(cat redan-password) redis-cli -p 6380 SET greeting hello      # any node: 6379, 6380, 6381
 #   docker compose exec redan-1 redan ctl status --password-file /run/secrets/password
 #
+# The console is at http://localhost:7402/. compose/tls.yaml adds TLS, compose/users.yaml users.
 # Only this machine reaches the ports. `docker compose down` keeps the data; with --volumes it goes too.
 
 name: redan
@@ -33,6 +34,8 @@ x-settings: &settings
   REDAN_INITIAL_CLUSTER: redan-1=redan-1:7401,redan-2=redan-2:7401,redan-3=redan-3:7401
   REDAN_REQUIREPASS_FILE: /run/secrets/password
   REDAN_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
+  REDAN_CLUSTER_NAME: compose
+  REDAN_ADMIN_HOSTS: redan-1,redan-2,redan-3
   REDAN_MAXMEMORY: 512mb
   REDAN_SHUTDOWN_DELAY_SECONDS: "2"
 
@@ -41,17 +44,17 @@ services:
     <<: *node
     environment: {<<: *settings, REDAN_NAME: redan-1}
     volumes: ["redan-1:/data"]
-    ports: ["127.0.0.1:6379:6379", "127.0.0.1:7400:7400"]
+    ports: ["127.0.0.1:6379:6379", "127.0.0.1:7400:7400", "127.0.0.1:7402:7402"]
   redan-2:
     <<: *node
     environment: {<<: *settings, REDAN_NAME: redan-2}
     volumes: ["redan-2:/data"]
-    ports: ["127.0.0.1:6380:6379", "127.0.0.1:7410:7400"]
+    ports: ["127.0.0.1:6380:6379", "127.0.0.1:7410:7400", "127.0.0.1:7412:7402"]
   redan-3:
     <<: *node
     environment: {<<: *settings, REDAN_NAME: redan-3}
     volumes: ["redan-3:/data"]
-    ports: ["127.0.0.1:6381:6379", "127.0.0.1:7420:7400"]
+    ports: ["127.0.0.1:6381:6379", "127.0.0.1:7420:7400", "127.0.0.1:7422:7402"]
   prometheus:
     image: prom/prometheus:v3.5.0
     read_only: true

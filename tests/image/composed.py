@@ -45,13 +45,13 @@ _KNOWN: Final = {
 }
 
 
-def read(**variables: str) -> tuple[int, str]:
+def read(*overlays: str, **variables: str) -> tuple[int, str]:
     """Return exit code and output of Docker Compose's library on compose.yaml; skips the test where it is not."""
     program = BUILT / "compose-config"
     if not program.exists():
         pytest.skip("build/image/compose-config is not there; `make image` builds it where Go is")
     ended = subprocess.run(
-        [program, "compose.yaml"],
+        [program, "compose.yaml", *overlays],
         cwd=ROOT,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -64,9 +64,9 @@ def read(**variables: str) -> tuple[int, str]:
 
 
 @functools.cache
-def composed() -> Mapping[str, Any]:
-    """Return compose.yaml as Docker Compose sees it."""
-    code, text = read(**FILES)
+def composed(*overlays: str) -> Mapping[str, Any]:
+    """Return compose.yaml, with files that are added to it, as Docker Compose sees it."""
+    code, text = read(*overlays, **FILES)
     assert code == 0, text
     found = json.loads(text)
     assert isinstance(found, dict)
@@ -97,13 +97,13 @@ def new_volume(path: Path, like: str) -> Path:
 class ComposedNode:
     """One node of compose.yaml; its volume outlives its containers."""
 
-    def __init__(self, folder: Path, name: str, links: NamespaceLinks, **settings: str) -> None:
+    def __init__(self, folder: Path, name: str, links: NamespaceLinks, *overlays: str, **settings: str) -> None:
         """Know a service; `settings` are variables beside those of the file."""
         self.name = name
         self.address = links.address(name)
         self._namespace = links.namespace(name)
         self._folder = folder
-        self._service = nodes()[name]
+        self._service = composed(*overlays)["services"][name]
         self._settings = settings
         assert set(self._service) <= _KNOWN, self._service
         self.grace_seconds = seconds(self._service["stop_grace_period"])
@@ -134,7 +134,10 @@ class ComposedNode:
     def _volumes(self) -> list[Mount]:
         mounts = []
         for volume in self._service["volumes"]:
-            assert volume["type"] == "volume"
+            if volume["type"] == "bind":  # the test's folder stands for that of compose.yaml
+                source = self._folder / Path(volume["source"]).relative_to(ROOT)
+                mounts.append(Mount(source, volume["target"], read_only=volume["read_only"]))
+                continue
             source = new_volume(self._folder / self.name / volume["source"], volume["target"])
             mounts.append(Mount(source, volume["target"]))
         for place in self._service["tmpfs"]:

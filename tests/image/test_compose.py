@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import os
 import re
 import subprocess
 import time
@@ -26,6 +27,7 @@ from tests.image.sources import ROOT
 # Starts of containers on a machine that does much else.
 pytestmark = pytest.mark.timeout(600)
 SCRAPES: Final = ROOT / "compose" / "prometheus.yml"
+OVERLAYS: Final = ("compose/tls.yaml", "compose/users.yaml")
 ADMIN_PORT: Final = 7402
 POLL_SECONDS: Final = 0.1
 
@@ -45,13 +47,15 @@ def write_hosts(folder: Path, links: NamespaceLinks) -> Path:
     return hosts
 
 
-def mounted_in_prometheus(folder: Path) -> Path:
+def mounted_in_prometheus(folder: Path, *overlays: str) -> Path:
     """Put what Prometheus finds in its container into one folder, and return its settings there."""
-    for volume in composed()["services"]["prometheus"]["volumes"]:
+    for volume in composed(*overlays)["services"]["prometheus"]["volumes"]:
         target = Path(volume["target"])
         if volume["type"] == "bind":
             assert target.parent == Path("/etc/prometheus")
-            (folder / target.name).write_bytes(Path(volume["source"]).read_bytes())
+            source = Path(volume["source"])
+            made = folder / source.relative_to(ROOT)
+            (folder / target.name).write_bytes((made if made.exists() else source).read_bytes())
     return folder / "prometheus.yml"
 
 
@@ -77,7 +81,7 @@ def test_the_nodes_differ_only_in_name_ports_and_volume() -> None:
     assert len(rest) == 1
     assert len({port["published"] for port in ports}) == len(ports)
     assert {port["host_ip"] for port in ports} == {"127.0.0.1"}
-    assert {port["target"] for port in ports} == {6379, 7400}
+    assert {port["target"] for port in ports} == {6379, 7400, ADMIN_PORT}
 
 
 def test_the_settings_of_the_nodes_are_lawful_and_name_each_other() -> None:
@@ -182,16 +186,44 @@ def test_three_composed_nodes_are_a_cluster_that_outlives_its_leader(tmp_path: P
         assert ask(leader, "GET", "k") == "v2"
 
 
-def test_prometheus_sees_the_composed_nodes(tmp_path: Path, links: NamespaceLinks) -> None:
+def prepare_as_the_overlays_say(folder: Path) -> None:
+    for overlay in OVERLAYS:
+        (command,) = re.findall(r"^#   (mkdir .*)", (ROOT / overlay).read_text().replace("\\\n#", ""), re.MULTILINE)
+        subprocess.run(["sh", "-c", command], cwd=folder, check=True, capture_output=True, timeout=60, umask=0o022)
+    os.chown(folder / "redan-tls" / "tls.key", 10001, -1)
+
+
+def assert_tls_and_users_hold(folder: Path, client: str, node: ComposedNode, container: Container) -> None:
+    def as_shop(*words: str) -> str:
+        tls = ("-p", "6380", "--tls", "--cacert", str(folder / "ca.crt"), "--user", "shop")
+        return redis_cli(client, node.address, *tls, *words, password="PASSWORD")
+
+    wait_until(container, partial(node.is_healthy, container))
+    wait_until(container, lambda: as_shop("SET", "shop:cart", "full") == "OK")
+    assert "NOPERM" in as_shop("GET", "other")
+    assert fetched(client, node.address, ADMIN_PORT, "/livez") == ""
+    ctl_status = ("redan", "ctl", "status", "--password-file", "/run/secrets/password")
+    wait_until(container, lambda: container.execute(*ctl_status).returncode == 0)
+    assert {port["target"] for port in composed(*OVERLAYS)["services"][node.name]["ports"]} == {6380, 7443, 7444}
+
+
+@pytest.mark.parametrize(("overlays", "port"), [((), ADMIN_PORT), (OVERLAYS, 7444)], ids=["plain", "tls and users"])
+def test_prometheus_sees_the_composed_nodes(
+    tmp_path: Path, links: NamespaceLinks, overlays: tuple[str, ...], port: int
+) -> None:
     hosts = write_hosts(tmp_path, links)
-    settings = mounted_in_prometheus(tmp_path)
+    prepare_as_the_overlays_say(tmp_path)
+    settings = mounted_in_prometheus(tmp_path, *overlays)
     settings.write_text(settings.read_text().replace("scrape_interval: 15s", "scrape_interval: 1s"))
     client = links.namespace("client")
     enter = 'mount --bind "$0" /etc/hosts && exec "$@"'
     options = [f"--config.file={settings}", f"--storage.tsdb.path={tmp_path / 'tsdb'}"]
     with ExitStack() as stack:
         for name in nodes():
-            stack.enter_context(ComposedNode(tmp_path, name, links).container())
+            node = ComposedNode(tmp_path, name, links, *overlays)
+            container = stack.enter_context(node.container())
+        if overlays:
+            assert_tls_and_users_hold(tmp_path, client, node, container)
         with inside(client), (tmp_path / "prometheus.log").open("wb") as log:
             prometheus = subprocess.Popen(
                 ["unshare", "--mount", "sh", "-c", enter, hosts, program("prometheus"), *options],
@@ -208,7 +240,7 @@ def test_prometheus_sees_the_composed_nodes(tmp_path: Path, links: NamespaceLink
             assert time.monotonic() < deadline, (tmp_path / "prometheus.log").read_text()
             time.sleep(POLL_SECONDS)
         targets = asked(client, "/api/v1/targets")["activeTargets"]
-        assert {target["labels"]["instance"] for target in targets} == {f"{name}:{ADMIN_PORT}" for name in nodes()}
+        assert {target["labels"]["instance"] for target in targets} == {f"{name}:{port}" for name in nodes()}
         assert {target["labels"]["pod"] for target in targets} == set(nodes())
         groups = asked(client, "/api/v1/rules")["groups"]
         assert {rule["name"] for group in groups for rule in group["rules"]} >= {"RedanNoLeader", "RedanQuorumAtRisk"}

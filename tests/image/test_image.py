@@ -77,7 +77,7 @@ def test_the_image_says_how_it_runs() -> None:
     assert (config["Entrypoint"], config["Cmd"]) == (["env", "--block-signal=TERM", "redan"], ["serve"])
     assert config["StopSignal"] == "SIGTERM"
     assert config["Volumes"] == {"/data": {}}
-    assert set(config["ExposedPorts"]) == {f"{port}/tcp" for port in (6379, 7400, 7401, 7402)}
+    assert set(config["ExposedPorts"]) == {f"{port}/tcp" for port in (6379, 7400, 7401, 7402, 6380, 7443, 7444)}
 
 
 def test_the_labels_of_the_image_are_true() -> None:

@@ -1,0 +1,20 @@
+# prometheus.yml for the nodes of tls.yaml.
+global:
+  scrape_interval: 15s
+  evaluation_interval: 15s
+
+rule_files:
+  - redan-alerts.yaml
+
+scrape_configs:
+  - job_name: redan
+    scheme: https
+    tls_config: {ca_file: ca.crt}
+    static_configs:
+      - targets: [redan-1:7444, redan-2:7444, redan-3:7444]
+        labels: {namespace: compose}
+    # The alerts name a node by its pod, which here is the container.
+    relabel_configs:
+      - source_labels: [__address__]
+        regex: "([^:]+):.*"
+        target_label: pod
