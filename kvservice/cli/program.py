@@ -1,8 +1,8 @@
 """The command line `redan`, all but what a server needs to start (kvservice.cli.settings).
 
-Guarantees: exit codes 0 clean, 1 failure, 2 usage or settings, 3 data directory damaged or in use. Only `recover`
-    changes a data directory: with `--yes`; without, it cuts a torn tail. A reader that goes away (`redan log DIR |
-    head`) ends a command quietly.
+Guarantees: exit codes 0 clean, 1 failure, 2 usage or settings, 3 data directory damaged or in use, 4 an import that
+    left keys out. `restore` makes a data directory, and only `recover` changes one: with `--yes`; without, it cuts a
+    torn tail. A reader that goes away (`redan log DIR | head`) ends a command quietly.
 Leaves to the caller: kvservice.__main__ sends `redan serve` elsewhere, to spare it this module's imports.
 """
 
@@ -16,9 +16,11 @@ from typing import Annotated, Literal
 
 import typer
 
+from kvservice.cli.backup import app as backup_app
 from kvservice.cli.complaint import complain
 from kvservice.cli.completion import COMPLETE_VARIABLE, stand_in
 from kvservice.cli.help_text import examples
+from kvservice.cli.migration import app as migration_app
 from kvservice.cli.settings import (
     EXIT_CLEAN,
     EXIT_DATA_DIRECTORY,
@@ -47,6 +49,8 @@ config_app = typer.Typer(
 )
 app.add_typer(config_app, name="config")
 app.add_typer(ctl_app, name="ctl")
+app.add_typer(backup_app)
+app.add_typer(migration_app)
 
 # The commands that take every setting as a flag have a parser of their own, also for --help.
 _TAKES_SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True, "help_option_names": []}
