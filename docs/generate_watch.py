@@ -1,4 +1,4 @@
-"""Writes the tables of docs/watch.md: every metric as /metrics explains it, every event as the log names it.
+"""Writes the tables of docs/watch.md: alarms, alerts, metrics and log events, as their sources explain them.
 
 Guarantees: the tables depend on the source alone, so that a test can tell whether the committed page is fresh.
 Leaves to the caller: running it after a metric or an event has changed: ``python docs/generate_watch.py``.
@@ -12,12 +12,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import yaml
+
 from kvservice.node_commands.figures import metrics
 from kvservice.observability.logs import LEVELS, Event
+from kvservice.vitals.alarms import KINDS
 
 PAGE: Final = Path(__file__).resolve().parent / "watch.md"
 SOURCE: Final = PAGE.parents[1] / "kvservice"
-METRICS: Final = ("http/metrics.py", "api/metrics.py")
+ALERTS: Final = PAGE.parents[1] / "helm" / "redan" / "files" / "alerts.yaml"
+METRICS: Final = ("http/metrics.py", "api/metrics.py", "vitals/metrics.py")
 COUNTER: Final = "CounterMetricFamily"
 """What makes a counter; Prometheus sees its name with _total."""
 ANY_LEVEL: Final = "any"
@@ -25,11 +29,32 @@ ANY_LEVEL: Final = "any"
 
 def filled(page: str) -> str:
     """Return the page with its tables made anew; each stands between two marks that name it."""
-    for name, table in (("metrics", metric_table()), ("events", event_table())):
+    tables = {"alarms": alarm_table(), "alerts": alert_table(), "metrics": metric_table(), "events": event_table()}
+    for name, table in tables.items():
         mark = re.compile(rf"(<!-- {name}: .*? -->\n).*?(<!-- end of {name} -->)", re.DOTALL)
         assert mark.search(page), f"{PAGE.name} has no place for {name}"
         page = mark.sub(lambda found, table=table: f"{found[1]}{table}{found[2]}", page)  # type: ignore[misc]
     return page
+
+
+def alarm_table() -> str:
+    """Return every kind of alarm that a node raises."""
+    rows = [
+        f"| [`{name}`](trouble.md#{kind.section}) | {kind.delay_s} s | {kind.meaning} |\n"
+        for name, kind in KINDS.items()
+    ]
+    return "| alarm | after | means |\n|---|---|---|\n" + "".join(rows)
+
+
+def alert_table() -> str:
+    """Return every rule for Prometheus."""
+    [group] = yaml.safe_load(ALERTS.read_text(encoding="utf-8"))["groups"]
+    table = "| alert | after | severity | says |\n|---|---|---|---|\n"
+    for rule in group["rules"]:
+        link = f"[{rule['alert']}](trouble.md{rule['annotations']['runbook']})"
+        summary = re.sub(r"{{ \$labels\.(\w+) }}", r"*\1*", rule["annotations"]["summary"])
+        table += f"| {link} | {rule['for']} | {rule['labels']['severity']} | {summary} |\n"
+    return table
 
 
 def metric_table() -> str:

@@ -137,9 +137,7 @@ def _no_majority(facts: Facts) -> Alarm:
 
 def _of_service(facts: Facts) -> Iterator[Alarm]:
     if facts.leader is not None and (slow := slowness_of(facts)) is not None:
-        yield _alarm(
-            "slow", "", f"Slow: {slow.symptom.partition('.')[0]}", f"{slow.cause}. {slow.advice}", *slow.commands
-        )
+        yield _alarm("slow", "", f"Slow: {slow.symptom}", f"{slow.cause}. {slow.advice}", *slow.commands)
     if (memory := _of_memory(facts)) is not None:
         yield memory
     if facts.backup_s is not None and (age_s := facts.now_s - facts.backup_s) >= BACKUP_SECONDS:

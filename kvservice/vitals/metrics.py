@@ -34,11 +34,12 @@ class VitalsMetrics(Collector):
             )
             silent = GaugeMetricFamily(
                 "redan_member_silent_seconds",
-                "For how long a member has not answered; 0 while it does.",
-                labels=["member"],
+                "For how long another member has not answered; 0 while it does.",
+                labels=["peer"],
             )
             for member in facts.members:
-                silent.add_metric([member.name], member.silent_s)
+                if member.name != facts.node:
+                    silent.add_metric([member.name], member.silent_s)
             yield silent
             yield GaugeMetricFamily(
                 "redan_backup_last_time_seconds",

@@ -11,7 +11,7 @@ from __future__ import annotations
 from pathlib import Path
 from shlex import quote
 from time import monotonic, time
-from typing import NamedTuple
+from typing import Final
 
 from msgspec import msgpack
 
@@ -39,24 +39,19 @@ from kvservice.vitals.answers import (
 from kvservice.vitals.events import Events
 from kvservice.vitals.facts import Facts, MemberFacts
 from kvservice.vitals.inspection import Inspection
-from kvservice.vitals.report import Report, decode_report
+from kvservice.vitals.report import Report
 from kvservice.vitals.reporter import Reporter
+from kvservice.vitals.roster import Roster
 from kvservice.vitals.samples import STEP_SECONDS, Samples
 from kvservice.vitals.survey import Survey
 from kvservice.vitals.traffic import NO_TRAFFIC, growth
 from kvservice.vitals.verdict import verdict_of
 from persistence.disk import Disk
 
+STANDSTILL_SECONDS: Final = SILENT_SECONDS - 1
+"""After so long a gap between its own reports, the last ones of others may look too old."""
+
 log = Log("vitals")
-
-
-class _Heard(NamedTuple):
-    """The last report of a member."""
-
-    at_s: float
-    """On the steady clock."""
-    content: bytes = b""
-    report: Report | None = None
 
 
 class Vitals:
@@ -74,7 +69,7 @@ class Vitals:
     ) -> None:
         self._node = node
         self._members = members
-        self._hearing = peers.hearing
+        self._roster = Roster(members.name, peers.hearing.hears)
         self._reporter = Reporter(node, health, members, lag, snapshots)
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)
@@ -83,7 +78,7 @@ class Vitals:
         self._raised: dict[tuple[str, str], Alarm] = {}
         self._events = Events()
         self._events.add(node.started_s, f"{members.name} started")
-        self._heard: dict[str, _Heard] = {}
+        self._reported_s = monotonic()
         self._counted = NO_TRAFFIC
         """The part of this node's traffic that is in the samples."""
         peers.own_report, peers.on_report = self._own_report, self._report_received
@@ -146,7 +141,7 @@ class Vitals:
             role = report.role
         lag = 0 if name == facts.leader else facts.reports.get(facts.leader or "", Report()).lags.get(name)
         is_compared = (group.agreement if name == facts.node else group.agreement_with(name)) != "unknown"
-        last = report or self._heard[name].report
+        last = report or self._roster.last_report(name)
         disk = report.disk if report else None
         addresses = self._members.addresses_of(name)
         return MemberState(
@@ -182,9 +177,10 @@ class Vitals:
         return facts, alarms
 
     def _facts(self, own: Report, now_s: float, is_tls: bool) -> Facts:
-        members = self._member_facts(own)
+        leader = self._node.consensus.leader_id
+        members = self._roster.members(self._members.configuration, own, leader, monotonic())
         # A leader that has just died is still the leader to the consensus core.
-        leader = next((one.name for one in members if one.is_up and one.name == self._node.consensus.leader_id), None)
+        leader = next((one.name for one in members if one.is_up and one.name == leader), None)
         backups = self._node.machine.context.tables.of(BackupTable).backups
         at = self._members.own
         grpc_tls, resp_tls = (at.grpc_tls, at.resp_tls) if is_tls else ("", "")
@@ -201,22 +197,6 @@ class Vitals:
             usual_ms=self._samples.usual_ms,
             backup_s=backups[0].log_time_ms / 1000 if backups else None,
         )
-
-    def _member_facts(self, own: Report) -> list[MemberFacts]:
-        configuration, now_s = self._members.configuration, monotonic()
-        names = sorted(configuration.members) or [self._members.name]
-        # A member that was never heard of is silent since this node knows of it.
-        self._heard = {name: self._heard.get(name) or _Heard(now_s) for name in names}
-        found = []
-        for name, heard in self._heard.items():
-            is_voter, silent_s = not configuration.is_learner(name), now_s - heard.at_s
-            if name == self._members.name:
-                found.append(MemberFacts(name, is_voter, report=own))
-            elif self._hearing.hears(name):
-                found.append(MemberFacts(name, is_voter, report=heard.report if silent_s < SILENT_SECONDS else None))
-            else:
-                found.append(MemberFacts(name, is_voter, is_up=False, silent_s=silent_s))
-        return found
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:
         before, self._raised = self._raised, {(alarm.kind, alarm.node): alarm for alarm in alarms}
@@ -235,23 +215,17 @@ class Vitals:
     # -- between nodes ------------------------------------------------------------------------------------------------
 
     def _own_report(self) -> bytes:
+        before_s, self._reported_s = self._reported_s, monotonic()
         try:
-            return msgpack.encode(self.look()[0].own)
+            # A node that stood still has yet to read what the others said meanwhile, so it does not judge them.
+            has_stood_still = self._reported_s - before_s >= STANDSTILL_SECONDS
+            return msgpack.encode(self._reporter.report() if has_stood_still else self.look()[0].own)
         except Exception as error:
             # This runs within a tick of consensus, which has to go on.
             log.error(Event.DEFECT_FOUND, error=repr(error), exc_info=error)
             return b""
 
     def _report_received(self, name: str, content: bytes) -> None:
-        now_s = monotonic()
-        last = self._heard.get(name) or _Heard(now_s)
-        old, new = last.report, last.report if content == last.content else decode_report(content)
-        self._heard[name] = _Heard(now_s, content, new)
-        if new is None or new is old:
-            return
-        # Traffic of a long time without reports would show as a peak of this moment.
-        if old is not None and old.started_s == new.started_s:
-            if new.traffic != old.traffic and now_s - last.at_s < STEP_SECONDS:
-                self._samples.add(time(), growth(old.traffic, new.traffic))
-        elif time() - new.started_s < STEP_SECONDS:
-            self._samples.add(time(), new.traffic)
+        traffic = self._roster.received(name, content, monotonic())
+        if traffic != NO_TRAFFIC:
+            self._samples.add(time(), traffic)

@@ -57,8 +57,8 @@ class Reporter:
     """Makes the reports of one node."""
 
     def __init__(self, node: ThisNode, health: NodeHealth, members: Members, lag: LoopLag, snapshots: Path) -> None:
-        self.disk: DiskSpace | None = None
-        self.certificate_ends: dict[str, int] = {}
+        self._disk: DiskSpace | None = None
+        self._certificate_ends: dict[str, int] = {}
         self._node = node
         self._health = health
         self._members = members
@@ -90,12 +90,12 @@ class Reporter:
             not_ready=self._health.reasons_not_ready(),
             lags={peer.name: peer.lag_entries for peer in group.peers() if peer.is_active},
             differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
-            disk=self.disk,
+            disk=self._disk,
             snapshot_failed=not node.snapshots.last_ok,
             memory_bytes=node.machine.memory.used_bytes,
             memory_bytes_max=config.maxmemory,
             policy=config.maxmemory_policy,
-            certificate_ends=self.certificate_ends,
+            certificate_ends=self._certificate_ends,
             sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
             stall_ms=self._stalls.including(now_s, self._lag.take_longest_seconds()),
             command_ms=self._longest_command_ms(),
@@ -129,16 +129,16 @@ class Reporter:
         total, _, free = shutil.disk_usage(self._snapshots)
         # Old log and old snapshots are dropped only when the next snapshot is complete.
         snapshot = max([path.stat().st_size for path in self._snapshots.glob("*.snap")], default=0)
-        self.disk = DiskSpace(free, total, snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes)
+        self._disk = DiskSpace(free, total, snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes)
 
     def _read_certificates(self) -> None:
-        ends = dict(self.certificate_ends)
+        ends = dict(self._certificate_ends)
         if (tls := self._node.client_tls) is not None:
             ends["clients"] = int(tls.ends_s)
         if (path := self._node.config.peer_tls_cert) is not None:
             with suppress(OSError, ValueError):
                 ends["peers"] = int(end_of(path.read_text(encoding="utf-8-sig", errors="replace")))
-        self.certificate_ends = ends
+        self._certificate_ends = ends
         for purpose, end_s in ends.items():
             left_s = end_s - time()
             if left_s < CERTIFICATE_SECONDS and monotonic() - self._warned_s.get(purpose, -inf) >= DAY_SECONDS:

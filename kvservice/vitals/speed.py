@@ -34,7 +34,8 @@ class Slowness(NamedTuple):
 def speed_in_words(facts: Facts) -> str:
     """Return the answer to "is anything slow?"."""
     if (slow := slowness_of(facts)) is not None:
-        return f"Slow: {slow.symptom} {slow.cause}."
+        usual = f" Usual is under {_above(facts.usual_ms)} ms." if facts.usual_ms is not None else ""
+        return f"Slow: {slow.symptom}.{usual} {slow.cause}."
     latency = latency_of(facts.recent)
     if latency is None:
         if facts.leader not in facts.reports:
@@ -52,12 +53,11 @@ def slowness_of(facts: Facts) -> Slowness | None:
         return None
     limit_ms = min(ALWAYS_SLOW_MS, max(SLOW_MS, TIMES_USUAL * (usual_ms or 0)))
     if latency.commands >= COMMANDS_MIN and latency.p99_ms > limit_ms:
-        usual = f" Usual is under {_above(usual_ms)} ms." if usual_ms is not None else ""
-        return _explained(facts, f"1 command in 100 takes over {_below(latency.p99_ms)} ms.{usual}", latency.p99_ms)
+        return _explained(facts, f"1 command in 100 takes over {_below(latency.p99_ms)} ms", latency.p99_ms)
     # While a node stands still, commands wait in their sockets, where nobody times them.
     stall_ms = max([report.stall_ms for report in facts.reports.values()], default=0)
     if stall_ms > ALWAYS_SLOW_MS:
-        return _explained(facts, f"a node stood still for over {_below(stall_ms)} ms.", stall_ms)
+        return _explained(facts, f"a node stood still for over {_below(stall_ms)} ms", stall_ms)
     return None
 
 

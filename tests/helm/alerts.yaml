@@ -71,7 +71,7 @@ tests:
       - {series: 'redan_memory_max_bytes{namespace="n",job="j",pod="a"}', values: "100x60"}
       - {series: 'redan_tls_certificate_end_seconds{namespace="n",job="j",pod="a"}', values: "1000000x120"}
       - {series: 'redan_tls_certificate_end_seconds{namespace="n",job="j",pod="b"}', values: "0x120"}
-      - {series: 'redan_tls_certificate_end_seconds{namespace="n",job="j",pod="c"}', values: "2000000x120"}
+      - {series: 'redan_tls_certificate_end_seconds{namespace="n",job="j",pod="c"}', values: "3000000x120"}
     promql_expr_test:
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 40m
@@ -86,3 +86,32 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="RedanCertificateEnds",alertstate="firing",namespace="n",job="j",pod="a",severity="warning"}'
             value: 1
+  # What the nodes judge themselves, in a release where all is wrong and in one where nothing is.
+  - interval: 1m
+    input_series:
+      - {series: 'redan_raft_voters{namespace="bad",job="j",pod="a"}', values: "3x120"}
+      - {series: 'redan_raft_voters{namespace="good",job="j",pod="a"}', values: "3x120"}
+      - {series: 'redan_cluster_may_fail{namespace="bad",job="j",pod="a"}', values: "0x120"}
+      - {series: 'redan_cluster_may_fail{namespace="good",job="j",pod="a"}', values: "1x120"}
+      - {series: 'redan_member_silent_seconds{namespace="bad",job="j",pod="a",peer="b"}', values: "70x120"}
+      - {series: 'redan_member_silent_seconds{namespace="good",job="j",pod="a",peer="b"}', values: "0x120"}
+      - {series: 'redan_disk_free_bytes{namespace="bad",job="j",pod="a"}', values: "199x120"}
+      - {series: 'redan_disk_free_bytes{namespace="good",job="j",pod="a"}', values: "200x120"}
+      - {series: 'redan_disk_needed_bytes{namespace="bad",job="j",pod="a"}', values: "100x120"}
+      - {series: 'redan_disk_needed_bytes{namespace="good",job="j",pod="a"}', values: "100x120"}
+      - {series: 'redan_alarms{namespace="bad",job="j",pod="a",alarm="slow"}', values: "1x120"}
+      - {series: 'redan_alarms{namespace="good",job="j",pod="a",alarm="slow"}', values: "0x120"}
+      - {series: 'redan_alarms{namespace="bad",job="j",pod="a",alarm="backup_old"}', values: "1x120"}
+      - {series: 'redan_alarms{namespace="good",job="j",pod="a",alarm="backup_old"}', values: "0x120"}
+      - {series: 'redan_peer_tls_certificate_end_seconds{namespace="bad",job="j",pod="a"}', values: "2500000x120"}
+      - {series: 'redan_peer_tls_certificate_end_seconds{namespace="good",job="j",pod="a"}', values: "0x120"}
+    promql_expr_test:
+      - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 90m
+        exp_samples:
+          - {labels: '{alertname="RedanQuorumAtRisk",namespace="bad"}', value: 1}
+          - {labels: '{alertname="RedanMemberDown",namespace="bad"}', value: 1}
+          - {labels: '{alertname="RedanDiskNearlyFull",namespace="bad"}', value: 1}
+          - {labels: '{alertname="RedanSlow",namespace="bad"}', value: 1}
+          - {labels: '{alertname="RedanBackupOld",namespace="bad"}', value: 1}
+          - {labels: '{alertname="RedanPeerCertificateEnds",namespace="bad"}', value: 1}

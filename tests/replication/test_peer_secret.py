@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
@@ -51,6 +52,10 @@ async def test_nodes_with_the_same_secret_talk_on_every_plane(tmp_path: Path) ->
         await until(lambda: n2.listener.received)
         assert (await n1.peers.introduce(n2.address, raft_pb2.IntroduceRequest(name="n1"), 30)).name == "n2"
         assert (await n1.peers.join(n2.address, raft_pb2.JoinRequest(name="n1"), 30)).accepted
+        n2.servicer.topics["activity"] = lambda: asyncio.sleep(0, b"rows")
+        assert await n1.peers.inspect("n2", "activity", 30) == b"rows"
+        with pytest.raises(grpc.aio.AioRpcError, match="does not know the topic"):
+            await n1.peers.inspect("n2", "weather", 30)
         call = await n1.peers.open_forward("n2")
         await call.write(raft_pb2.ForwardRequest(term=1, calls=[raft_pb2.ForwardCall(call_id=4, commands=b"x")]))
         answer = await call.read()
@@ -88,6 +93,7 @@ async def test_a_node_with_another_secret_is_refused_by_name_on_every_plane_and_
         calls: list[Callable[[], Awaitable[object]]] = [
             lambda: n1.peers.introduce(n2.address, raft_pb2.IntroduceRequest(name="n1"), 30),
             lambda: n1.peers.join(n2.address, raft_pb2.JoinRequest(name="n1"), 30),
+            lambda: n1.peers.inspect("n2", "activity", 30),
         ]
         for call in calls:
             with pytest.raises(grpc.aio.AioRpcError, match=text) as caught:

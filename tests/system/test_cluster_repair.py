@@ -148,6 +148,11 @@ def test_a_state_that_has_diverged_is_shown_and_a_new_copy_heals_it(tmp_path: Pa
             cluster.ctl("status", at=leader)
         cluster.until(lambda: leader.has_said("state_diverged", peer=wrong.name), "the leader to say so")
         cluster.until(lambda: wrong.has_said("state_diverged", peer=leader.name), "the wrong one to say so too")
+        named = f"The data of {wrong.name} differs"
+        cluster.until(
+            lambda: [alarm.title for alarm in wrong.status().verdict.alarms if alarm.kind == "diverged"] == [named],
+            "the wrong one to blame itself alone",
+        )
         # What the operators' guide says: stop it, move its directory away, start it.
         wrong.stop()
         wrong.data_dir.rename(tmp_path / "kept")

@@ -11,11 +11,11 @@ groups:
           description: No node of {{ $labels.job }} knows a leader, so nobody is served. Is a majority of the nodes running, and can they reach each other?
           runbook: "#the-majority-is-lost"
       - alert: RedanQuorumAtRisk
-        # On the leader: itself and the voters it hears from, against the smallest majority. Learners make it optimistic.
+        # The second way to count is for nodes of an earlier version: the leader and those it hears, less the majority.
         expr: >-
-          (1 + sum by (namespace, job) (redan_raft_peer_active))
-          <= floor(max by (namespace, job) (redan_raft_voters) / 2) + 1
-          and max by (namespace, job) (redan_raft_voters) > 1
+          (max by (namespace, job) (redan_cluster_may_fail)
+          or sum by (namespace, job) (redan_raft_peer_active) - floor(max by (namespace, job) (redan_raft_voters) / 2))
+          <= 0 and max by (namespace, job) (redan_raft_voters) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -108,10 +108,50 @@ groups:
           description: maxclients is reached, or the limit of open files; or protected mode refuses callers.
           runbook: "#it-is-slow"
       - alert: RedanCertificateEnds
-        expr: min by (namespace, job, pod) ((redan_tls_certificate_end_seconds > 0) - time()) < 14 * 86400
+        expr: min by (namespace, job, pod) ((redan_tls_certificate_end_seconds > 0) - time()) < 30 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
           summary: The certificate of {{ $labels.pod }} for clients ends soon
           description: It is valid for {{ $value | humanizeDuration }}. Files that are replaced are taken without a restart.
           runbook: "#a-certificate-ends"
+      - alert: RedanPeerCertificateEnds
+        expr: min by (namespace, job, pod) ((redan_peer_tls_certificate_end_seconds > 0) - time()) < 30 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The certificate of {{ $labels.pod }} for other nodes ends soon
+          description: It is valid for {{ $value | humanizeDuration }}. After that, the nodes cannot connect to each other again.
+          runbook: "#a-certificate-ends"
+      - alert: RedanMemberDown
+        expr: min by (namespace, job, peer) (redan_member_silent_seconds) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The node {{ $labels.peer }} does not answer
+          description: No other node of {{ $labels.job }} has heard from it for {{ $value | humanizeDuration }}.
+          runbook: "#one-node-is-down"
+      - alert: RedanDiskNearlyFull
+        expr: min by (namespace, job, pod) (redan_disk_free_bytes < 2 * redan_disk_needed_bytes)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of {{ $labels.pod }} is nearly full
+          description: Only {{ $value | humanize1024 }}B are free. A full disk stops the node.
+          runbook: "#disk-full"
+      - alert: RedanSlow
+        expr: max by (namespace, job) (redan_alarms{alarm="slow"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} is slow
+          description: The console and `redan ctl status` of {{ $labels.job }} name the likely cause.
+          runbook: "#it-is-slow"
+      - alert: RedanBackupOld
+        expr: max by (namespace, job) (redan_alarms{alarm="backup_old"}) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Redan in {{ $labels.namespace }} has no recent backup
+          description: The last backup of {{ $labels.job }} is more than 26 hours old.
+          runbook: "#the-last-backup-is-old"

@@ -1,0 +1,82 @@
+"""A cluster with TLS: callers by TLS are sent to TLS ports, and certificates that end are told of."""
+
+import shutil
+import time
+
+import grpc
+import pytest
+import redis
+
+from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
+from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.system.test_vitals import alarms_of, metrics_of
+
+pytestmark = pytest.mark.skipif(OPENSSL is None, reason="needs openssl")
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("tls")
+    pems = certificate(folder, "node", authority(folder, "ca"), days=29)
+    options = [
+        *("--resp-tls-addr", "127.0.0.1:0", "--grpc-tls-addr", "127.0.0.1:0", "--election-timeout-ms", "1500"),
+        *("--tls-cert", pems.certificate, "--tls-key", pems.key, "--tls-auth-clients", "no"),
+        *("--peer-tls-cert", pems.certificate, "--peer-tls-key", pems.key, "--peer-tls-ca", pems.authority),
+    ]
+    with ClusterProcesses(folder, 3, *map(str, options)) as running:
+        running.until(
+            lambda: all(one.grpc_address for node in running.running() for one in node.status().members), "all to meet"
+        )
+        yield running
+
+
+def ports_of(cluster, plane):
+    return [node.addresses[plane][1] for node in cluster.running()]
+
+
+@pytest.mark.parametrize("plane", ["resp", "resp_tls"])
+def test_a_redis_client_is_told_the_ports_of_its_own_kind(cluster, plane):
+    host, port = cluster.followers()[0].addresses[plane]
+    tls = {"ssl": True, "ssl_ca_certs": str(cluster.folder / "ca.pem")} if plane == "resp_tls" else {}
+    with redis.Redis(host, port, protocol=3, **tls) as client:
+        [slots], [shard], nodes = (client.execute_command("CLUSTER", name) for name in ("SLOTS", "SHARDS", "NODES"))
+    assert {member[1] for member in slots[2:]} == set(ports_of(cluster, plane))
+    assert all(f":{port}@".encode() in nodes for port in ports_of(cluster, plane))
+    both = set(zip(ports_of(cluster, "resp"), ports_of(cluster, "resp_tls"), strict=True))
+    assert {(member[b"port"], member[b"tls-port"]) for member in shard[b"nodes"]} == both
+    with redis.RedisCluster(host, port, **tls) as client:
+        assert client.set("key", plane)
+
+
+@pytest.mark.parametrize("kind", ["", "_tls"])
+def test_a_grpc_client_is_told_the_ports_of_its_own_kind(cluster, kind):
+    node = cluster.followers()[0]
+    target = "{}:{}".format(*node.addresses[f"grpc{kind}"])
+    trusted = grpc.ssl_channel_credentials((cluster.folder / "ca.pem").read_bytes())
+    with grpc.secure_channel(target, trusted) if kind else grpc.insecure_channel(target) as channel:
+        stub = cluster_pb2_grpc.ClusterServiceStub(channel)
+        answers = stub.Status(cluster_pb2.StatusRequest()), stub.ListMembers(cluster_pb2.ListMembersRequest())
+        with pytest.raises(grpc.RpcError) as refused:
+            stub.TransferLeadership(cluster_pb2.TransferLeadershipRequest())
+    assert refused.value.details().endswith("at {}:{}".format(*cluster.leader().addresses[f"grpc{kind}"]))
+    for answer in answers:
+        assert (answer.header.node, answer.header.cluster_id) == (node.name, answers[0].cluster_id)
+        for plane in ("resp", "grpc"):
+            told = [getattr(member, f"{plane}_address") for member in answer.members]
+            assert told == [f"127.0.0.1:{port}" for port in ports_of(cluster, plane + kind)]
+
+
+def test_certificates_that_end_raise_alarms_until_their_files_are_replaced(cluster):
+    node = cluster["n1"]
+    assert alarms_of(node, "peer_certificate", 3)[2]["title"] == "The certificate of n3 for peers ends in 28 days"
+    alarms_of(node, "client_certificate", 3)
+    logged = {(line["purpose"], line["days"]) for line in node.wait_for_events("certificate_ends", 2)}
+    assert logged == {("clients", 28), ("peers", 28)}
+    renewed = certificate(cluster.folder, "renewed", cluster.folder / "ca.pem", days=90)
+    shutil.move(renewed.key, cluster.folder / "node.key")
+    shutil.move(renewed.certificate, cluster.folder / "node.crt")
+    alarms_of(node, "peer_certificate", 0)
+    alarms_of(node, "client_certificate", 0)
+    for name in ("redan_tls_certificate_end_seconds", "redan_peer_tls_certificate_end_seconds"):
+        assert (metrics_of(node)[name] - time.time()) // 86_400 == 89

@@ -1,0 +1,203 @@
+"""What real nodes know of their cluster: under traffic, when members are killed, and beside a released version."""
+
+import json
+import shlex
+import shutil
+import subprocess
+import time
+import urllib.request
+
+import grpc
+import pytest
+import redis
+
+from kvservice.cli.program import run_command
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.released.releases import RELEASES
+from tests.released.test_upgrade import Program, check_out
+
+
+def fetched(node, path):
+    host, port = node.addresses["admin"]
+    with urllib.request.urlopen(f"http://{host}:{port}{path}", timeout=TIMEOUT_S) as answer:
+        return answer.read().decode()
+
+
+def asked(node, what):
+    return json.loads(fetched(node, f"/v1/{what}"))
+
+
+def answer_when(node, what, condition):
+    """Return the first answer that meets a condition."""
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition(answer := asked(node, what)):
+        assert time.monotonic() < deadline, answer
+        time.sleep(0.1)
+    return answer
+
+
+def alarms_of(node, kind, count=1):
+    """Return the alarms of a kind, once there are so many."""
+
+    def of_kind(state):
+        return [alarm for alarm in state["alarms"] if alarm["kind"] == kind]
+
+    return of_kind(answer_when(node, "cluster", lambda state: len(of_kind(state)) == count))
+
+
+def metrics_of(node):
+    lines = [line.rpartition(" ") for line in fetched(node, "/metrics").splitlines() if not line.startswith("#")]
+    return {name: float(value) for name, _, value in lines}
+
+
+def knows_all(state):
+    return all(one["disk_free_bytes"] and one["lag"] == 0 and not one["not_ready"] for one in state["members"])
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ClusterProcesses(tmp_path_factory.mktemp("vitals"), 3, "--election-timeout-ms", "1500") as running:
+        for node in running.running():
+            answer_when(node, "cluster", knows_all)
+        yield running
+
+
+def commands_in(history):
+    return tuple(round(history["series"][name][-1] * history["step_s"]) for name in ("reads", "writes"))
+
+
+def test_every_node_counts_each_command_of_the_cluster_once(cluster):
+    for node in cluster.running():
+        answer_when(node, "history", lambda history: commands_in(history) == (0, 0))
+    for node in cluster.running():
+        client = node.client()
+        for _ in range(10):
+            client.set("key", "1"), client.get("key"), client.get("key"), client.ping()
+        client.pipeline(transaction=True).incr("key").get("key").execute()
+        with grpc.insecure_channel(node.grpc_endpoint) as channel:
+            stub = kv_pb2_grpc.KVServiceStub(channel)
+            stub.Set(kv_pb2.SetRequest(key=b"key", value=b"1"))
+            stub.Set(kv_pb2.SetRequest(key=b"key", value=b"1", request_id=node.name))
+            stub.Get(kv_pb2.GetRequest(key=b"key"))
+    # The next report of every node has its commands, and shows by this change that it has arrived.
+    cluster.ctl("transfer")
+    term = cluster.leader().status().term
+    for node in cluster.running():
+        answer_when(node, "cluster", lambda state: all(one["term"] == term for one in state["members"]))
+        history = asked(node, "history")
+        assert commands_in(history) == (3 * 22, 3 * 13)
+        assert 0 < history["series"]["p50_ms"][-1] <= history["series"]["p99_ms"][-1]
+
+
+def test_a_follower_knows_every_member_and_its_disk(cluster):
+    node = cluster.followers()[0]
+    state = answer_when(node, "cluster", knows_all)
+    assert (state["may_fail"], state["leader"]) == (1, cluster.leader().name)
+    assert {one["version"] for one in state["members"]} == {node.status().version}
+    assert {one["disk_bytes"] for one in state["members"]} == {shutil.disk_usage(node.data_dir).total}
+    assert metrics_of(node)["redan_cluster_may_fail"] == node.status().verdict.may_fail == 1
+
+
+def test_activity_has_the_rows_of_all_nodes_and_the_open_answers_none_of_them(cluster):
+    clients = {node.name: node.client() for node in cluster.running()}
+    for name, client in clients.items():
+        client.client_setname(f"private-{name}")
+        client.config_set("slowlog-log-slower-than", 0)
+        client.echo(b"private\x1b\xff")
+        client.config_set("slowlog-log-slower-than", 10_000)
+    activity = answer_when(cluster["n2"], "activity", lambda answer: not answer["not_asked"])
+    named = {(name, f"private-{name}") for name in clients}
+    assert {(row["node"], row["name"]) for row in activity["clients"]} >= named
+    assert {
+        (row["node"], row["client"]) for row in activity["slow"] if row["command"] == r"ECHO private\x1b\xff"
+    } == named
+    opened = "".join(fetched(cluster["n2"], path) for path in ("/v1/cluster", "/v1/history", "/metrics"))
+    assert "private" not in opened
+    assert str(cluster.folder) not in opened
+
+
+def test_snapshots_of_other_nodes_are_listed(cluster):
+    [taken] = cluster.ctl("snapshot", at=cluster["n3"])
+    [row] = answer_when(cluster["n1"], "snapshots", lambda answer: not answer["not_asked"])["snapshots"]
+    assert (row["node"], row["entry"], row["bytes"]) == ("n3", taken["last_index"], taken["bytes"])
+
+
+@pytest.mark.skipif(shutil.which("redis-cli") is None, reason="needs redis-cli")
+def test_the_command_of_the_memory_alarm_ends_it(cluster):
+    client, node = cluster.leader().client(), cluster.followers()[0]
+    client.set("large", b"x" * 3_000_000)
+    client.config_set("maxmemory", "2mb")
+    with pytest.raises(redis.OutOfMemoryError):
+        client.set("more", "1")
+    answer_when(node, "cluster", lambda state: state["headline"] == "Memory is full: writes are refused")
+    subprocess.run(shlex.split(alarms_of(node, "memory")[0]["commands"][0]), check=True, timeout=TIMEOUT_S)
+    alarms_of(node, "memory", 0)
+    assert client.set("more", "1")
+
+
+def test_a_disk_without_room_and_long_commands_are_named(tmp_path):
+    with NodeProcess(
+        tmp_path, "--name", "n1", "--snapshot-every-bytes", "1000000gb", "--enable-debug-command", "local"
+    ) as node:
+        assert alarms_of(node, "disk")[0]["title"] == "The disk of n1 is nearly full"
+        client = node.client()
+        client.get("key")
+        client.execute_command("DEBUG", "SLEEP", 1)
+        answer_when(node, "cluster", lambda state: state["speed"].endswith("Long commands hold up n1."))
+
+
+def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, capsys):
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        leader = cluster.leader()
+        node, other = (each for each in cluster.running() if each is not leader)
+        answer_when(node, "cluster", knows_all)
+        leader.kill()
+        [alarm] = alarms_of(node, "member_down")
+        state = answer_when(node, "cluster", lambda state: state["headline"] == f"Serving without {leader.name}")
+        assert (alarm["node"], state["may_fail"]) == (leader.name, 0)
+        assert alarm["since"] <= state["time"] - 8
+        assert any(event["text"].startswith(f"{leader.name} stopped answering") for event in state["events"])
+        assert metrics_of(node)[f'redan_member_silent_seconds{{peer="{leader.name}"}}'] >= 7
+        answer_when(node, "activity", lambda activity: activity["not_asked"] == [leader.name])
+
+        other.kill()
+        [alarm] = alarms_of(node, "no_majority")
+        assert metrics_of(node)['redan_alarms{alarm="no_majority"}'] == 1
+        assert run_command(["ctl", "status", "--endpoint", node.grpc_endpoint]) == 1
+        printed = capsys.readouterr().out
+        assert "Not serving. No majority: 1 of 3 can vote, 2 are needed." in printed
+        assert alarm["text"] in printed
+
+        # A node that starts without a majority knows it too.
+        node.kill()
+        node.launch()
+        node.wait_for_events("data_directory_opened")
+        node.read_addresses()
+        alarms_of(node, "no_majority")
+
+        leader.launch()
+        other.launch()
+        answer_when(node, "cluster", lambda state: knows_all(state) and state["headline"] == "Healthy")
+        assert "no_majority" in {line["alarm"] for line in node.wait_for_events("alarm_ended")}
+
+
+def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path, monkeypatch):
+    monkeypatch.delenv("REDAN_COMPILED", raising=False)
+    old = Program(tmp_path / "old", check_out(RELEASES[0], tmp_path / "old"))
+    cluster = ClusterProcesses(tmp_path, 3)
+    node = cluster["n1"]
+    old.is_run_by(cluster["n2"])
+    old.is_run_by(cluster["n3"])
+    with cluster:
+        if cluster.leader().name != "n2":
+            cluster.ctl("transfer", "n2")
+        # Long enough for an idle member to be missed, if it said nothing.
+        until = time.time() + 4
+        state = answer_when(node, "cluster", lambda state: state["time"] > until and state["state"] == "well")
+        assert [(one["up"], one["version"]) for one in state["members"][1:]] == [(True, None)] * 2
+        assert asked(node, "activity")["not_asked"] == ["n2", "n3"]
+        assert cluster.ctl("status", at=cluster["n2"])["verdict"]["may_fail"] == 1
+        cluster["n3"].kill()
+        answer_when(node, "cluster", lambda state: state["headline"] == "Serving without n3")
