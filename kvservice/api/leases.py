@@ -18,6 +18,8 @@ from kvservice.api.once import once
 from kvservice.api.scan import cursor_in, token_at
 from kvservice.api.status import InvalidField
 from kvservice.commands.leases import GET, GRANT, KEEP, LIST, REVOKE
+from kvservice.errors import LeaseNotFound
+from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
@@ -46,6 +48,22 @@ class LeaseCalls:
         """Run a write, once for its request id, that answers a number."""
         return integer_of(await self._edge.one(context, 0, once(self._edge.service.table, args, request_id)))
 
+    async def _check_keys(self, context: CallContext, lease_id: int, name: bytes, *arguments: bytes) -> None:
+        """Raise NoPermission unless the caller may run a command on every key of a lease, as in etcd."""
+        service = self._edge.service
+        with self._edge.session(context) as session:
+            if (forbids := session.forbids) is None:
+                return
+            session.forbids = None  # the node asks for the keys, and the caller does not see them
+            session.read_as(kv_pb2.READ_MODE_LINEARIZABLE)
+            [reply] = await session.run([[GET, lease_number(lease_id), b"1"]])
+        # The call itself tells of a lease that is gone: with a request id it may have its first answer.
+        if isinstance(reply, ErrorReply) and reply.cause.reason == LeaseNotFound.reason:
+            return
+        for _database, key in list_of(reply)[2]:
+            if (error := forbids(service.table.by_name[name], [name, key, *arguments])) is not None:
+                raise error
+
     async def grant(self, request: kv_pb2.LeaseGrantRequest, context: CallContext) -> kv_pb2.LeaseGrantResponse:
         """REDAN.LEASE.GRANT."""
         if not request.HasField("ttl"):
@@ -60,16 +78,20 @@ class LeaseCalls:
         self, request: kv_pb2.LeaseKeepAliveRequest, context: CallContext
     ) -> kv_pb2.LeaseKeepAliveResponse:
         """REDAN.LEASE.KEEP."""
+        await self._check_keys(context, request.lease_id, b"SET", b"")
         milliseconds = await self._write(context, "", [KEEP, lease_number(request.lease_id)])
         return kv_pb2.LeaseKeepAliveResponse(header=self._edge.header(), ttl=duration_of(milliseconds))
 
     async def revoke(self, request: kv_pb2.LeaseRevokeRequest, context: CallContext) -> kv_pb2.LeaseRevokeResponse:
         """REDAN.LEASE.REVOKE."""
+        await self._check_keys(context, request.lease_id, b"SET", b"")
         deleted = await self._write(context, request.request_id, [REVOKE, lease_number(request.lease_id)])
         return kv_pb2.LeaseRevokeResponse(header=self._edge.header(), deleted=deleted)
 
     async def get(self, request: kv_pb2.LeaseGetRequest, context: CallContext) -> kv_pb2.LeaseGetResponse:
         """REDAN.LEASE.GET."""
+        if request.with_attached:
+            await self._check_keys(context, request.lease_id, b"GET")
         args = [GET, lease_number(request.lease_id), b"%d" % request.with_attached]
         remaining_ms, milliseconds, keys, locks = list_of(await self._edge.one(context, 0, args, request.read_mode))
         self._edge.check_size([keys, locks])

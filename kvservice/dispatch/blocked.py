@@ -86,6 +86,7 @@ class Blocked:
         table.on_refuse = self._refused
         table.on_due = self._arm
         table.on_taken = self._look_again
+        service.this_node.rights.on_change.append(self._rights_changed)
 
     def wait(self, session: Session, row: Command, args: Args) -> Pending:
         """Run a blocking command of a client; the reply comes when there is something for it, or its time is over."""
@@ -115,6 +116,18 @@ class Blocked:
         command = [UNWAIT, b"ERROR" if by_error else b"TIMEOUT", self._by_session[session].name]
         self._service.ask(0, [command], lambda replies: ended.resolve(replies[0]))
         return ended
+
+    def _rights_changed(self) -> None:
+        # Not at once: an entry is being applied.
+        if self._by_session:
+            self._service.after(0, self._refuse_forbidden)
+
+    def _refuse_forbidden(self) -> None:
+        """End the waits of clients that have lost the right to what they wait for."""
+        for session, client in [*self._by_session.items()]:
+            if session.forbids is not None and (error := session.forbids(client.row, client.args)) is not None:
+                self.left(session)
+                client.pending.resolve(ErrorReply(error))
 
     # -- asking -------------------------------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvservice.commands.transactions import composed, encoded
 from kvservice.dispatch.admission import ANSWERED, QUEUED_BYTES_MAX, answered, ping_of_subscriber
+from kvservice.dispatch.inner_caller import InnerCaller
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import OutcomeUnknownError, RedanError, RequestError, TransactionAborted
 from kvservice.protocol.encoding import encode_command
@@ -173,6 +174,9 @@ class Transactions:
         transaction = session.transaction
         if transaction is None:
             return row, args, error or RequestError("EXEC without MULTI")
+        if error is None and session.forbids is not None:
+            # Rights may have changed since the commands were queued.
+            error = next(filter(None, map(session.forbids, transaction.rows, transaction.commands)), None)
         if error is not None or transaction.is_spoilt:
             self.end(session)
             return row, args, TransactionAborted() if error is None else _because(error)
@@ -225,7 +229,11 @@ class MixedTransaction:
                 rows.append(row)
                 commands.append(args)
         if watch or any(row.is_data for row in rows):
-            self._service.ask(session.db, [composed(watch, rows, commands)], self._came)
+            caller = InnerCaller(self._service, session.db, self._came)
+            # Scripts are checked as they run, by the rights of their caller.
+            caller.user, caller.forbids = session.user, session.forbids
+            caller.look_at_state()
+            caller.ask([composed(watch, rows, commands)])
         else:
             self._came([[OK] * len(rows)])
         return self._pending

@@ -10,7 +10,7 @@ Reference: redis/src/acl.c, ACLSelectorCheckCmd and getAclErrorMessage.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -72,16 +72,21 @@ class Denial(NamedTuple):
         return NoPermission(self.text(user, is_open=False))
 
 
-def denial(user: User, table: CommandTable, row: Command, args: Args) -> Denial | None:
-    """Return what a user may not do of a command, or None."""
+def unwrapped(table: CommandTable, row: Command, args: Args) -> Iterator[tuple[Command, Args]]:
+    """Yield the commands inside a transaction or behind a request id; any other command as it is."""
     if row.inside is not None:
         compared = compared_reads(args) if row.name.startswith(TXN) else []
-        commands: list[Args] = [*compared, *row.inside(args)]
-        denials = (denial(user, table, table.row_for(command), command) for command in commands)
-        return next(filter(None, denials), None)
-    if row.name.startswith(ONCE) and len(args) > COMMAND_AT:
+        for command in (*compared, *row.inside(args)):
+            yield from unwrapped(table, table.row_for(command), command)
+    elif row.name.startswith(ONCE) and len(args) > COMMAND_AT:
         command = args[COMMAND_AT:]
-        return denial(user, table, table.row_for(command), command)
+        yield from unwrapped(table, table.row_for(command), command)
+    else:
+        yield row, args
+
+
+def denial(user: User, table: CommandTable, row: Command, args: Args) -> Denial | None:
+    """Return what a user may not do of a command that is unwrapped, or None."""
     if "no_auth" in row.flags:
         return None
     if table.is_internal(row.name.upper().encode()):

@@ -21,7 +21,7 @@ from kvservice.errors import RedanError
 from kvservice.keyspace.subscriptions import PATTERN
 from kvservice.keyspace.users import Rules, UserTable, fingerprint
 from kvservice.node_commands.access_log import AUTH, AccessLog
-from kvservice.node_commands.acl_access import channels_lost, denial, sort_refusal
+from kvservice.node_commands.acl_access import channels_lost, denial, sort_refusal, unwrapped
 from kvservice.node_commands.acl_rules import User, digest_of
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Pending
@@ -85,7 +85,8 @@ class Rights:
         self.expected = b""
         """Fingerprint of ``rules`` while they come from a file that the cluster has not taken yet."""
         self.file: UserFile | None = None
-        self.on_change: Callable[[], None] = lambda: None
+        self.on_change: list[Callable[[], None]] = []
+        """Told when sessions have other rules."""
         self.has_caught_up: Callable[[], bool] = lambda: True
         """Tells whether the node has been level with its leader since it started."""
         users.on_use = self._table_changed
@@ -94,7 +95,8 @@ class Rights:
         """Judge callers by these users, until the table has a revision as high."""
         self.rules, self.revision, self.expected = dict(rules), revision, b""
         self._look_again()
-        self.on_change()
+        for listener in self.on_change:
+            listener()
 
     def expect(self, rules: Rules) -> None:
         """Judge callers by the users of a file, until the cluster has loaded them."""
@@ -219,7 +221,8 @@ class Rights:
             self._limit(session)
             session.rights_changed()
             if user is None or self.came_too_early(session):
-                session.close()
+                # Who waits for a key would stay for ever; who has removed the own user gets the reply.
+                session.close(after_replies=session.last_command.startswith("acl|"))
                 continue
             names = [(name[1:], name[:1] == PATTERN) for name in session.names_heard]
             if session.forbids is not None and names and channels_lost(user, names):
@@ -245,9 +248,13 @@ class Rights:
         is_noted: bool = True,
     ) -> RedanError | None:
         """Return why a user may not run a command, or None; what is refused is noted."""
-        found = denial(user, self._table, row, args)
-        if found is None:
-            return sort_refusal(user, row, args) if row.name in SORTS else None
+        for its_row, command in unwrapped(self._table, row, args):
+            if (found := denial(user, self._table, its_row, command)) is not None:
+                break
+            if its_row.name in SORTS and (refusal := sort_refusal(user, its_row, command)) is not None:
+                return refusal
+        else:
+            return None
         if not is_noted:
             return found.error(session.user)
         context = "lua" if in_script else "multi" if session.transaction is not None else "toplevel"

@@ -72,7 +72,7 @@ class UserFiles:
         self._at_start: Rules | None = None
         """The users of an aclfile that changed while the node was stopped."""
         rights.use(self._kept.rules, self._kept.revision)
-        rights.on_change = self._changed.set
+        rights.on_change.append(self._changed.set)
         rights.has_caught_up = self._is_caught_up
         if self._aclfile is not None:
             rights.file = self

@@ -79,11 +79,11 @@ def test_text_of_callers_does_not_act_on_a_terminal_or_break_a_format(tmp_path, 
         with node.connect() as peer:
             script = b"redis.log(redis.LOG_WARNING, ARGV[1]) return redis.error_reply(ARGV[1])"
             commands = [[b"SET", nasty, nasty], [nasty], [b"AUTH", nasty, nasty], [b"ACL", b"SETUSER", nasty]]
-            Connection(peer).send([*commands, [b"EVAL", script, b"0", nasty + b" \nforged line"]])
+            Connection(peer).send([*commands, [b"EVAL", script, b"0", nasty + b"\xff \nforged line"]])
             peer.sendall(b"*1\r\n\x1b\r\n")
             peer.recv(100)
         metrics = fetch(addresses["admin"], "/metrics")[1]
-        keys = node.redan("ctl", "range", "--prefix", "", "--endpoint", "{}:{}".format(*addresses["grpc"]))[1]
+        keys = node.redan("ctl", "range", "--endpoint", "{}:{}".format(*addresses["grpc"]))[1]
         assert node.stop() == 0
     finally:
         node.kill()

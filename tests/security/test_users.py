@@ -15,6 +15,7 @@ from kvservice.node_commands.registry import TABLE
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess
+from tests.kvservice.commands.strategies import ARGUMENTS, pool_of
 from tests.security.doors import channel_of
 
 RULES = [
@@ -172,5 +173,29 @@ def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Conn
             by_http = web.post(url, json={"command": [word.decode() for word in command]}, timeout=60)
             if "NOPERM" not in by_grpc or (by_http.status_code, by_http.json()["error"]["code"]) != (403, "NOPERM"):
                 others[row.name] = by_grpc, by_http.text
-                print(row.name, others[row.name])
-    assert others == {}
+    # SUBSCRIBE, SELECT and their like are refused to every user here.
+    assert {name: texts for name, texts in others.items() if not all(" a connection" in text for text in texts)} == {}
+    assert not any(TABLE.named(name.encode()).is_write for name in others)
+
+
+@pytest.mark.skipif(REDIS_SERVER is None, reason="redis-server is not installed")
+@pytest.mark.parametrize("patterns", [b"%R~*", b"%W~*", b"~a %R~b", b"~b %W~a"])
+def test_every_command_needs_the_access_to_its_keys_that_it_needs_in_redis(ours: Connection, patterns: bytes) -> None:
+    rule = b"ACL SETUSER some reset on nopass &* +@all " + patterns
+    calls = [list(call) for name in ARGUMENTS for call in pool_of(name)[:40]]
+    # Redis does not match the empty key with *, and 7.0 forgets the key of a PFMERGE without sources.
+    calls = [call for call in calls if b"" not in call and (call[0].upper(), len(call)) != (b"PFMERGE", 2)]
+    with Oracle() as redis:
+        # Where the keys of a malformed command are is anybody's guess.
+        calls = [
+            call
+            for call in calls
+            if not redis.send([[b"MULTI"], call, [b"EXEC"]])[-1].startswith((b"-", b"*1\r\n-ERR"))
+        ]
+        questions = [rule.split(), *([b"ACL", b"DRYRUN", b"some", *call] for call in calls)]
+        answers = [
+            (question[3:], decision(ours.send([question])[0]), decision(redis.send([question])[0]))
+            for question in questions
+        ]
+    assert {each[0][0].upper(): each for each in answers if each[1] != each[2]} == {}
+    assert {each[1] for each in answers} == {"yes", "key"}

@@ -1,0 +1,114 @@
+"""A user with a few keys reaches no others, whatever a command is wrapped in, on a leader and on a follower."""
+
+from __future__ import annotations
+
+import shlex
+from base64 import b64encode
+
+import grpc
+import pytest
+
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.oracle import Connection
+from tests.harness.process import TIMEOUT_S
+from tests.security.doors import channel_of, until
+
+READ = "\"return redis.call('GET', 'other:1')\""
+LIBRARY = "#!lua name=reads\nredis.register_function('read', function() return redis.call('GET', 'other:1') end)"
+AS_ANN = [("authorization", "Basic " + b64encode(b"ann:word").decode())]
+
+
+def say(connection, text):
+    return connection.send([[word.encode() for word in shlex.split(line)] for line in text.split(";")])
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ClusterProcesses(tmp_path_factory.mktemp("cluster"), 2, "--election-timeout-ms", "2000") as cluster:
+        with cluster.leader().client() as client:
+            client.set("other:1", "hidden")
+            client.rpush("own:list", 1)
+            client.function_load(LIBRARY)
+        yield cluster
+
+
+@pytest.fixture(params=["leader", "follower"])
+def node(cluster, request):
+    return cluster.leader() if request.param == "leader" else cluster.followers()[0]
+
+
+@pytest.fixture
+def admin(node):
+    with node.connect() as peer:
+        admin = Connection(peer)
+        assert say(admin, "ACL SETUSER ann reset on >word ~own:* +@all -@admin") == [b"+OK\r\n"]
+        yield admin
+
+
+@pytest.fixture
+def ann_socket(node, admin):
+    with node.connect() as peer:
+        yield peer
+
+
+@pytest.fixture
+def ann(ann_socket):
+    ann = Connection(ann_socket)
+    assert say(ann, "AUTH ann word") == [b"+OK\r\n"]
+    return ann
+
+
+@pytest.fixture
+def stub(node, admin):
+    with channel_of(node.addresses["grpc"]) as channel:
+        yield kv_pb2_grpc.KVServiceStub(channel)
+
+
+@pytest.mark.parametrize("around", ["{}", "MULTI;{};EXEC", "MULTI;CLIENT ID;{};EXEC", "MULTI;SELECT 0;{};EXEC"])
+@pytest.mark.parametrize(
+    "command", [f"EVAL {READ} 0", f"EVAL_RO {READ} 1 own:1", "FCALL read 0", "SORT own:list GET other:*"]
+)
+def test_no_script_or_transaction_reads_the_keys_of_others(admin, ann, around, command):
+    assert b"hidden" in say(admin, around.format(command))[-1]
+    replies = b"".join(say(ann, around.format(command)))
+    assert b"hidden" not in replies
+    assert b"ACL" in replies
+
+
+@pytest.mark.parametrize("command", [f"EVAL {READ} 0", "SORT own:list GET other:*"])
+def test_no_request_id_reads_the_keys_of_others(stub, node, command):
+    request = kv_pb2.ExecuteRequest(args=map(str.encode, shlex.split(command)), request_id=node.name + command[:4])
+    with pytest.raises(grpc.RpcError, match="ACL"):
+        stub.Execute(request, TIMEOUT_S, AS_ANN)
+
+
+@pytest.mark.parametrize("command", ["GET own:1", "CLIENT ID"])
+def test_a_right_that_is_lost_between_multi_and_exec_is_missed(admin, ann, command):
+    assert say(ann, f"MULTI;{command}")[-1] == b"+QUEUED\r\n"
+    say(admin, "ACL SETUSER ann -get -client")
+    assert b"NOPERM" in say(ann, "EXEC")[0]
+
+
+@pytest.mark.parametrize(("change", "told"), [("SETUSER ann resetkeys", b"-NOPERM"), ("DELUSER ann", b"")])
+def test_a_client_that_waits_takes_nothing_once_it_has_lost_the_right(admin, ann, ann_socket, change, told):
+    ann_socket.sendall(b"BLPOP own:queue 0\r\n")
+    until(lambda: b"blocked_clients:1" in say(admin, "INFO clients")[0])
+    say(admin, f"ACL {change}")
+    ann_socket.settimeout(20)
+    assert ann_socket.recv(7) == told
+    assert say(admin, "RPUSH own:queue job;BLPOP own:queue 20")[-1].endswith(b"job\r\n")
+
+
+def test_a_lease_gives_no_way_to_the_keys_of_others(stub):
+    def calls_about(key):
+        lease = stub.LeaseGrant(kv_pb2.LeaseGrantRequest(ttl={"seconds": 600}), TIMEOUT_S).lease_id
+        stub.Set(kv_pb2.SetRequest(key=key, value=b"v", lease_id=lease), TIMEOUT_S)
+        return [
+            (stub.LeaseGet, kv_pb2.LeaseGetRequest(lease_id=lease, with_attached=True)),
+            (stub.LeaseKeepAlive, kv_pb2.LeaseKeepAliveRequest(lease_id=lease)),
+            (stub.LeaseRevoke, kv_pb2.LeaseRevokeRequest(lease_id=lease)),
+        ]
+
+    for key, code in ((b"own:leased", grpc.StatusCode.OK), (b"other:leased", grpc.StatusCode.PERMISSION_DENIED)):
+        assert [call.future(request, TIMEOUT_S, AS_ANN).code() for call, request in calls_about(key)] == [code] * 3
