@@ -11,6 +11,7 @@ BENCH_ARGS ?=
 # Tests run side by side in so many processes. Each begins with a part that hangs together, and helps the others later.
 JOBS ?= 2
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
+TOOLS = chart-tools user-tools http2-tools console-tools s3-tools
 CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,interactions.py membership.py progress.py quorum.py raft.py raft_random.py thesis.py)
 # So many failovers of clusters of real processes, and kills of a node alone, the nightly run goes through.
@@ -25,7 +26,7 @@ HOURS ?= 0.1
 
 # What can differ between the compiled modules and Python is tested with both. Tests of persistence see to it themselves.
 TESTS_OF_BOTH = $(addprefix tests/kvservice/,api commands dispatch gateway keyspace snapshots) \
-	tests/simulation/test_seeds.py::test_nothing_goes_wrong_whatever_fails \
+	tests/security/test_tls.py tests/simulation/test_seeds.py::test_nothing_goes_wrong_whatever_fails \
 	$(patsubst %,tests/system/test_%.py,any_node_serves conversations durability hostile server_plane)
 
 export PYTHON
@@ -54,7 +55,7 @@ run: program ## Serve on the default ports, with the data in ./data
 
 .PHONY: test
 test: install ## All checks and the whole test suite; what CI runs
-	$(MAKE) --jobs=$(JOBS) --output-sync check chart-tools user-tools http2-tools image
+	$(MAKE) --jobs=$(JOBS) --output-sync check $(TOOLS) image
 	$(MAKE) core-coverage test-clients
 	$(MAKE) pytest SUITE_ARGS="$(addprefix --ignore=,$(CORE_TESTS))"
 	$(MAKE) pytest-python
@@ -125,6 +126,18 @@ user-tools: install ## Put packages that users' programs are made of, such as Dj
 http2-tools: ## Build h2spec into build/http2-tools, at a pinned version
 	@.ci/install_http2_tools
 
+.PHONY: console-tools
+console-tools: install ## Put Chromium, Playwright, axe-core and schemathesis in place
+	@.ci/install_console_tools
+
+.PHONY: s3-tools
+s3-tools: install ## Put an S3 server into build/s3-tools, at a pinned version
+	@.ci/install_s3_tools
+
+.PHONY: test-console
+test-console: install console-tools ## The HTTP API, and the console in headless Chromium; screenshots go to build/console
+	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/web $(PYTEST_ARGS)
+
 .PHONY: test-ecosystem
 test-ecosystem: install user-tools ## Packages that users' programs are made of, through the death of a leader
 	$(BIN)/python -m pytest -s -rs tests/system/test_packages.py $(PYTEST_ARGS)
@@ -149,7 +162,7 @@ test-image: install chart-tools image ## Run the image with runc as Docker, the 
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
 .PHONY: pytest
-pytest: install chart-tools user-tools http2-tools ## The test suite alone; PYTEST_ARGS="-k name" narrows it
+pytest: install $(TOOLS) ## The test suite alone; PYTEST_ARGS="-k name" narrows it
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SUITE_ARGS) $(PYTEST_ARGS)
 
 .PHONY: pytest-python
@@ -197,12 +210,18 @@ bench-docs: install ## Fill the figures of docs from bench/results
 wheels: ## Build manylinux wheels with the compiled modules into dist; PYTHONS="python3.11 python3.12"
 	@.ci/build_wheels $(or $(PYTHONS),$(PYTHON))
 
+.PHONY: release
+release: chart-tools ## Build wheels, image, chart and notes of this commit into dist; PYTHONS="python3.11 python3.12"
+	@.ci/release $(or $(PYTHONS),$(PYTHON))
+
 .PHONY: lock
 lock: ## Write the lock files from what is in .venv
 	$(BIN)/python .ci/write_locks.py
 	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/write_locks.py chart; fi
 	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/write_locks.py user; fi
 	if [ -x build/user-tools/arq/bin/python ]; then build/user-tools/arq/bin/python .ci/write_locks.py arq; fi
+	if [ -x build/console-tools/venv/bin/python ]; then build/console-tools/venv/bin/python .ci/write_locks.py console; fi
+	if [ -x build/s3-tools/bin/python ]; then build/s3-tools/bin/python .ci/write_locks.py s3; fi
 	if [ -x build/wheel-tools/3.11/bin/python ]; then build/wheel-tools/3.11/bin/python .ci/write_locks.py wheel; fi
 
 .PHONY: clean

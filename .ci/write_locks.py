@@ -22,6 +22,7 @@ LOCKS = {
     "chart": (".ci/chart-tools/requirements.lock", "Tools for the chart"),
     "user": (".ci/user-tools/requirements.lock", "Packages of users"),
     "arq": (".ci/user-tools/arq.lock", "arq and what it needs"),
+    "console": (".ci/console-tools/requirements.lock", "Tools for the HTTP API"),
     "s3": (".ci/s3-tools/requirements.lock", "The S3 server of tests"),
     "wheel": (".ci/wheel-tools/requirements.lock", "Tools for wheels"),
 }

@@ -1,4 +1,7 @@
-"""SET and GET through TLS, durable beside durable. Both servers have the same certificate and ask clients for none."""
+"""SET and GET through TLS, as the default user and as one with limited rights; durable beside durable.
+
+Both servers have the same certificate and ask clients for none.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +19,7 @@ from bench.servers import SIDES, Side, free_port, in_turn, make_server
 RATE_TARGET: Final = 0.8
 COMMANDS: Final[tuple[Command, ...]] = ("set", "get")
 PIPELINES: Final = (1, 16)
+LIMITED: Final = ("--user", "app", "-a", "word")
 TRIAL: Final = 10_000
 
 
@@ -40,14 +44,14 @@ def measure_tls(rounds: int, seconds: float, keys: int, figures: Figures, say: C
             server.start()
             with server.client() as client:
                 client.fill(keys)
-        for command, pipeline in product(COMMANDS, PIPELINES):
-            shape = {"pipeline": pipeline, "keys": keys, "options": ["--tls", "--cacert", certificate]}
+                client.call(*b"ACL SETUSER app on >word ~key:* +@all -@dangerous +config|get".split())
+        for user, command, pipeline in product(((), LIMITED), COMMANDS, PIPELINES):
+            shape = {"pipeline": pipeline, "keys": keys, "options": ["--tls", "--cacert", certificate, *user]}
             trial = run_load(ports["redis"], command, requests=TRIAL * pipeline, **shape)
-            name = f"{command.upper()}, durable, pipeline {pipeline}"
+            name = f"{command.upper()}, durable, pipeline {pipeline}, TLS{', limited user' if user else ''}"
+            target = None if user else RATE_TARGET
             for round_number in range(rounds):
                 for side in in_turn(round_number):
                     rate = run_load(ports[side], command, requests=int(trial.rate * seconds), **shape).rate
-                    figures.add(
-                        side, rate, section="tls", name=name, unit="requests/s", better="higher", target=RATE_TARGET
-                    )
-                    say(f"round {round_number + 1}: {side:5} TLS, {name}: {rate:,.0f}/s")
+                    figures.add(side, rate, section="tls", name=name, unit="requests/s", better="higher", target=target)
+                    say(f"round {round_number + 1}: {side:5} {name}: {rate:,.0f}/s")

@@ -115,8 +115,7 @@ def test_python_files_that_are_named_exist(path: Path) -> None:
 
 
 def test_the_page_for_watching_has_every_metric_and_no_other() -> None:
-    modules = ("http/metrics.py", "api/metrics.py")
-    sources = [(ROOT / "kvservice" / name).read_text(encoding="utf-8") for name in modules]
+    sources = [(ROOT / "kvservice" / name).read_text(encoding="utf-8") for name in generate_watch.METRICS]
     made = set(re.findall(r'"(redan_[a-z_]+)"', "\n".join(sources)))
     made |= {name.removesuffix("_total") for name, _help in metrics()}
     told = {name.removesuffix("_total") for name in first_cells(section_of(WATCH, "Metrics"))}

@@ -156,10 +156,6 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
             headers.append(("authorization", text_of(call.authorization)))
         return tuple(headers)
 
-    def auth_context(self) -> dict[str, list[bytes]]:
-        """Tell how the connection is secured."""
-        return {"transport_security_type": [b"ssl" if self._call.is_tls else b"insecure"]}
-
     def time_remaining(self) -> float | None:  # type: ignore[override]  # as grpc.aio does, and its stubs do not say
         """Return in how many seconds the client gives up; None if it does not."""
         return None if self.deadline_s is None else max(0.0, self.deadline_s - self._loop.time())
@@ -260,13 +256,13 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         """Do nothing: a response is sent as it is."""
 
     def peer_identities(self) -> Iterable[bytes] | None:
-        """Return None: clients show no certificate."""
+        """Return None: a certificate names no user."""
         return None
 
     def peer_identity_key(self) -> str | None:
-        """Return None: clients show no certificate."""
+        """Return None: a certificate names no user."""
         return None
 
     def auth_context(self) -> Mapping[str, Iterable[bytes]]:
-        """Return nothing: clients show no certificate."""
-        return {}
+        """Tell how the connection is secured."""
+        return {"transport_security_type": [b"ssl" if self._call.is_tls else b"insecure"]}

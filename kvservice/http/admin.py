@@ -48,14 +48,6 @@ SAMPLES_A_SLICE: Final = 64  # the library takes 7 us a line: half a millisecond
 
 _log = Log("admin")
 
-_INDEX: Final = """\
-Redan admin plane
-  /livez     does the event loop turn
-  /startupz  is the data loaded
-  /readyz    should clients be sent here
-  /metrics   metrics for Prometheus
-"""
-
 
 class AdminPlane:
     """One HTTP server for metrics and probes."""
@@ -76,6 +68,8 @@ class AdminPlane:
         """Bind and serve; raise OSError when the address cannot be bound."""
         listeners = await bound("admin_addr", self.address)
         self.address = self.address._replace(port=listeners[0].getsockname()[1])
+        for listener in listeners:
+            listener.listen(BACKLOG)  # now, for callers that come as soon as the log says so
         config = uvicorn.Config(
             self.application(),
             http=Caller,
@@ -130,17 +124,12 @@ class AdminPlane:
     def application(self) -> Starlette:
         """Return the HTTP application, which tests call without a socket."""
         application = Starlette(routes=[*self._probes(), Route("/metrics", self._metrics)])
-        if self._pages is None:
-            application.add_route("/", self._index)
-        else:
+        if self._pages is not None:
             application.router.default = self._pages
         return application
 
     def _probes(self) -> list[BaseRoute]:
         return [Route("/livez", self._live), Route("/startupz", self._started), Route("/readyz", self._ready)]
-
-    async def _index(self, _request: Request) -> Response:
-        return PlainTextResponse(_INDEX)
 
     async def _live(self, _request: Request) -> Response:
         return JSONResponse({"live": True})

@@ -81,7 +81,6 @@ async def test_a_family_that_is_rendered_in_slices_reads_as_one(client: httpx.As
 
 
 async def test_other_paths_and_methods_are_refused(client: httpx.AsyncClient) -> None:
-    assert (await client.get("/")).text.startswith("Redan admin plane")
     assert (await client.get("/secrets")).status_code == 404
     assert (await client.post("/metrics")).status_code == 405
 
