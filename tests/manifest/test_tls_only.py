@@ -110,7 +110,7 @@ def ctl_in(pods: PodSet, pod: Pod, *arguments: str) -> str:
 
 def assert_hooks_and_jobs_work(pods: PodSet, namespace: Namespace) -> None:
     nodes = json.loads(ctl_in(pods, pods.pods[0], "status", "--output=json"))["nodes"]
-    assert [node["answers"] for node in nodes] == [True] * 3
+    assert [node["answers"] for node in nodes] == [True] * 3, json.dumps(nodes)
     # The check succeeds also where it reaches nobody, but then it says so.
     assert namespace.run(pods, one("Pod", *OPTIONS, ends="-check")).stderr == ""
     assert "read over RESP" in namespace.run(pods, one("Pod", *OPTIONS, ends="-test")).stdout
