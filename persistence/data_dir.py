@@ -17,6 +17,7 @@ Layout:
     wal/         persistence.segment
     snapshots/   persistence.snapshot_format
     damaged/     what `set_aside` has moved away
+    RESTORING    there until a restore has finished (persistence.restoring)
 
 Format 1 has no charter; such a directory is read, and has format 2 once its META is written again. Early directories
 of format 2 have no incarnation, which then is 0.
@@ -32,7 +33,7 @@ from typing import NamedTuple, Self
 from google_crc32c import value
 
 from persistence.disk import Disk, read_file, write_file_atomically
-from persistence.errors import Damaged, DataDirIncompatible, DataDirInUse, DiskFailed
+from persistence.errors import Damaged, DataDirIncompatible, DataDirInUse, DiskFailed, RestoreUnfinished
 from persistence.segment import list_segments
 
 FORMAT_VERSION = 2
@@ -41,9 +42,10 @@ SALT_BYTES = 8
 META_BYTES_MAX = 64 * 1024
 
 DAMAGED = "damaged"
+RESTORING = "RESTORING"
 
-_META = "META"
-_LOCK = "LOCK"
+META = "META"
+LOCK = "LOCK"
 
 
 class Meta(NamedTuple):
@@ -77,11 +79,13 @@ class DataDir:
         """Open the directory, or create it with this identity; one that exists keeps the identity it has.
 
         make_salt gives 8 random bytes. lock=False is for disks that are not the operating system's.
-        Raises `DataDirInUse`, `DataDirIncompatible`, `Damaged`, `DiskFailed`.
+        Raises `DataDirInUse`, `RestoreUnfinished`, `DataDirIncompatible`, `Damaged`, `DiskFailed`.
         """
         disk.make_dirs(path)
-        handle = _take_lock(path) if lock else None
+        handle = take_lock(path) if lock else None
         try:
+            if RESTORING in disk.listdir(path):
+                raise RestoreUnfinished(f"{path} holds a restore that did not finish; run `redan restore` again")
             found = read_meta(path, disk)
             if found is None:
                 found = Meta(identity, make_salt(), False)
@@ -153,7 +157,7 @@ class DataDir:
         return moved
 
     def _write(self, meta: Meta) -> None:
-        _write_meta(self.path, self._disk, meta)
+        write_meta(self.path, self._disk, meta)
         self.meta = meta
 
     def close(self) -> None:
@@ -189,8 +193,9 @@ def set_aside(path: Path, disk: Disk, names: Sequence[str], label: str) -> list[
     return moved
 
 
-def _take_lock(path: Path) -> int:
-    file = path / _LOCK
+def take_lock(path: Path) -> int:
+    """Lock a directory until the returned handle is closed. Raises `DataDirInUse`, `DiskFailed`."""
+    file = path / LOCK
     try:
         handle = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
@@ -220,10 +225,10 @@ def _create(path: Path, disk: Disk, meta: Meta) -> None:
     for directory in (path / "wal", path / "snapshots"):
         disk.make_dirs(directory)
     if list_segments(path / "wal", disk)[0]:
-        raise Damaged(str(path / _META), 0, "it is missing, but there is a log")
+        raise Damaged(str(path / META), 0, "it is missing, but there is a log")
     disk.fsync_dir(path)
     disk.fsync_dir(path.parent)
-    _write_meta(path, disk, meta)
+    write_meta(path, disk, meta)
 
 
 def _fields(meta: Meta) -> dict[str, object]:
@@ -242,10 +247,11 @@ def _checksum(fields: dict[str, object]) -> int:
     return crc
 
 
-def _write_meta(path: Path, disk: Disk, meta: Meta) -> None:
+def write_meta(path: Path, disk: Disk, meta: Meta) -> None:
+    """Replace META atomically. Raises `DiskFailed`."""
     fields = _fields(meta)
     text = json.dumps({**fields, "crc32c": _checksum(fields)}, indent=2) + "\n"
-    write_file_atomically(disk, path / _META, text.encode())
+    write_file_atomically(disk, path / META, text.encode())
 
 
 def read_meta(path: Path, disk: Disk) -> Meta | None:
@@ -253,8 +259,8 @@ def read_meta(path: Path, disk: Disk) -> Meta | None:
 
     Raises `DataDirIncompatible`, `Damaged`, `DiskFailed`.
     """
-    file = path / _META
-    if _META not in disk.listdir(path):
+    file = path / META
+    if META not in disk.listdir(path):
         return None
     try:
         fields = json.loads(read_file(disk, file, META_BYTES_MAX))

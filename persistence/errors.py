@@ -4,6 +4,7 @@
     ├── DiskFailed            a call of the operating system failed: stop at once, acknowledge nothing more
     ├── Damaged               bytes on disk are not what was written: use what is whole or stop, never skip
     ├── DataDirInUse          another process holds the directory: do not start
+    ├── RestoreUnfinished     a restore into the directory broke off: do not start
     └── DataDirIncompatible   the directory was written in a format this version cannot read: do not start
 
 Guarantees: each message names the file, and says what an operator can do next.
@@ -64,6 +65,10 @@ class DataDirInUse(StorageError):
 
     def __reduce__(self) -> tuple[type["DataDirInUse"], tuple[str, str]]:
         return (DataDirInUse, (self.directory, self.pid))
+
+
+class RestoreUnfinished(StorageError):
+    """A restore into the data directory broke off, so it holds only a part of the backup."""
 
 
 class DataDirIncompatible(StorageError):

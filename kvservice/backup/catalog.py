@@ -1,0 +1,144 @@
+"""What a target holds, and which moments can be restored from it. No file is touched here.
+
+A *span* is a snapshot with the unbroken log behind it: every entry of a span can be restored. A *gap* is log that the
+nodes had dropped before a run came for it; the run has noted that. Log that is absent without such a note is damage.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgspec
+
+from kvservice.backup.times import format_time
+
+
+class Moment(NamedTuple):
+    """An index of the log, or a time in ms."""
+
+    value: int
+    is_time: bool = False
+
+    def position(self, index: int, stamp_ms: int) -> int:
+        """Return where an entry stands, in the unit of this moment."""
+        return stamp_ms if self.is_time else index
+
+    def __str__(self) -> str:
+        return format_time(self.value) if self.is_time else f"index {self.value}"
+
+
+class Snapshot(msgspec.Struct, frozen=True, order=True):
+    """The file of a snapshot, as SnapshotFile of backup.proto describes it."""
+
+    index: int
+    term: int
+    stamp_ms: int
+    keys: int
+    size_bytes: int
+    sha256: str
+
+    @property
+    def folder(self) -> str:
+        """Where its files are in the target."""
+        return f"snapshots/{self.index:016d}-{self.sha256[:16]}"
+
+
+class LogFile(NamedTuple):
+    """A file of consecutive entries, as its name describes it."""
+
+    first_index: int
+    last_index: int
+    last_stamp_ms: int
+    name: str
+    size_bytes: int
+
+
+class Gap(NamedTuple):
+    """Consecutive entries that are not in the target."""
+
+    first_index: int
+    last_index: int
+
+    @property
+    def name(self) -> str:
+        """The file that notes it."""
+        return f"gaps/{self.first_index:016d}-{self.last_index:016d}"
+
+    def __str__(self) -> str:
+        return f"entries {self.first_index} to {self.last_index}"
+
+
+class Span(NamedTuple):
+    """A snapshot with the unbroken log behind it."""
+
+    snapshot: Snapshot
+    log: list[LogFile]
+
+    @property
+    def last_index(self) -> int:
+        """The last entry that can be restored."""
+        return self.log[-1].last_index if self.log else self.snapshot.index
+
+    @property
+    def last_stamp_ms(self) -> int:
+        """The time of that entry."""
+        return self.log[-1].last_stamp_ms if self.log else self.snapshot.stamp_ms
+
+    def __str__(self) -> str:
+        first, last = format_time(self.snapshot.stamp_ms), format_time(self.last_stamp_ms)
+        return f"index {self.snapshot.index} ({first}) to {self.last_index} ({last})"
+
+
+@dataclass
+class Catalog:
+    """The files of a target; each list has the oldest first."""
+
+    cluster_id: str = ""
+    """Empty if nothing was written yet."""
+    promised_index: int | None = None
+    """How far the last run said it had archived; None if that note is lost."""
+    snapshots: list[Snapshot] = field(default_factory=list)
+    unfinished: list[Snapshot] = field(default_factory=list)
+    log: list[LogFile] = field(default_factory=list)
+    """Runs at the same time write files that overlap."""
+    gaps: list[Gap] = field(default_factory=list)
+    damage: list[str] = field(default_factory=list)
+    """What was found wrong while the target was listed."""
+
+    @property
+    def archived_index(self) -> int:
+        """The entry behind which archiving goes on. There has to be a snapshot."""
+        return max([self.snapshots[0].index, *(last for _first, last in self._covered())])
+
+    def span_of(self, snapshot: Snapshot) -> Span:
+        """Return what can be restored from one snapshot."""
+        span = Span(snapshot, [])
+        for file in self.log:
+            if file.first_index <= span.last_index + 1 <= file.last_index:
+                span.log.append(file)
+        return span
+
+    def spans(self) -> list[Span]:
+        """Return everything that can be restored, without the spans that lie inside others."""
+        spans: list[Span] = []
+        for snapshot in self.snapshots:
+            if not spans or snapshot.index > spans[-1].last_index:
+                spans.append(self.span_of(snapshot))
+        return spans
+
+    def problems(self) -> list[str]:
+        """Return the damage that shows without reading snapshots or log."""
+        problems = list(self.damage)
+        if self.snapshots:
+            index, end = self.snapshots[0].index, (self.promised_index or 0) + 1
+            for first, last in [*self._covered(), (end, end)]:
+                if first > index + 1:
+                    problems.append(f"the log files with {Gap(index + 1, first - 1)} are missing")
+                index = max(index, last)
+        elif self.promised_index and not problems:
+            problems.append("all snapshots are missing")
+        return problems
+
+    def _covered(self) -> list[tuple[int, int]]:
+        return sorted([*self.gaps, *(file[:2] for file in self.log)])

@@ -1,0 +1,33 @@
+"""Errors of backup and restore, sorted by what helps. Their texts are for people and have no secrets.
+
+BackupError
+├── UsageError         the arguments or the environment have to change
+├── DamageError        a file of the target is missing, or is not what was written
+├── StoreError         the directory or the bucket failed; it may work later
+└── NodeError          the node failed; another node, or a later attempt, may work
+    └── NotKeptError   this node no longer has the snapshot or the entry
+"""
+
+
+class BackupError(Exception):
+    """A backup or a restore cannot be done."""
+
+
+class UsageError(BackupError):
+    """The arguments or the environment have to change."""
+
+
+class DamageError(BackupError):
+    """A file of the target is missing, or is not what was written."""
+
+
+class StoreError(BackupError):
+    """The directory or the bucket failed."""
+
+
+class NodeError(BackupError):
+    """The node failed."""
+
+
+class NotKeptError(NodeError):
+    """This node no longer has the snapshot or the entry."""

@@ -1,0 +1,186 @@
+"""`redan restore`: makes the data directory of a new cluster of one node from a snapshot and the log behind it.
+
+No key is loaded, so memory does not grow with the data. The node replays the log at its first start, as after any
+restart. Three things differ from the old cluster:
+
+- The snapshot's header and the charter name only the new node, and the cluster has a new identity.
+- Entries that changed the members become empty entries.
+- One more entry, in a new term, forgets the old cluster's clients (commands/backups).
+
+Guarantees: the directory holds exactly the moment that was asked for, or no node starts on it. An older snapshot and
+more log stand in for a damaged snapshot. The target is only read.
+Leaves to the caller: loading the archive's catalog.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from itertools import takewhile
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import aiofiles
+
+from kvservice.backup.archive import HEAD, Archive
+from kvservice.backup.catalog import Catalog, LogFile, Moment, Snapshot, Span
+from kvservice.backup.errors import DamageError, UsageError
+from kvservice.backup.report import Report
+from kvservice.backup.store import open_private
+from kvservice.cluster import charter as charters
+from kvservice.commands.backups import RESTORED
+from kvservice.protocol.encoding import encode_command
+from persistence.data_dir import SALT_BYTES, Meta, write_meta
+from persistence.disk import RealDisk
+from persistence.restoring import restoring
+from persistence.snapshot_copy import SnapshotCopy
+from persistence.snapshot_files import snapshot_path
+from persistence.wal import Wal, WalOptions
+from replication.core import membership
+from replication.core.messages import Entry, EntryKind, HardState
+from replication.storage import Storage
+
+TOKEN: Final = 1
+
+
+class Restored(NamedTuple):
+    """The new cluster, and the last entry that it has of the old one."""
+
+    cluster_id: str
+    last_index: int
+    last_stamp_ms: int
+
+
+async def restore(archive: Archive, moment: Moment | None, path: Path, name: str, report: Report) -> Restored:
+    """Fill a directory; without a moment, with the latest. Raises BackupError, StorageError, OSError."""
+    moment = moment or _latest(archive.catalog)
+    spans = _spans_with(archive.catalog, moment)
+    for problem in archive.catalog.problems():
+        report.warn(f"{problem}; this restore does not need that")
+    disk, salt = RealDisk(), os.urandom(SALT_BYTES)
+    # The leader writes its address down once there is a second member (cluster/addresses).
+    alone = membership.Configuration((name,), addresses={name: ""})
+    with restoring(path, disk):
+        for span in spans:
+            file = snapshot_path(path / "snapshots", span.snapshot.index, span.snapshot.term)
+            try:
+                await _write_snapshot(archive, span.snapshot, file, membership.encode(alone), report)
+                break
+            except DamageError as error:
+                if span is spans[-1]:
+                    raise
+                report.warn(f"{error}; trying an older snapshot with more log")
+                await asyncio.to_thread(disk.unlink, file)
+        await asyncio.to_thread(disk.fsync_dir, file.parent)
+        wal, _ = await asyncio.to_thread(Wal.open, path / "wal", disk, WalOptions(), salt=salt)
+        try:
+            last = await _write_log(archive, span, moment, Storage(wal), report)
+            await asyncio.to_thread(wal.close)
+        finally:
+            wal.close(seal=False)
+        charter = charters.Charter(salt.hex(), alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
+        await asyncio.to_thread(write_meta, path, disk, Meta(name.encode(), salt, True, charters.encode(charter)))
+    return Restored(charter.cluster_id, last.index, last.stamp_ms)
+
+
+def _latest(catalog: Catalog) -> Moment:
+    if catalog.promised_index is None:
+        raise DamageError(
+            f"{HEAD} is missing or damaged, so the end of the backup is not known; choose it with --to-index; "
+            + _restorable(catalog)
+        )
+    ends = [*(snapshot.index for snapshot in catalog.snapshots), *(file.last_index for file in catalog.log)]
+    return Moment(max([catalog.promised_index, *ends]))
+
+
+def _spans_with(catalog: Catalog, moment: Moment) -> list[Span]:
+    """Return the spans that hold a moment, the one with the least log first; raise if there is none."""
+    earlier = [one for one in catalog.snapshots if moment.position(one.index, one.stamp_ms) <= moment.value]
+    spans = [
+        span
+        for span in map(catalog.span_of, reversed(earlier))
+        if moment.value <= moment.position(span.last_index, span.last_stamp_ms)
+    ]
+    if spans:
+        return spans
+    if problems := catalog.problems():
+        raise DamageError(f"{moment} cannot be restored: {'; '.join(problems)}; {_restorable(catalog)}")
+    if not catalog.snapshots:
+        raise UsageError("the target holds no finished backup; `redan backup` resumes one that broke off")
+    if not earlier:
+        place = "before the oldest snapshot"
+    elif earlier == catalog.snapshots:
+        place = "after the end of the backup (without --to-index and --to-time, all of it is restored)"
+    else:
+        place = "in a gap of the archived log"
+    raise UsageError(f"{moment} is {place}; {_restorable(catalog)}")
+
+
+def _restorable(catalog: Catalog) -> str:
+    return f"restorable: {', '.join(map(str, catalog.spans())) or 'nothing'}"
+
+
+async def _write_snapshot(archive: Archive, snapshot: Snapshot, path: Path, members: bytes, report: Report) -> None:
+    copy, done = SnapshotCopy(members), 0
+    async with aiofiles.open(path, "wb", opener=open_private) as file:
+        async for part in archive.read_snapshot(snapshot):
+            try:
+                await file.write(copy.feed(part))
+            except ValueError as error:
+                raise DamageError(f"{snapshot.folder} cannot be read: {error}") from None
+            done += len(part)
+            report.progress("restoring the snapshot", done, snapshot.size_bytes, "bytes")
+        if not copy.parser.is_finished:
+            raise DamageError(f"{snapshot.folder} does not end as a snapshot does")
+        await file.flush()
+        await asyncio.to_thread(os.fsync, file.fileno())
+
+
+async def _write_log(archive: Archive, span: Span, moment: Moment, storage: Storage, report: Report) -> Entry:
+    """Write the entries up to the moment and the first entry of the new cluster; return the last old entry."""
+    snapshot = span.snapshot
+    last = Entry(snapshot.term, snapshot.index, EntryKind.NOOP, snapshot.stamp_ms, b"")
+    storage.restart(snapshot.index, snapshot.term)
+    files = _files_up_to(span, moment)
+    done, total = 0, sum(file.size_bytes for file in files)
+    try:
+        async for file, entries in archive.read_log(files, snapshot.index):
+            wanted = [
+                entry._replace(kind=EntryKind.NOOP, payload=b"") if entry.kind == EntryKind.CONFIGURATION else entry
+                for entry in takewhile(lambda one: moment.position(one.index, one.stamp_ms) <= moment.value, entries)
+            ]
+            if wanted:
+                last = wanted[-1]
+                await _append(storage, None, wanted)
+            done += file.size_bytes
+            report.progress("restoring the log", done, total, "bytes")
+            if len(wanted) < len(entries):
+                break
+    except DamageError as error:
+        raise DamageError(f"{error}; --to-index {last.index} restores what comes before it") from None
+    first = Entry(last.term + 1, last.index + 1, EntryKind.COMMANDS, last.stamp_ms, encode_command([RESTORED]))
+    await _append(storage, HardState(first.term, ""), [first])
+    return last
+
+
+def _files_up_to(span: Span, moment: Moment) -> list[LogFile]:
+    """Return the files that may have entries up to a moment: damage in later ones does not matter."""
+    files = []
+    index, stamp_ms = span.snapshot.index, span.snapshot.stamp_ms
+    for file in span.log:
+        if moment.position(index + 1, stamp_ms) > moment.value:
+            break
+        files.append(file)
+        index, stamp_ms = file.last_index, file.last_stamp_ms
+    return files
+
+
+async def _append(storage: Storage, hard_state: HardState | None, entries: list[Entry]) -> None:
+    for entry in entries:
+        storage.append(hard_state, [entry], 0, TOKEN)
+    writing = asyncio.ensure_future(asyncio.to_thread(storage.wal.write_queued))
+    try:
+        await asyncio.shield(writing)
+    finally:
+        # After Ctrl-C the log is closed and removed, which has to wait for the thread.
+        await asyncio.wait([writing])

@@ -1,0 +1,212 @@
+"""The nodes that a backup reads from: finding them, and the calls of BackupService.
+
+Guarantees: all nodes of a run belong to one cluster. Every piece is checked against the node's checksum. No call waits
+longer than the time limit for its next answer.
+Leaves to the caller: trying again after a NodeError.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager
+from typing import Any, Final
+
+import google_crc32c
+import grpc
+import msgspec
+from google.protobuf.message import Message
+
+from kvservice.backup.catalog import Snapshot
+from kvservice.backup.errors import BackupError, NodeError, NotKeptError, UsageError
+from kvservice.cluster.client import explained
+from kvservice.settings.printable import printable
+from redan.backup.v1 import backup_pb2, backup_pb2_grpc
+from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
+from replication.core.messages import Entry
+
+STATUS_SECONDS: Final = 5.0
+"""How long a node that is silent holds up the choice among the others."""
+_PASSING: Final = (
+    "UNAVAILABLE",
+    "DEADLINE_EXCEEDED",
+    "ABORTED",
+    "CANCELLED",
+    "RESOURCE_EXHAUSTED",
+    "INTERNAL",
+    "UNKNOWN",
+)
+"""Status codes after which another attempt may succeed."""
+
+Metadata = tuple[tuple[str, str], ...]
+
+
+class Source:
+    """One node. Calls raise NodeError, or BackupError if no other node would do better."""
+
+    def __init__(self, endpoint: str, channel: grpc.aio.Channel, metadata: Metadata, timeout_seconds: float) -> None:
+        self.endpoint = endpoint
+        self.channel = channel
+        self.status = cluster_pb2.StatusResponse()
+        """As of the last ``refresh``."""
+        self.failures = 0
+        self._backup: Any = backup_pb2_grpc.BackupServiceStub(channel)
+        self._cluster: Any = cluster_pb2_grpc.ClusterServiceStub(channel)
+        self._metadata = metadata
+        self._timeout_seconds = timeout_seconds
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether it led at the last ``refresh``."""
+        return self.status.role == cluster_pb2.ROLE_LEADER
+
+    def __str__(self) -> str:
+        return f"{self.status.node} ({'leader' if self.is_leader else 'follower'}, {self.endpoint})"
+
+    async def refresh(self) -> None:
+        """Ask for the node's status."""
+        seconds = min(STATUS_SECONDS, self._timeout_seconds)
+        with self._explaining():
+            self.status = await self._cluster.Status(
+                cluster_pb2.StatusRequest(), metadata=self._metadata, timeout=seconds
+            )
+
+    async def begin(self) -> int:
+        """Wait until the node has every acknowledged write; return the index of an entry behind them."""
+        return int((await self._call(self._backup.BeginBackup, backup_pb2.BeginBackupRequest())).index)
+
+    async def record(self, target: str, snapshot: Snapshot, log_index: int) -> None:
+        """Tell the cluster of a backup."""
+        request = backup_pb2.RecordBackupRequest(
+            target=printable(target)[:1024],
+            snapshot_index=snapshot.index,
+            size_bytes=snapshot.size_bytes,
+            log_index=log_index,
+        )
+        await self._call(self._backup.RecordBackup, request)
+
+    async def snapshot(self, resume: Snapshot | None, offset: int) -> AsyncGenerator[int | Snapshot | bytes, None]:
+        """Yield counts of saved keys, then the description of the file, then its bytes from the offset on."""
+        request = backup_pb2.ReadSnapshotRequest(resume=msgspec.to_builtins(resume), offset=offset)
+        async with aclosing(self._stream(self._backup.ReadSnapshot, request)) as responses:
+            async for response in responses:
+                if response.HasField("file"):
+                    yield msgspec.convert(response.file, Snapshot, from_attributes=True)
+                else:
+                    yield self._checked(response.content, response.crc32c) or response.keys_saved
+
+    async def log(self, first_index: int) -> AsyncGenerator[Entry, None]:
+        """Yield the committed entries that the node has now, from an index on."""
+        request = backup_pb2.ReadLogRequest(first_index=first_index)
+        index, pieces = first_index, []
+        async with aclosing(self._stream(self._backup.ReadLog, request)) as responses:
+            async for response in responses:
+                for entry in response.entries:
+                    if entry.index != index:
+                        raise NodeError(f"{self.endpoint}: sent entry {entry.index} instead of {index}")
+                    pieces.append(self._checked(entry.payload, entry.crc32c))
+                    if not entry.continues:
+                        yield Entry(entry.term, index, entry.kind, entry.stamp_ms, b"".join(pieces))
+                        index, pieces = index + 1, []
+
+    async def _call(self, method: Any, request: Message) -> Any:
+        with self._explaining():
+            return await method(request, metadata=self._metadata, timeout=self._timeout_seconds)
+
+    async def _stream(self, method: Any, request: Message) -> AsyncGenerator[Any, None]:
+        call = method(request, metadata=self._metadata)
+        try:
+            while True:
+                with self._explaining():
+                    async with asyncio.timeout(self._timeout_seconds):
+                        response = await call.read()
+                if not isinstance(response, backup_pb2.ReadSnapshotResponse | backup_pb2.ReadLogResponse):
+                    return
+                if response.header.cluster_id != self.status.cluster_id:
+                    raise NodeError(f"{self.endpoint}: a node of another cluster answers there now")
+                yield response
+        finally:
+            call.cancel()
+
+    def _checked(self, content: bytes, crc32c: int) -> bytes:
+        if google_crc32c.value(content) != crc32c:
+            raise NodeError(f"{self.endpoint}: a message was damaged on its way")
+        return content
+
+    @contextmanager
+    def _explaining(self) -> Iterator[None]:
+        try:
+            yield
+        except TimeoutError:
+            raise NodeError(f"{self.endpoint}: no answer in time") from None
+        except grpc.aio.AioRpcError as error:
+            failure = explained(self.endpoint, error)[0]
+            if failure.reason == "NOT_KEPT":
+                raise NotKeptError(failure) from None
+            if error.code() is grpc.StatusCode.UNIMPLEMENTED and self.status.node:
+                raise NodeError(f"{self.endpoint}: this version has no backups; upgrade the node") from None
+            raise (NodeError if error.code().name in _PASSING else BackupError)(failure) from None
+
+
+class Sources:
+    """The nodes of one cluster: those at the endpoints, and the members that these name."""
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        open_channel: Callable[[str], grpc.aio.Channel],
+        metadata: Metadata,
+        timeout_seconds: float,
+    ) -> None:
+        self._endpoints = list(dict.fromkeys(endpoints))
+        self._open: Callable[[str], Source] = lambda endpoint: Source(
+            endpoint, open_channel(endpoint), metadata, timeout_seconds
+        )
+        self._known: dict[str, Source] = {}
+        self._members: dict[str, str] = {}
+        """The address of each member, by name; it is remembered for when all endpoints are down."""
+        self.cluster_id = ""
+
+    async def find(self, *, with_members: bool) -> list[Source]:
+        """Return the nodes that answer, at least one, those at the endpoints first."""
+        found, errors = await self._ask(self._endpoints)
+        for source in found:
+            self.cluster_id = self.cluster_id or source.status.cluster_id
+            if source.status.cluster_id != self.cluster_id:
+                raise UsageError(
+                    f"{source.endpoint} belongs to the cluster {source.status.cluster_id}, not to {self.cluster_id}"
+                )
+            self._members = {member.name: member.grpc_address for member in source.status.members}
+        if with_members:
+            names = {source.status.node for source in found}
+            addresses = [address for name, address in self._members.items() if address and name not in names]
+            others, _ = await self._ask([address for address in addresses if address not in self._endpoints])
+            found += [source for source in others if source.status.cluster_id == self.cluster_id]
+        if not found:
+            final = [error for error in errors if not isinstance(error, NodeError)]
+            raise final[0] if final else NodeError("; ".join(map(str, errors)))
+        return found
+
+    async def _ask(self, endpoints: list[str]) -> tuple[list[Source], list[BackupError]]:
+        async def ask(endpoint: str) -> Source | BackupError:
+            source = self._known[endpoint] = self._known.get(endpoint) or self._open(endpoint)
+            try:
+                await source.refresh()
+            except BackupError as error:
+                return error
+            return source
+
+        results = await asyncio.gather(*map(ask, endpoints))
+        return [one for one in results if isinstance(one, Source)], [
+            one for one in results if not isinstance(one, Source)
+        ]
+
+    def forget_failures(self) -> None:
+        """Give every node a new chance."""
+        for source in self._known.values():
+            source.failures = 0
+
+    async def close(self) -> None:
+        """Close all channels."""
+        for source in self._known.values():
+            await source.channel.close()

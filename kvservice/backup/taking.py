@@ -1,0 +1,290 @@
+"""`redan backup`: copies a snapshot and the committed log from a running cluster into a target.
+
+Order: a node is chosen → the target is checked to be of this cluster → the node catches up → the log since the last run
+is copied, because a new snapshot lets the node drop log → the snapshot → the log behind it → the cluster is told →
+old backups are removed. With ``follow``, the log is then copied again and again.
+
+Guarantees: a finished run holds every write that was acknowledged before it began, unless ``is_stale``. A run goes on
+from what the target holds, so one that was killed is resumed by the next. Log that no node has any more is noted as a
+gap, and a snapshot behind it is there before the note.
+Leaves to the caller: closing the sources.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from time import monotonic, time
+from typing import Final
+
+from kvservice.backup.archive import PART_BYTES, Archive
+from kvservice.backup.catalog import Gap, Snapshot
+from kvservice.backup.errors import NodeError, NotKeptError, StoreError, UsageError
+from kvservice.backup.report import Report, size_text
+from kvservice.backup.source import Source, Sources
+from replication.core.messages import Entry
+
+RETRY_SECONDS: Final = 0.5
+"""About one election."""
+FAILURES_MAX: Final = 3
+"""Of each node that answers, in a run that has to end: an attempt may cost the node a snapshot."""
+RECORD_SECONDS: Final = 60.0
+"""How often a run that follows tells the cluster of itself. The entry also moves the time of an idle log."""
+ENTRY_BYTES: Final = 200
+"""What an entry takes in memory beside its payload."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """What the command line asks for; its help describes each."""
+
+    from_follower: bool
+    is_stale: bool
+    keep: int | None
+    follow: bool
+    interval_seconds: float
+    snapshot_every_seconds: float
+    timeout_seconds: float
+
+
+class Backup:
+    """One run."""
+
+    def __init__(self, sources: Sources, archive: Archive, options: Options, report: Report) -> None:
+        self._sources = sources
+        self._archive = archive
+        self._options = options
+        self._report = report
+        self._is_following = False
+        """Whether the first backup of a run with ``follow`` is done: from then on, outages are waited out."""
+        self._snapshot_s: float | None = None
+        """When this run last stored a snapshot."""
+        self._stopping = asyncio.Event()
+
+    def stop(self) -> bool:
+        """Let a run that follows copy the log once more and end; False if it does not follow, or was asked before."""
+        is_heeded = self._is_following and not self._stopping.is_set()
+        self._stopping.set()
+        return is_heeded
+
+    async def run(self) -> None:
+        """Make the backup, from other nodes if one fails. Raises BackupError."""
+        deadline_s, told = monotonic() + self._options.timeout_seconds, ""
+        while True:
+            source = None
+            try:
+                source = await self._choose()
+                await self._back_up(source)
+                told = ""
+                if self._options.follow:
+                    await self._follow(source)
+                return
+            except (NodeError, StoreError) as error:
+                if source is not None:
+                    source.failures += 1
+                    deadline_s = monotonic() + self._options.timeout_seconds
+                is_spent = monotonic() > deadline_s if source is None else source.failures >= FAILURES_MAX
+                if self._stopping.is_set() or (not self._is_following and (is_spent or isinstance(error, StoreError))):
+                    raise
+                if str(error) != told:
+                    told = str(error)
+                    self._report.warn(f"{error}; trying again")
+                await self._pause(self._options.interval_seconds if is_spent else RETRY_SECONDS)
+
+    async def _choose(self) -> Source:
+        options = self._options
+        # The addresses of members may be out of reach from here, so they are tried only when they are needed.
+        found: list[Source] = []
+        with suppress(NodeError):
+            found = await self._sources.find(with_members=False)
+        if not found or any(min(map(self._rank, found))):
+            found = await self._sources.find(with_members=True)
+        source = min(found, key=self._rank)
+        self._require_ready(source)
+        if options.from_follower and source.is_leader:
+            self._report.warn("no follower can be used, so the leader is read")
+        return source
+
+    def _rank(self, source: Source) -> tuple[bool, int, bool]:
+        """Return what speaks against a node, the gravest first."""
+        is_unready = bool(source.status.not_ready) and not self._options.is_stale
+        return is_unready, source.failures, self._options.from_follower and source.is_leader
+
+    def _require_ready(self, source: Source) -> None:
+        if source.status.cluster_id != self._sources.cluster_id:
+            raise NodeError(f"{source.endpoint}: a node of another cluster answers there now")
+        if source.status.not_ready and not self._options.is_stale:
+            hint = "" if self._options.follow else " (--stale takes what it has)"
+            raise NodeError(f"{source.status.node} is not ready: {', '.join(source.status.not_ready)}{hint}")
+
+    async def _back_up(self, source: Source) -> None:
+        archive = self._archive
+        await self._open_target()
+        begin_index = None if self._options.is_stale else await source.begin()
+        self._report.say(f"backing up cluster {self._sources.cluster_id} from {source} to {archive.store.target}")
+        await archive.promise(0)
+        if archive.catalog.snapshots:
+            await self._require_same_history(source, begin_index)
+            await self._copy_log(source)
+        if self._is_snapshot_due():
+            await self._copy_snapshot(source)
+        await self._catch_up(source)
+        await self._record(source)
+        for snapshot in await archive.prune(self._options.keep):
+            self._report.say(f"removed the snapshot of index {snapshot.index}")
+        for problem in archive.catalog.problems():
+            self._report.warn(f"an earlier backup is damaged: {problem}")
+        self._report.say(f"restorable: {archive.catalog.spans()[-1]}")
+
+    async def _follow(self, source: Source) -> None:
+        self._is_following = True
+        self._sources.forget_failures()
+        self._report.say("following the log until SIGTERM or Ctrl-C")
+        recorded_s, is_last = monotonic(), False
+        while not is_last:
+            await self._pause(self._options.interval_seconds)
+            is_last = self._stopping.is_set()
+            await source.refresh()
+            self._require_ready(source)
+            if is_last:
+                await source.begin()
+            elif self._is_snapshot_due():
+                source = await self._choose()
+                await self._back_up(source)
+            await self._catch_up(source)
+            if is_last or monotonic() > recorded_s + RECORD_SECONDS:
+                await self._record(source)
+                recorded_s = monotonic()
+        self._report.say(f"restorable: {self._archive.catalog.spans()[-1]}")
+
+    async def _pause(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._stopping.wait(), seconds)
+
+    async def _record(self, source: Source) -> None:
+        if not self._options.is_stale:
+            catalog = self._archive.catalog
+            await source.record(self._archive.store.target, catalog.snapshots[-1], catalog.archived_index)
+
+    # -- the target ---------------------------------------------------------------------------------------------------
+
+    async def _open_target(self) -> None:
+        catalog, store, cluster_id = await self._archive.load(), self._archive.store, self._sources.cluster_id
+        if not catalog.cluster_id and not await store.is_empty():
+            raise UsageError(f"{store.target} is not empty and holds no backup; name a new or empty target")
+        if catalog.cluster_id not in ("", cluster_id):
+            raise UsageError(
+                f"{store.target} holds backups of the cluster {catalog.cluster_id}, and this one is {cluster_id}; "
+                "each cluster needs a target of its own, also one that was restored"
+            )
+        catalog.cluster_id = cluster_id
+
+    async def _require_same_history(self, source: Source, begin_index: int | None) -> None:
+        """Refuse a cluster that was started from a copy of its old disks: it has the same identity and another log."""
+        span = self._archive.catalog.spans()[-1]
+        is_same = begin_index is None or begin_index > span.last_index
+        with suppress(NotKeptError):
+            async with aclosing(source.log(span.last_index)) as entries:
+                if entry := await anext(entries, None):
+                    # The time of a snapshot is the latest of all its entries.
+                    is_same &= entry.stamp_ms <= span.last_stamp_ms
+        if not is_same:
+            raise UsageError(
+                f"the cluster's log differs from that in {self._archive.store.target} at index {span.last_index}; "
+                "if the cluster was set back to an earlier state, name a new target"
+            )
+
+    # -- the snapshot -------------------------------------------------------------------------------------------------
+
+    def _is_snapshot_due(self) -> bool:
+        snapshots = self._archive.catalog.snapshots
+        if not snapshots or not self._options.follow:
+            return not snapshots or self._snapshot_s is None
+        return time() > max(snapshots[-1].stamp_ms / 1000, self._snapshot_s or 0) + self._options.snapshot_every_seconds
+
+    async def _copy_snapshot(self, source: Source) -> None:
+        """Finish the snapshot of a run that broke off, if a node still has it; else copy a new one."""
+        catalog = self._archive.catalog
+        if catalog.unfinished[-1:] > catalog.snapshots[-1:]:
+            async for holder in self._each_node(source):
+                with suppress(NotKeptError):
+                    return await self._download(holder, catalog.unfinished[-1])
+            self._report.warn("no node has the snapshot of the unfinished backup any more; a new one is taken")
+        return await self._download(source, None)
+
+    async def _download(self, source: Source, resume: Snapshot | None) -> None:
+        offset = 0 if resume is None else self._archive.stored_bytes(resume)
+        async with aclosing(source.snapshot(resume, offset)) as stream:
+            while isinstance(snapshot := await anext(stream, None), int):
+                self._report.progress("taking the snapshot", snapshot, None, "keys")
+            if not isinstance(snapshot, Snapshot):
+                raise NodeError(f"{source.endpoint}: sent no snapshot")
+            if resume is not None:
+                self._report.say(f"resuming the snapshot of index {snapshot.index} at {size_text(offset)}")
+
+            async def pieces(done: int, total: int) -> AsyncIterator[bytes]:
+                async for piece in stream:
+                    if isinstance(piece, bytes):
+                        done += len(piece)
+                        self._report.progress("copying the snapshot", done, total, "bytes")
+                        yield piece
+
+            await self._archive.write_snapshot(snapshot, offset, pieces(offset, snapshot.size_bytes))
+        self._snapshot_s = time()
+        self._report.say(
+            f"snapshot of index {snapshot.index}: {snapshot.keys:,} keys, {size_text(snapshot.size_bytes)}"
+        )
+
+    # -- the log ------------------------------------------------------------------------------------------------------
+
+    async def _catch_up(self, source: Source) -> None:
+        """Archive the log up to its end; where it is gone, go on behind a snapshot."""
+        catalog = self._archive.catalog
+        # A resumed snapshot may be older than the nodes' log too. A new one is complete by itself.
+        for _ in range(2):
+            if await self._copy_log(source):
+                break
+            if catalog.snapshots[-1].index <= catalog.archived_index:
+                await self._download(source, None)
+            gap = Gap(catalog.archived_index + 1, catalog.snapshots[-1].index)
+            await self._archive.write_gap(gap)
+            self._report.warn(
+                f"gap: no node has all of {gap} any more, so the moments between them cannot be restored; "
+                "back up more often, or let the nodes keep more log (docs/backup.md)"
+            )
+        await self._archive.promise(catalog.archived_index)
+
+    async def _copy_log(self, source: Source) -> bool:
+        """Archive the log up to the end that this node has; False if no node has the next entry."""
+        async for holder in self._each_node(source):
+            with suppress(NotKeptError):
+                await self._copy_log_of(holder)
+                if holder is not source:
+                    await self._copy_log_of(source)
+                return True
+        return False
+
+    async def _copy_log_of(self, source: Source) -> None:
+        start = self._archive.catalog.archived_index
+        batch: list[Entry] = []
+        size_bytes = 0
+        async with aclosing(source.log(start + 1)) as entries:
+            async for entry in entries:
+                batch.append(entry)
+                size_bytes += ENTRY_BYTES + len(entry.payload)
+                if size_bytes >= PART_BYTES:
+                    await self._archive.write_log(batch)
+                    batch, size_bytes = [], 0
+                    if not self._is_following:
+                        self._report.progress("copying the log", entry.index - start, None, "entries")
+        if batch:
+            await self._archive.write_log(batch)
+
+    async def _each_node(self, first: Source) -> AsyncIterator[Source]:
+        """Yield a node, and then the others that answer."""
+        yield first
+        for source in await self._sources.find(with_members=True):
+            if source is not first:
+                yield source

@@ -1,0 +1,77 @@
+"""Moments and durations as people type them, and moments as the backup commands print them.
+
+Guarantees: what ``format_time`` writes is read back as the same millisecond. A time without a zone is local; where the
+change of summer time skips it or repeats it, it is refused.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from kvservice.settings.written_text import bare
+
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+_UNITS: Final = {
+    "ms": 0.001,
+    "s sec secs second seconds": 1,
+    "m min mins minute minutes": 60,
+    "h hr hrs hour hours": 3600,
+    "d day days": 86_400,
+    "w week weeks": 604_800,
+}
+_SECONDS: Final = {name: seconds for names, seconds in _UNITS.items() for name in names.split()}
+_NUMBER: Final = r"\d{1,9}(?:\.\d+)?"
+_OTHER_FORMS: Final = ("%a %b %d %H:%M:%S %z %Y", "%a, %d %b %Y %H:%M:%S %z")
+"""As `date -u` and `date -R` print."""
+
+
+def format_time(stamp_ms: int) -> str:
+    """Return a moment in RFC 3339, in UTC."""
+    return (_EPOCH + stamp_ms * _MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def parse_duration(text: str) -> float:
+    """Return the seconds of `90`, `500ms`, `1h30m` or `2 days`. Raises ValueError."""
+    text = bare(text).lower()
+    text += "s" if re.fullmatch(_NUMBER, text) else ""
+    amount = rf"({_NUMBER}) *([a-z]+) *"
+    if re.fullmatch(f"(?:{amount})+", text):
+        with suppress(KeyError):
+            if seconds := sum(float(number) * _SECONDS[unit] for number, unit in re.findall(amount, text)):
+                return seconds
+    raise ValueError("write a duration above zero, such as 500ms, 30s, 1h30m or 2d")
+
+
+def parse_time(text: str, now: datetime) -> int:
+    """Return a moment in milliseconds since 1970; ``now`` has a zone. Raises ValueError."""
+    try:
+        moment = _moment(" ".join(bare(text).upper().split()), now)
+        first, second = ((moment.replace(fold=fold).astimezone(UTC) - _EPOCH) // _MILLISECOND for fold in (0, 1))
+    except (ValueError, OverflowError):
+        raise ValueError(
+            "write a time such as 2026-03-01T14:30:00Z, '2026-03-01 15:30 +01:00', 14:30, '10m ago' or 1772375400"
+        ) from None
+    if first != second:
+        raise ValueError("the change of summer time skips or repeats this local time; add an offset, such as +02:00")
+    return first
+
+
+def _moment(text: str, now: datetime) -> datetime:
+    if text.endswith(" AGO") or text.startswith("-"):
+        return now - timedelta(seconds=parse_duration(text.removesuffix(" AGO").removeprefix("-")))
+    if found := re.fullmatch(r"@?(\d{10})(?:\.(\d+)|(\d{3}))?", text):
+        return _EPOCH + int(found[1] + (found[2] or found[3] or "").ljust(3, "0")[:3]) * _MILLISECOND
+    text = re.sub(r"(UTC|GMT)(?= |$)|Z$", "+0000", text)
+    for form in _OTHER_FORMS:
+        with suppress(ValueError):
+            return datetime.strptime(text, form)
+    text = re.sub(r"(^|[ T])(\d:)", r"\g<1>0\2", re.sub(r" (?=[+-]\d)", "", text))
+    if found := re.fullmatch(r"(?:(TODAY|YESTERDAY) )?(\d\d:.*)", text):
+        clock = datetime.fromisoformat(f"2000-01-01 {found[2]}").timetz()
+        return datetime.combine(now.astimezone(clock.tzinfo).date() - timedelta(found[1] == "YESTERDAY"), clock)
+    # fromisoformat would read the offset behind a date as a time of day.
+    return datetime.fromisoformat(re.sub(r"^(\d{4}-\d\d-\d\d)(?=[+-])", r"\1T00:00", text))

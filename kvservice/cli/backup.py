@@ -1,0 +1,174 @@
+"""The command lines of `redan backup`, `redan restore` and `redan backups`.
+
+Guarantees: arguments are checked before anything is read or written.
+Leaves to the caller: the work and its exit codes (cli/backup_runs), which is imported only when a command runs.
+"""
+
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+
+import typer
+
+from kvservice.backup.times import parse_duration, parse_time
+from kvservice.cli.connection import Connection, connects, refuse
+from kvservice.cli.ctl import Output
+from kvservice.cli.help_text import examples
+from kvservice.settings.values import parse_member_name
+
+Value = TypeVar("Value")
+
+app = typer.Typer()
+backups_app = typer.Typer(
+    help="List, verify and prune the backups in a target.",
+    no_args_is_help=True,
+    epilog=examples("redan backups list /backups/orders", "redan backups verify s3://backups/orders"),
+)
+app.add_typer(backups_app, name="backups")
+
+
+def _option(name: str, metavar: str | None, text: str, **more: Any) -> Any:
+    return typer.Option(name, metavar=metavar, help=text, **more)
+
+
+Target = Annotated[
+    str,
+    typer.Argument(
+        metavar="TARGET",
+        help="A directory, or s3://BUCKET/PREFIX with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or "
+        "AWS_ENDPOINT_URL.",
+        show_default=False,
+    ),
+]
+_KEEP = _option("--keep", "N", "Keep the newest N snapshots with the log behind them; remove the rest.", min=1)
+
+
+@app.command(
+    epilog=examples(
+        "redan backup /backups/orders",
+        "redan backup s3://backups/orders --endpoint host1:7400 --from-follower --keep 7",
+        "redan backup /backups/orders --follow",
+    )
+)
+@connects
+def backup(
+    connection: Connection,
+    target: Target,
+    from_follower: Annotated[bool, _option("--from-follower", None, "Read from a follower, if one is ready.")] = False,
+    keep: Annotated[int | None, _KEEP] = None,
+    follow: Annotated[bool, _option("--follow", None, "Go on archiving the log until SIGTERM or Ctrl-C.")] = False,
+    interval: Annotated[
+        str | None, _option("--interval", "DURATION", "With --follow: how often the log is copied; by default 5s.")
+    ] = None,
+    snapshot_every: Annotated[
+        str | None, _option("--snapshot-every", "DURATION", "With --follow: time between snapshots; by default 6h.")
+    ] = None,
+    stale: Annotated[
+        bool, _option("--stale", None, "Take what the node has, also without a leader. Recent writes may be missing.")
+    ] = False,
+    timeout: Annotated[
+        str, _option("--timeout", "DURATION", "How long to wait for a node, and for each answer.")
+    ] = "15s",
+) -> None:
+    """Back up a running cluster: a snapshot, and the log since the last run. A run that broke off is resumed."""
+    if target in ("list", "verify", "log", "prune"):
+        refuse(f"did you mean `redan backups {target} TARGET`? For a directory of that name, write ./{target}")
+    if not follow and (interval or snapshot_every):
+        refuse("--interval and --snapshot-every need --follow")
+    if follow and stale:
+        refuse("--stale and --follow exclude each other: a node that is cut off would be followed for ever")
+    from kvservice.backup.taking import Options
+    from kvservice.cli.backup_runs import back_up, run
+
+    options = Options(
+        from_follower=from_follower,
+        is_stale=stale,
+        keep=keep,
+        follow=follow,
+        interval_seconds=_parsed("--interval", parse_duration, interval or "5s"),
+        snapshot_every_seconds=_parsed("--snapshot-every", parse_duration, snapshot_every or "6h"),
+        timeout_seconds=_parsed("--timeout", parse_duration, timeout),
+    )
+    run(target, partial(back_up, connection, options))
+
+
+@app.command(
+    epilog=examples(
+        "redan restore /backups/orders --data-dir new",
+        "redan restore s3://backups/orders --data-dir new --to-time 2026-03-01T14:30:00Z",
+        "redan restore /backups/orders --data-dir new --to-index 1041 --name host1",
+    )
+)
+def restore(
+    target: Target,
+    data_dir: Annotated[Path, _option("--data-dir", "DIR", "A new or empty directory.", envvar="REDAN_DATA_DIR")],
+    name: Annotated[str, _option("--name", "NAME", "Name of the node that will use it.", envvar="REDAN_NAME")] = "n1",
+    to_index: Annotated[int | None, _option("--to-index", "INDEX", "The last entry to restore.", min=1)] = None,
+    to_time: Annotated[
+        str | None,
+        _option("--to-time", "TIME", "The moment to restore: 2026-03-01T14:30:00Z, 14:30 (local time), '10m ago'."),
+    ] = None,
+    if_empty: Annotated[
+        bool, _option("--if-empty", None, "Do nothing, and succeed, if DIR already holds the data of a node.")
+    ] = False,
+) -> None:
+    """Make the data directory of a new cluster from a backup, by default at its latest moment."""
+    if to_index is not None and to_time is not None:
+        refuse("give --to-index or --to-time, not both")
+    name = _parsed("--name", parse_member_name, name)
+    from kvservice.backup.catalog import Moment
+    from kvservice.cli.backup_runs import restore_into, run
+
+    moment = None if to_index is None else Moment(to_index)
+    if to_time is not None:
+        moment = Moment(_time("--to-time", to_time), is_time=True)
+    run(target, partial(restore_into, data_dir.expanduser(), name, moment, if_empty))
+
+
+@backups_app.command("list", epilog=examples("redan backups list /backups/orders -o json"))
+def list_backups(target: Target, output: Output = "table") -> None:
+    """Show the snapshots, the moments that can be restored, and the gaps."""
+    from kvservice.cli.backup_runs import print_catalog, run
+
+    run(target, partial(print_catalog, output == "json"))
+
+
+@backups_app.command(epilog=examples("redan backups verify s3://backups/orders"))
+def verify(target: Target) -> None:
+    """Read every file and check it; exit code 3 when something is damaged or missing."""
+    from kvservice.cli.backup_runs import run, verify_all
+
+    run(target, verify_all)
+
+
+@backups_app.command(epilog=examples("redan backups log /backups/orders --since '1h ago'"))
+def log(
+    target: Target,
+    first_index: Annotated[int, _option("--from", "INDEX", "First index to print.", min=0)] = 0,
+    since: Annotated[str | None, _option("--since", "TIME", "First moment to print.")] = None,
+) -> None:
+    """Print the archived log as `redan log` does, to find the index of a mistake."""
+    from kvservice.cli.backup_runs import print_log, run
+
+    run(target, partial(print_log, first_index, 0 if since is None else _time("--since", since)))
+
+
+@backups_app.command(epilog=examples("redan backups prune /backups/orders --keep 7"))
+def prune(target: Target, keep: Annotated[int, _KEEP]) -> None:
+    """Remove old snapshots and their log, after a check of those that stay."""
+    from kvservice.cli.backup_runs import prune_to, run
+
+    run(target, partial(prune_to, keep))
+
+
+def _time(option: str, text: str) -> int:
+    return _parsed(option, partial(parse_time, now=datetime.now(UTC)), text)
+
+
+def _parsed(option: str, parse: Callable[[str], Value], text: str) -> Value:
+    try:
+        return parse(text)
+    except ValueError as error:
+        refuse(f"{option} {text!r}: {error}")

@@ -1,0 +1,254 @@
+"""What the commands of cli/backup do and print.
+
+Guarantees: exit codes 0 done, 1 failure, 2 usage, 3 damage. Results go to standard output; progress and warnings go to
+standard error. SIGTERM ends a command as Ctrl-C does. A reader that goes away does not end a backup or a restore.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import signal
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import typer
+
+from kvservice.backup.archive import Archive
+from kvservice.backup.catalog import Catalog, Moment
+from kvservice.backup.errors import BackupError, DamageError, UsageError
+from kvservice.backup.report import Report, Unit, size_text
+from kvservice.backup.store import open_store
+from kvservice.backup.times import format_time
+from kvservice.backup.verifying import verify
+from kvservice.cli.complaint import complain
+from kvservice.cli.connection import Connection
+from kvservice.cli.ctl import table
+from kvservice.cli.settings import EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
+from kvservice.migration.display import Display
+from kvservice.settings.printable import printable, printable_json
+from persistence.data_dir import META
+from persistence.disk import RealDisk
+from persistence.errors import DataDirInUse, StorageError
+from persistence.restoring import NotEmpty, occupants, require_empty
+
+if TYPE_CHECKING:
+    from kvservice.backup.taking import Options
+
+EXIT_CODES: Final[dict[type, int]] = {
+    UsageError: EXIT_USAGE,
+    NotEmpty: EXIT_USAGE,
+    DamageError: EXIT_DATA_DIRECTORY,
+    DataDirInUse: EXIT_DATA_DIRECTORY,
+}
+
+
+class Printer:
+    """A Report on the standard streams."""
+
+    def __init__(self) -> None:
+        self._bar = ExitStack()
+        self._step, self._done = "", 0
+        self._advance: Callable[[int], None] = lambda _amount: None
+
+    def say(self, text: str) -> None:
+        """Print a result."""
+        self.close()
+        try:
+            print(printable(text), flush=True)
+        except BrokenPipeError:
+            _discard_output()
+
+    def warn(self, text: str) -> None:
+        """Print a warning."""
+        self.close()
+        complain(text)
+
+    def progress(self, step: str, done: int, total: int | None, unit: Unit) -> None:
+        """Move the bar of a step."""
+        if step != self._step:
+            self.close()
+            self._step, self._advance = step, self._bar.enter_context(Display().bar(step, total, unit))
+        self._advance(max(0, done - self._done))
+        self._done = max(done, self._done)
+
+    def close(self) -> None:
+        """End the bar."""
+        self._bar.close()
+        self._step, self._done = "", 0
+
+
+def run(target: str, work: Callable[[Archive, Report], Awaitable[None]]) -> None:
+    """Do some work on a target; end the command with a message and an exit code if it fails."""
+
+    async def main() -> None:
+        _on_signals(_canceller())
+        with closing(Printer()) as printer:
+            await work(Archive(open_store(target, os.environ)), printer)
+        sys.stdout.flush()
+
+    try:
+        asyncio.run(main())
+    except BrokenPipeError:
+        _discard_output()
+    except asyncio.CancelledError:
+        complain("interrupted; the same command can be run again")
+        raise typer.Exit(EXIT_FAILURE) from None
+    except (BackupError, StorageError, OSError) as error:
+        complain(error)
+        raise typer.Exit(EXIT_CODES.get(type(error), EXIT_FAILURE)) from None
+
+
+def _canceller() -> Callable[[], object]:
+    task = asyncio.current_task()
+    assert task is not None
+    return task.cancel
+
+
+def _on_signals(act: Callable[[], object]) -> None:
+    for number in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(number, act)
+
+
+def _discard_output() -> None:
+    """Drop what is buffered for a reader that has gone: the interpreter would complain of it at exit."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+async def back_up(connection: Connection, options: Options, archive: Archive, report: Report) -> None:
+    """Make a backup. The first signal lets a run that follows copy the rest of the log."""
+    from kvservice.backup.source import Sources
+    from kvservice.backup.taking import Backup
+
+    await asyncio.to_thread(connection.check)
+    sources = Sources(connection.endpoints, connection.aio_channel, connection.metadata, options.timeout_seconds)
+    backup, cancel = Backup(sources, archive, options, report), _canceller()
+    _on_signals(lambda: backup.stop() or cancel())
+    try:
+        await backup.run()
+    finally:
+        await sources.close()
+
+
+async def restore_into(
+    path: Path, name: str, moment: Moment | None, if_empty: bool, archive: Archive, report: Report
+) -> None:
+    """Restore, and say how to go on."""
+    from kvservice.backup.restoring import restore
+
+    if if_empty and META in await asyncio.to_thread(occupants, path, RealDisk()):
+        report.say(f"{path} holds the data of a node already; nothing was restored")
+        return
+    await asyncio.to_thread(require_empty, path, RealDisk())
+    catalog = await _load(archive)
+    restored = await restore(archive, moment, path, name, report)
+    reached = f"index {restored.last_index} ({format_time(restored.last_stamp_ms)})"
+    report.say(f"restored cluster {catalog.cluster_id} at {reached} as the new cluster {restored.cluster_id}")
+    report.say(f"start it with: redan serve --data-dir {shlex.quote(str(path))} --name {name}")
+
+
+async def print_catalog(as_json: bool, archive: Archive, report: Report) -> None:
+    """Print what a target holds."""
+    catalog = await _load(archive)
+    if as_json:
+        print(printable_json(_document(catalog), indent=2))
+    else:
+        report.say(f"cluster {catalog.cluster_id}")
+        rows = [
+            (str(one.index), format_time(one.stamp_ms), f"{one.keys:,}", size_text(one.size_bytes))
+            for one in catalog.snapshots
+        ]
+        print(table(("SNAPSHOT", "TIME", "KEYS", "SIZE"), rows))
+        _summarize(catalog, report)
+    _require_sound(archive, catalog.problems(), report)
+
+
+async def verify_all(archive: Archive, report: Report) -> None:
+    """Check every file."""
+    catalog = await _load(archive)
+    problems = await verify(archive, report)
+    _summarize(catalog, report)
+    _require_sound(archive, problems, report)
+    if not catalog.snapshots:
+        raise BackupError(f"{archive.store.target} holds no finished backup")
+    report.say("all checksums match")
+
+
+async def prune_to(keep: int, archive: Archive, report: Report) -> None:
+    """Remove old backups, unless they may be needed in place of newer ones."""
+    for snapshot in (await _load(archive)).snapshots[-keep:]:
+        try:
+            async for _part in archive.read_snapshot(snapshot):
+                pass
+        except DamageError as error:
+            raise DamageError(f"{error}; nothing was removed") from None
+    for snapshot in await archive.prune(keep):
+        report.say(f"removed the snapshot of index {snapshot.index}")
+    _summarize(archive.catalog, report)
+
+
+async def print_log(first_index: int, since_ms: int, archive: Archive, report: Report) -> None:
+    """Print archived entries."""
+    from kvservice.cli.inspect import text_lines
+    from replication.storage import ENTRY_KIND_NAMES
+
+    catalog = await _load(archive)
+    files = [file for file in catalog.log if file.last_index >= first_index and file.last_stamp_ms >= since_ms]
+    for gap in catalog.gaps:
+        report.warn(f"gap: {gap} were never archived")
+    async for _file, entries in archive.read_log(files, first_index - 1):
+        for term, index, kind, stamp_ms, payload in entries:
+            if stamp_ms >= since_ms:
+                print(*text_lines(ENTRY_KIND_NAMES.get(kind, str(kind)), index, term, stamp_ms, payload), sep="\n")
+    _require_sound(archive, catalog.problems(), report)
+
+
+async def _load(archive: Archive) -> Catalog:
+    catalog = await archive.load()
+    if not catalog.cluster_id and not catalog.damage:
+        raise UsageError(f"{archive.store.target} holds no backup; name the target that `redan backup` was given")
+    return catalog
+
+
+def _summarize(catalog: Catalog, report: Report) -> None:
+    report.say(f"archived log: {size_text(sum(file.size_bytes for file in catalog.log))}")
+    for span in catalog.spans():
+        report.say(f"restorable: {span}")
+    for gap in catalog.gaps:
+        report.say(f"gap: {gap} were never archived")
+    for snapshot in catalog.unfinished:
+        report.say(f"unfinished: the snapshot of index {snapshot.index}")
+
+
+def _require_sound(archive: Archive, problems: list[str], report: Report) -> None:
+    for problem in problems:
+        report.warn(problem)
+    if problems:
+        raise DamageError(f"{archive.store.target} is damaged")
+
+
+def _document(catalog: Catalog) -> dict[str, object]:
+    return {
+        "cluster_id": catalog.cluster_id,
+        "snapshots": [
+            {"index": one.index, "time": format_time(one.stamp_ms), "keys": one.keys, "bytes": one.size_bytes}
+            for one in catalog.snapshots
+        ],
+        "log_bytes": sum(file.size_bytes for file in catalog.log),
+        "restorable": [
+            {
+                "first_index": span.snapshot.index,
+                "first_time": format_time(span.snapshot.stamp_ms),
+                "last_index": span.last_index,
+                "last_time": format_time(span.last_stamp_ms),
+            }
+            for span in catalog.spans()
+        ],
+        "gaps": [gap._asdict() for gap in catalog.gaps],
+        "unfinished": [snapshot.index for snapshot in catalog.unfinished],
+        "problems": catalog.problems(),
+    }

@@ -1,0 +1,194 @@
+"""Restore, verify and prune on a real backup whose files are damaged or missing, and with wrong arguments."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from kvservice.backup import archive
+from kvservice.backup.store import DirectoryStore
+from tests.harness.backups import back_up, listed, redan, redan_running, restored, until
+from tests.harness.process import NodeProcess
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with NodeProcess(tmp_path_factory.mktemp("node")) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def original(node: NodeProcess) -> Path:
+    """Three snapshots with two log files between them."""
+    target = node.data_dir.with_name("target")
+    for _ in range(3):
+        node.client().incr("count")
+        back_up(target, node)
+    return target
+
+
+@pytest.fixture
+def target(original: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(original, tmp_path / "target")
+
+
+@pytest.fixture
+def new(tmp_path: Path) -> Path:
+    return tmp_path / "data"
+
+
+def files_of(target: Path) -> list[Path]:
+    return sorted(path for path in target.rglob("*") if path.is_file())
+
+
+def flip(path: Path) -> None:
+    content = bytearray(path.read_bytes())
+    content[len(content) // 2] ^= 1
+    path.write_bytes(content)
+
+
+def cut(path: Path) -> None:
+    os.truncate(path, path.stat().st_size // 2)
+
+
+@pytest.mark.parametrize("harm", [flip, cut, Path.unlink])
+def test_verify_finds_harm_to_any_one_file(target: Path, harm: Callable[[Path], None]) -> None:
+    assert len(files_of(target)) >= 9
+    for path in files_of(target):
+        content = path.read_bytes()
+        harm(path)
+        said = redan("backups", "verify", target, code=3)
+        assert path.name in said or path.parent.name in said
+        path.write_bytes(content)
+    assert "all checksums match" in redan("backups", "verify", target)
+
+
+def test_only_the_owner_may_read_a_backup_or_what_is_restored(original: Path, new: Path) -> None:
+    redan("restore", original, "--data-dir", new)
+    assert {path.stat().st_mode & 0o177 for path in files_of(original) + files_of(new)} == {0}
+
+
+@pytest.mark.parametrize("harm", [flip, Path.unlink])
+def test_an_older_snapshot_stands_in_for_a_damaged_one(target: Path, harm: Callable[[Path], None]) -> None:
+    harm(max(target.glob("snapshots/*/*.part")))
+    with restored(target, target.parent) as node:
+        assert node.client().get("count") == b"3"
+
+
+@pytest.mark.parametrize("harm", [flip, Path.unlink])
+def test_a_restore_that_needs_a_damaged_file_leaves_nothing(
+    target: Path, new: Path, harm: Callable[[Path], None]
+) -> None:
+    first, second, _ = (snapshot["index"] for snapshot in listed(target)["snapshots"])
+    harm(min(target.glob("log/*")))
+    assert f"index {first} " in redan("restore", target, "--data-dir", new, "--to-index", second - 1, code=3)
+    assert not new.exists()
+    redan("restore", target, "--data-dir", new, "--to-index", first)
+
+
+def test_a_backup_that_has_lost_its_end_is_not_restored_as_if_it_were_whole(target: Path, new: Path) -> None:
+    shutil.rmtree(max(target.glob("snapshots/*")))
+    max(target.glob("log/*")).unlink()
+    assert "are missing" in redan("restore", target, "--data-dir", new, code=3)
+    (target / "archive.json").unlink()
+    assert "choose it with --to-index" in redan("restore", target, "--data-dir", new, code=3)
+
+
+def test_a_backup_of_a_newer_version_is_refused(target: Path, new: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(archive, "NEWEST_LEVEL", 1)
+    assert "newer version" in redan("restore", target, "--data-dir", new, code=1)
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ("--to-index 1", "before the oldest snapshot; restorable: index"),
+        ("--to-index 99999", "after the end"),
+        ("--to-time 2001-02-03T04:05Z", "2001-02-03T04:05:00.000Z is before"),
+        ("--to-time 2999-01-01", "after the end"),
+        ("--to-time 03/04/2026", "write a time such as"),
+        ("--to-time 14:00 --to-index 5", "not both"),
+        ("--name a/b", "--name 'a/b'"),
+    ],
+)
+def test_a_restore_with_wrong_options_makes_nothing(original: Path, new: Path, options: str, said: str) -> None:
+    assert said in redan("restore", original, "--data-dir", new, *options.split(), code=2)
+    assert not new.exists()
+
+
+def test_both_ends_that_the_list_shows_can_be_restored(original: Path, tmp_path: Path) -> None:
+    [span] = listed(original)["restorable"]
+    for end in ("first", "last"):
+        said = redan("restore", original, "--data-dir", tmp_path / end, "--to-time", span[f"{end}_time"])
+        assert f"at index {span[f'{end}_index']} " in said
+
+
+def test_a_restore_overwrites_nothing(original: Path, new: Path) -> None:
+    (new / "lost+found").mkdir(parents=True)
+    redan("restore", original, "--data-dir", new, "--if-empty")
+    before = (new / "META").read_bytes()
+    assert "is not empty (it has META" in redan("restore", original, "--data-dir", new, code=2)
+    assert "nothing was restored" in redan("restore", original, "--data-dir", new, "--if-empty")
+    assert "is not empty" in redan("restore", original, "--data-dir", new.parent, "--if-empty", code=2)
+    assert "is not a directory" in redan("restore", original, "--data-dir", new / "META", code=2)
+    assert (new / "META").read_bytes() == before
+
+
+def test_no_node_starts_on_a_restore_that_was_killed_and_the_next_restore_finishes(
+    target: Path, original: Path, new: Path
+) -> None:
+    index = listed(target)["snapshots"][0]["index"] + 1
+    # Reading a pipe never ends, so the restore stands still behind its snapshot.
+    (pipe := min(target.glob("log/*"))).unlink()
+    os.mkfifo(pipe)
+    with redan_running(new.with_name("restore.log"), "restore", target, "--data-dir", new, "--to-index", index):
+        until(lambda: list(new.glob("wal/0*")), "the beginning of the log")
+        assert "is in use by process" in redan("restore", original, "--data-dir", new, code=3)
+    with pytest.raises(RuntimeError, match=r"(?s)ended with 3.*run `redan restore` again"):
+        NodeProcess(new.parent).start().kill()
+    with restored(original, new.parent, "--if-empty") as node:
+        assert node.client().get("count") == b"3"
+
+
+def test_prune_keeps_the_newest_snapshots_with_their_log_and_files_of_others(target: Path) -> None:
+    before = listed(target)
+    (notes := target / "log" / "notes.txt").write_text("mine")
+    redan("backups", "prune", target, "--keep", 2)
+    after = listed(target)
+    assert (after["snapshots"], len(after["restorable"])) == (before["snapshots"][1:], 1)
+    assert 0 < after["log_bytes"] < before["log_bytes"]
+    assert notes.exists()
+    flip(max(target.glob("snapshots/*/*.part")))
+    assert "nothing was removed" in redan("backups", "prune", target, "--keep", 1, code=3)
+
+
+@pytest.mark.parametrize("steps", range(7))
+def test_a_prune_that_breaks_off_leaves_no_damage(target: Path, monkeypatch: pytest.MonkeyPatch, steps: int) -> None:
+    delete, allowed = DirectoryStore.delete, [True] * steps
+
+    async def failing(store: DirectoryStore, names: list[str]) -> None:
+        if not allowed:
+            raise OSError("broken off")
+        allowed.pop()
+        await delete(store, names)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(DirectoryStore, "delete", failing)
+        redan("backups", "prune", target, "--keep", 1, code=1)
+    redan("backups", "verify", target)
+    redan("backups", "prune", target, "--keep", 1)
+    assert len(list(target.glob("snapshots/*"))) == 1
+
+
+def test_what_is_no_target_is_refused_and_left_alone(node: NodeProcess, tmp_path: Path) -> None:
+    (letter := tmp_path / "letter").write_text("mine")
+    assert "is not empty and holds no backup" in back_up(tmp_path, node, code=2)
+    assert "is not a directory" in redan("backups", "list", letter, code=1)
+    assert "holds no backup" in redan("backups", "list", tmp_path / "nowhere", code=2)
+    for target in ("", "gs://bucket", "s3:/bucket"):
+        assert "a directory or s3://BUCKET/PREFIX" in redan("backups", "list", target, code=2)
+    assert list(tmp_path.iterdir()) == [letter]
