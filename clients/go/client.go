@@ -7,6 +7,8 @@ package redan
 import (
 	"context"
 	"crypto/rand"
+	"crypto/tls"
+	"encoding/base64"
 	"encoding/hex"
 	"errors"
 	"iter"
@@ -17,6 +19,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
@@ -33,7 +36,9 @@ const (
 )
 
 type options struct {
+	user           string
 	password       string
+	transport      credentials.TransportCredentials
 	database       uint32
 	requestIDs     bool
 	timeout        time.Duration
@@ -46,7 +51,16 @@ type options struct {
 // Option sets something about a client.
 type Option func(*options)
 
-// WithPassword proves who asks; gRPC carries printable ASCII alone.
+// WithTLS makes every connection use TLS. A nil config trusts the authorities of the system. A ServerName in it is
+// expected of all nodes; without one, each node's certificate must have the host of its address.
+func WithTLS(config *tls.Config) Option {
+	return func(o *options) { o.transport = credentials.NewTLS(config) }
+}
+
+// WithUser calls as an ACL user instead of the default one.
+func WithUser(name string) Option { return func(o *options) { o.user = name } }
+
+// WithPassword proves who asks; without WithUser, gRPC carries printable ASCII alone.
 func WithPassword(password string) Option { return func(o *options) { o.password = password } }
 
 // WithDatabase chooses a database, 0 by default.
@@ -104,6 +118,7 @@ func New(addresses []string, given ...Option) (*Client, error) {
 	}
 	client := &Client{
 		options: options{
+			transport:      insecure.NewCredentials(),
 			requestIDs:     true,
 			timeout:        10 * time.Second,
 			attemptTimeout: 3 * time.Second,
@@ -117,7 +132,7 @@ func New(addresses []string, given ...Option) (*Client, error) {
 	}
 	o := &client.options
 	for _, char := range []byte(o.password) {
-		if char < ' ' || char > '~' {
+		if o.user == "" && (char < ' ' || char > '~') {
 			return nil, errors.New("redan: the password has characters that gRPC cannot carry: it takes printable ASCII")
 		}
 	}
@@ -344,8 +359,12 @@ func (c *Client) find(ctx context.Context, attempts *attempts) string {
 		if err == nil {
 			return c.routes.learned(address, status, time.Now())
 		}
-		if err.outcome == ErrRejected || ctx.Err() != nil {
+		if ctx.Err() != nil {
 			return address // the call itself will be told why
+		}
+		if err.outcome == ErrRejected {
+			// A user may lack the right to Status. Any node passes calls on to the leader.
+			return c.routes.use(address)
 		}
 		c.routes.failed(address, time.Now())
 	}
@@ -369,6 +388,10 @@ func (c *Client) askStatus(
 }
 
 func (c *Client) authorized(ctx context.Context) context.Context {
+	if c.options.user != "" {
+		named := base64.StdEncoding.EncodeToString([]byte(c.options.user + ":" + c.options.password))
+		return metadata.AppendToOutgoingContext(ctx, "authorization", "Basic "+named)
+	}
 	if c.options.password == "" {
 		return ctx
 	}
@@ -387,7 +410,7 @@ func (c *Client) connection(address string) (*grpc.ClientConn, *Error) {
 	// No proxy of the environment stands between, and a node that comes back is reached within a second.
 	made, err := grpc.NewClient(
 		"passthrough:///"+address,
-		grpc.WithTransportCredentials(insecure.NewCredentials()),
+		grpc.WithTransportCredentials(c.options.transport),
 		grpc.WithNoProxy(),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -38,6 +39,9 @@ var byReason = map[string]error{
 }
 
 const domain = "redan"
+
+// handshakeFailed is how gRPC begins the text of a call that was never sent because TLS failed.
+const handshakeFailed = `connection error: desc = "transport: authentication handshake failed`
 
 // Error is what a call or a command failed with.
 type Error struct {
@@ -97,6 +101,10 @@ func errorOfCall(err error) *Error {
 	switch found.Code {
 	case codes.Unauthenticated:
 		found.outcome = ErrRejected
+	case codes.Unavailable:
+		if strings.HasPrefix(found.Message, handshakeFailed) {
+			found.outcome = ErrNotApplied
+		}
 	case codes.InvalidArgument, codes.Unimplemented, codes.PermissionDenied, codes.NotFound:
 		if found.Reason == "" {
 			found.outcome = ErrRejected

@@ -119,6 +119,14 @@ func (r *routes) learned(address string, status *clusterv1.StatusResponse, now t
 	return r.target
 }
 
+// use chooses a node until it fails, and returns it.
+func (r *routes) use(address string) string {
+	r.mutex.Lock()
+	defer r.mutex.Unlock()
+	r.target = address
+	return address
+}
+
 // answered notes a response: in a new term there may be a new leader, which has to be found out.
 func (r *routes) answered(header *kvv1.ResponseHeader) {
 	r.mutex.Lock()

@@ -238,6 +238,9 @@ func (w *Watch) choose(attempts *attempts) (string, error) {
 // check looks whether a node that has nothing to tell would hear of changes: one that is cut off knows no leader.
 func (w *Watch) check(limit time.Duration) *Error {
 	status, failure := w.client.askStatus(w.ctx, w.address, limit)
+	if failure != nil && failure.Code == codes.PermissionDenied {
+		return nil // a user who has no right to ask may still watch
+	}
 	if failure == nil && status.GetLeader() == "" {
 		return &Error{Code: codes.Unavailable, Reason: "NO_LEADER", Message: w.address + " knows no leader", outcome: ErrNotApplied}
 	}

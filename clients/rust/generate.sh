@@ -21,6 +21,8 @@ mkdir "$out/stubs"
 cd "$here"
 CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/build/clients/rust} \
   "${CARGO:-cargo}" run --quiet --locked --manifest-path generator/Cargo.toml -- "$out/sources" "$out/stubs"
+# prost expects a module for each part of a package's name. In src/stubs the two packages are siblings.
+sed -i 's/super::super::kv::v1::/super::kv::/' "$out/stubs/redan.cluster.v1.rs"
 
 case ${1:-} in
   "") cp "$out/stubs"/* src/stubs/ ;;

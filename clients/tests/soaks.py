@@ -17,12 +17,22 @@ the list soak:tokens and increments NAME:counter. It prints:
     lock TOKEN VALUE   the transaction was answered with VALUE; `lost` instead if the lock was not held any more
     failed TEXT        something failed for good; the program goes on
 
+More variables say how it connects; the bare stubs of Java and Rust ignore them:
+
+    REDAN_USER              the ACL user
+    REDAN_CACERT            the file of the authority, which turns TLS on
+    REDAN_CERT, REDAN_KEY   the files of the client certificate
+    REDAN_SERVER_NAME       the name in the certificates of the nodes
+    REDAN_TIMEOUT           whole seconds until a write fails for good, 100 by default
+
 Guarantees: leaving the context leaves none of them behind.
 Leaves to the caller: building them (.ci/build_clients), and a cluster. Tests skip what could not be built.
 """
 
 from __future__ import annotations
 
+import os
+import re
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
@@ -66,14 +76,24 @@ class Soak:
     """One program that writes."""
 
     def __init__(
-        self, name: str, command: Sequence[str], kinds: Sequence[str], addresses: Sequence[str], folder: Path
+        self,
+        name: str,
+        command: Sequence[str],
+        kinds: Sequence[str],
+        addresses: Sequence[str],
+        folder: Path,
+        **variables: str,
     ) -> None:
         self.name = name
         self._kinds = kinds
         self._said = folder / f"{name}.said"
         with self._said.open("wb") as output:
             self._process = subprocess.Popen(
-                [*command, ",".join(addresses), str(LONG_S), name], cwd=folder, stdout=output, stderr=subprocess.STDOUT
+                [*command, ",".join(addresses), str(LONG_S), name],
+                cwd=folder,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                env={**os.environ, **variables},
             )
 
     def lines(self) -> list[list[str]]:
@@ -87,6 +107,16 @@ class Soak:
         while any(len(self.of_kind(kind)) < goal for kind, goal in goals.items()):
             assert self._process.poll() is None, f"{self.name} ended:\n{self._said.read_text()[-2000:]}"
             assert time.monotonic() < deadline, f"{self.name} is not served:\n{self._said.read_text()[-2000:]}"
+            time.sleep(POLL_S)
+
+    def wait_for_line(self, pattern: str) -> None:
+        """Wait for a line that matches, in upper or lower case; it may be the program's last."""
+        deadline = time.monotonic() + WAIT_S
+        while True:
+            is_over = self._process.poll() is not None or time.monotonic() > deadline
+            if any(re.match(pattern, " ".join(words), re.IGNORECASE) for words in self.lines()):
+                return
+            assert not is_over, f"{self.name} did not say {pattern}:\n{self._said.read_text()[-2000:]}"
             time.sleep(POLL_S)
 
     def stop(self) -> None:
@@ -112,13 +142,15 @@ class Soak:
 
 
 @contextmanager
-def soaks(addresses: Sequence[str], folder: Path, step: str, *options: str) -> Iterator[list[Soak]]:
+def soaks(addresses: Sequence[str], folder: Path, step: str, *options: str, **variables: str) -> Iterator[list[Soak]]:
     """Have the clients in all languages do a step of .ci/client_step, side by side."""
     running: list[Soak] = []
     try:
         for language in languages_with(step):
             name = "".join([language, *options])
-            running.append(Soak(name, [str(STEP), language, step, *options], KINDS[step], addresses, folder))
+            running.append(
+                Soak(name, [str(STEP), language, step, *options], KINDS[step], addresses, folder, **variables)
+            )
         yield running
     finally:
         for soak in running:

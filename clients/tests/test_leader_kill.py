@@ -83,6 +83,11 @@ def test_no_event_is_missing_or_twice_and_holders_of_a_lock_have_growing_tokens(
                 soak.wait_for(1)
         client = cluster.leader().client()
         tokens = [int(token) for token in client.lrange("soak:tokens", 0, -1)]
+    assert_coordinated(running, tokens)
+
+
+def assert_coordinated(running: list[Soak], tokens: list[int]) -> None:
+    """Check that tokens only grew, and that no event is missing or came twice."""
     assert [(one, other) for one, other in pairwise(tokens) if other <= one] == []
     for soak in running:
         assert soak.failures() == []

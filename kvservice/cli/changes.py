@@ -21,6 +21,7 @@ from kvservice.cli.help_text import examples
 from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, with_client
 from kvservice.cli.ranges import From, To, app, between, held
 from kvservice.cli.typed import Escapes
+from kvservice.settings.printable import printable
 
 if TYPE_CHECKING:
     from redan_client import Change, Client
@@ -87,8 +88,8 @@ def watch(
 
 def _text_line(change: Change, previous: bool) -> str:
     if change.kind in ("flushed", "swapped"):
-        return f"{change.event}  (all keys)"
-    parts = [change.event, escaped(change.key)]
+        return f"{printable(change.event)}  (all keys)"
+    parts = [printable(change.event), escaped(change.key)]
     if change.kind == "stored":
         parts.append(held(change.type, change.value))
     if previous and change.previous_type:

@@ -53,6 +53,8 @@ def status(
     else:
         print(printable(f"cluster {seen.cluster_id}, {'leader ' + seen.leader if seen.leader else 'no leader'}"))
         print(table(HEADINGS, seen.rows()))
+        for line in seen.verdict_lines():
+            print(printable(line))
     for problem in seen.problems:
         complain(problem)
     if seen.problems:

@@ -17,6 +17,7 @@ from kvservice.cli.help_text import examples
 from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, with_client
 from kvservice.cli.locks import app
 from kvservice.cli.typed import Escapes
+from kvservice.settings.printable import printable
 
 if TYPE_CHECKING:
     from redan_client import RangeEntry
@@ -79,7 +80,9 @@ def between(prefix: str | None, start: str | None, end: str | None, escapes: boo
 
 def held(type_name: str, value: bytes | None) -> str:
     """Return what a key holds for a line: its string, or the type of what is not shown."""
-    return escaped(value) if value is not None else "(too long)" if type_name == "string" else f"({type_name})"
+    if value is not None:
+        return escaped(value)
+    return "(too long)" if type_name == "string" else f"({printable(type_name)})"
 
 
 def _as_json(entry: RangeEntry, keys_only: bool) -> dict[str, Any]:

@@ -92,7 +92,7 @@ class ClusterClient:
                 # An endpoint may be a host that swallows packets; of a single one it is better to wait for the answer.
                 return self.ask(endpoint, method, request, left if not waiting else min(left, PROBE_SECONDS))
             except grpc.RpcError as error:
-                problem, elsewhere = _explained(endpoint, error)
+                problem, elsewhere = explained(endpoint, error)
                 is_open = is_open or _may_have_happened(error, problem)
                 if elsewhere:
                     waiting.appendleft(elsewhere)
@@ -120,7 +120,7 @@ def _may_have_happened(error: Any, problem: CallFailed) -> bool:
     return not problem.reason and "failed to connect" not in (error.details() or "")
 
 
-def _explained(endpoint: str, error: Any) -> tuple[CallFailed, str]:
+def explained(endpoint: str, error: Any) -> tuple[CallFailed, str]:
     """Return what to tell a person of an error, and where to ask instead, if the error says so."""
     status = rpc_status.from_call(error)
     for detail in status.details if status is not None else ():

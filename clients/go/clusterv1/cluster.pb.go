@@ -8,6 +8,7 @@
 package clusterv1
 
 import (
+	kvv1 "github.com/redan-kv/redan/clients/go/kvv1"
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	durationpb "google.golang.org/protobuf/types/known/durationpb"
@@ -265,7 +266,11 @@ type StatusResponse struct {
 	// Index of the last entry that the newest snapshot of this node holds; 0 without one.
 	SnapshotIndex uint64 `protobuf:"varint,15,opt,name=snapshot_index,json=snapshotIndex,proto3" json:"snapshot_index,omitempty"`
 	// Bytes that the log takes on the disk of this node.
-	LogBytes      uint64 `protobuf:"varint,16,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
+	LogBytes uint64 `protobuf:"varint,16,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
+	// The node that answered, and how far it was.
+	Header *kvv1.ResponseHeader `protobuf:"bytes,17,opt,name=header,proto3" json:"header,omitempty"`
+	// The health of the whole cluster, as this node judges it. The console shows the same.
+	Verdict       *Verdict `protobuf:"bytes,18,opt,name=verdict,proto3" json:"verdict,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -412,6 +417,211 @@ func (x *StatusResponse) GetLogBytes() uint64 {
 	return 0
 }
 
+func (x *StatusResponse) GetHeader() *kvv1.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetVerdict() *Verdict {
+	if x != nil {
+		return x.Verdict
+	}
+	return nil
+}
+
+// The health of a cluster.
+type Verdict struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "well", "attention" or "down".
+	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	// The state in a few words, such as "Serving without n3".
+	Headline string `protobuf:"bytes,2,opt,name=headline,proto3" json:"headline,omitempty"`
+	// How many nodes may still fail, in words.
+	Spare string `protobuf:"bytes,3,opt,name=spare,proto3" json:"spare,omitempty"`
+	// Whether anything is slow, in words.
+	Speed string `protobuf:"bytes,4,opt,name=speed,proto3" json:"speed,omitempty"`
+	// Voters that may fail before the majority is lost; negative when it is lost.
+	MayFail int32 `protobuf:"varint,5,opt,name=may_fail,json=mayFail,proto3" json:"may_fail,omitempty"`
+	// What an operator should act on, the gravest first.
+	Alarms        []*Alarm `protobuf:"bytes,6,rep,name=alarms,proto3" json:"alarms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Verdict) Reset() {
+	*x = Verdict{}
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Verdict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Verdict) ProtoMessage() {}
+
+func (x *Verdict) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Verdict.ProtoReflect.Descriptor instead.
+func (*Verdict) Descriptor() ([]byte, []int) {
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Verdict) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *Verdict) GetHeadline() string {
+	if x != nil {
+		return x.Headline
+	}
+	return ""
+}
+
+func (x *Verdict) GetSpare() string {
+	if x != nil {
+		return x.Spare
+	}
+	return ""
+}
+
+func (x *Verdict) GetSpeed() string {
+	if x != nil {
+		return x.Speed
+	}
+	return ""
+}
+
+func (x *Verdict) GetMayFail() int32 {
+	if x != nil {
+		return x.MayFail
+	}
+	return 0
+}
+
+func (x *Verdict) GetAlarms() []*Alarm {
+	if x != nil {
+		return x.Alarms
+	}
+	return nil
+}
+
+// Something that an operator should act on.
+type Alarm struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// What kind it is; docs/watch.md lists them.
+	Kind string `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The member that it is about; empty if it is about the cluster.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// "attention" or "down".
+	Level string `protobuf:"bytes,3,opt,name=level,proto3" json:"level,omitempty"`
+	// What is wrong.
+	Title string `protobuf:"bytes,4,opt,name=title,proto3" json:"title,omitempty"`
+	// What to do.
+	Text string `protobuf:"bytes,5,opt,name=text,proto3" json:"text,omitempty"`
+	// Shell commands to copy.
+	Commands []string `protobuf:"bytes,6,rep,name=commands,proto3" json:"commands,omitempty"`
+	// Since when the node that answers knows of it, in seconds since 1970.
+	SinceSeconds  int64 `protobuf:"varint,7,opt,name=since_seconds,json=sinceSeconds,proto3" json:"since_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Alarm) Reset() {
+	*x = Alarm{}
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Alarm) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Alarm) ProtoMessage() {}
+
+func (x *Alarm) ProtoReflect() protoreflect.Message {
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
+func (*Alarm) Descriptor() ([]byte, []int) {
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Alarm) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *Alarm) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *Alarm) GetLevel() string {
+	if x != nil {
+		return x.Level
+	}
+	return ""
+}
+
+func (x *Alarm) GetTitle() string {
+	if x != nil {
+		return x.Title
+	}
+	return ""
+}
+
+func (x *Alarm) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Alarm) GetCommands() []string {
+	if x != nil {
+		return x.Commands
+	}
+	return nil
+}
+
+func (x *Alarm) GetSinceSeconds() int64 {
+	if x != nil {
+		return x.SinceSeconds
+	}
+	return 0
+}
+
 // One node of the configuration.
 type Member struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -433,7 +643,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[2]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -445,7 +655,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[2]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -458,7 +668,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{2}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Member) GetName() string {
@@ -526,7 +736,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[3]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +748,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[3]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +761,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{3}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Peer) GetName() string {
@@ -612,7 +822,7 @@ type ListMembersRequest struct {
 
 func (x *ListMembersRequest) Reset() {
 	*x = ListMembersRequest{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[4]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -624,7 +834,7 @@ func (x *ListMembersRequest) String() string {
 func (*ListMembersRequest) ProtoMessage() {}
 
 func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[4]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -637,7 +847,7 @@ func (x *ListMembersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersRequest.ProtoReflect.Descriptor instead.
 func (*ListMembersRequest) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{4}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{6}
 }
 
 // Who belongs to the cluster.
@@ -647,13 +857,15 @@ type ListMembersResponse struct {
 	Members []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
 	// Index of the log entry of this configuration; 0 if it is the first one.
 	ConfigurationIndex uint64 `protobuf:"varint,2,opt,name=configuration_index,json=configurationIndex,proto3" json:"configuration_index,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// The node that answered, and how far it was.
+	Header        *kvv1.ResponseHeader `protobuf:"bytes,3,opt,name=header,proto3" json:"header,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListMembersResponse) Reset() {
 	*x = ListMembersResponse{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[5]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -665,7 +877,7 @@ func (x *ListMembersResponse) String() string {
 func (*ListMembersResponse) ProtoMessage() {}
 
 func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[5]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -678,7 +890,7 @@ func (x *ListMembersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMembersResponse.ProtoReflect.Descriptor instead.
 func (*ListMembersResponse) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{5}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListMembersResponse) GetMembers() []*Member {
@@ -695,6 +907,13 @@ func (x *ListMembersResponse) GetConfigurationIndex() uint64 {
 	return 0
 }
 
+func (x *ListMembersResponse) GetHeader() *kvv1.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
 // Asks to add a node.
 type AddMemberRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -708,7 +927,7 @@ type AddMemberRequest struct {
 
 func (x *AddMemberRequest) Reset() {
 	*x = AddMemberRequest{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[6]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -720,7 +939,7 @@ func (x *AddMemberRequest) String() string {
 func (*AddMemberRequest) ProtoMessage() {}
 
 func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[6]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -733,7 +952,7 @@ func (x *AddMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberRequest.ProtoReflect.Descriptor instead.
 func (*AddMemberRequest) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{6}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AddMemberRequest) GetName() string {
@@ -754,14 +973,16 @@ func (x *AddMemberRequest) GetPeerAddress() string {
 type AddMemberResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The members now.
-	Members       []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	// The node that answered, and how far it was.
+	Header        *kvv1.ResponseHeader `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AddMemberResponse) Reset() {
 	*x = AddMemberResponse{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[7]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -773,7 +994,7 @@ func (x *AddMemberResponse) String() string {
 func (*AddMemberResponse) ProtoMessage() {}
 
 func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[7]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -786,12 +1007,19 @@ func (x *AddMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddMemberResponse.ProtoReflect.Descriptor instead.
 func (*AddMemberResponse) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{7}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AddMemberResponse) GetMembers() []*Member {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *AddMemberResponse) GetHeader() *kvv1.ResponseHeader {
+	if x != nil {
+		return x.Header
 	}
 	return nil
 }
@@ -809,7 +1037,7 @@ type PromoteMemberRequest struct {
 
 func (x *PromoteMemberRequest) Reset() {
 	*x = PromoteMemberRequest{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[8]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -821,7 +1049,7 @@ func (x *PromoteMemberRequest) String() string {
 func (*PromoteMemberRequest) ProtoMessage() {}
 
 func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[8]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -834,7 +1062,7 @@ func (x *PromoteMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberRequest.ProtoReflect.Descriptor instead.
 func (*PromoteMemberRequest) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PromoteMemberRequest) GetName() string {
@@ -855,14 +1083,16 @@ func (x *PromoteMemberRequest) GetCatchUpTimeout() *durationpb.Duration {
 type PromoteMemberResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The members now.
-	Members       []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	// The node that answered, and how far it was.
+	Header        *kvv1.ResponseHeader `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PromoteMemberResponse) Reset() {
 	*x = PromoteMemberResponse{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[9]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -874,7 +1104,7 @@ func (x *PromoteMemberResponse) String() string {
 func (*PromoteMemberResponse) ProtoMessage() {}
 
 func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[9]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -887,12 +1117,19 @@ func (x *PromoteMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PromoteMemberResponse.ProtoReflect.Descriptor instead.
 func (*PromoteMemberResponse) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PromoteMemberResponse) GetMembers() []*Member {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *PromoteMemberResponse) GetHeader() *kvv1.ResponseHeader {
+	if x != nil {
+		return x.Header
 	}
 	return nil
 }
@@ -910,7 +1147,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[10]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -922,7 +1159,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[10]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -935,7 +1172,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RemoveMemberRequest) GetName() string {
@@ -956,14 +1193,16 @@ func (x *RemoveMemberRequest) GetForce() bool {
 type RemoveMemberResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The members now.
-	Members       []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	Members []*Member `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
+	// The node that answered, and how far it was.
+	Header        *kvv1.ResponseHeader `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RemoveMemberResponse) Reset() {
 	*x = RemoveMemberResponse{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[11]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1214,7 @@ func (x *RemoveMemberResponse) String() string {
 func (*RemoveMemberResponse) ProtoMessage() {}
 
 func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[11]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,12 +1227,19 @@ func (x *RemoveMemberResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberResponse.ProtoReflect.Descriptor instead.
 func (*RemoveMemberResponse) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RemoveMemberResponse) GetMembers() []*Member {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *RemoveMemberResponse) GetHeader() *kvv1.ResponseHeader {
+	if x != nil {
+		return x.Header
 	}
 	return nil
 }
@@ -1009,7 +1255,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[12]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1021,7 +1267,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[12]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1034,7 +1280,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *TransferLeadershipRequest) GetName() string {
@@ -1050,14 +1296,16 @@ type TransferLeadershipResponse struct {
 	// Its name.
 	Leader string `protobuf:"bytes,1,opt,name=leader,proto3" json:"leader,omitempty"`
 	// Its term.
-	Term          uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	Term uint64 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	// The node that answered, and how far it was.
+	Header        *kvv1.ResponseHeader `protobuf:"bytes,3,opt,name=header,proto3" json:"header,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[13]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1069,7 +1317,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[13]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1082,7 +1330,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *TransferLeadershipResponse) GetLeader() string {
@@ -1099,6 +1347,13 @@ func (x *TransferLeadershipResponse) GetTerm() uint64 {
 	return 0
 }
 
+func (x *TransferLeadershipResponse) GetHeader() *kvv1.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
 // Asks for a snapshot.
 type TakeSnapshotRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1108,7 +1363,7 @@ type TakeSnapshotRequest struct {
 
 func (x *TakeSnapshotRequest) Reset() {
 	*x = TakeSnapshotRequest{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[14]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1120,7 +1375,7 @@ func (x *TakeSnapshotRequest) String() string {
 func (*TakeSnapshotRequest) ProtoMessage() {}
 
 func (x *TakeSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[14]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1133,7 +1388,7 @@ func (x *TakeSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*TakeSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 // The snapshot is on disk.
@@ -1142,14 +1397,16 @@ type TakeSnapshotResponse struct {
 	// Index of the last entry that it holds.
 	LastIndex uint64 `protobuf:"varint,1,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	// Its size on disk.
-	Bytes         uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Bytes uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// The node that answered, and how far it was.
+	Header        *kvv1.ResponseHeader `protobuf:"bytes,3,opt,name=header,proto3" json:"header,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TakeSnapshotResponse) Reset() {
 	*x = TakeSnapshotResponse{}
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[15]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1161,7 +1418,7 @@ func (x *TakeSnapshotResponse) String() string {
 func (*TakeSnapshotResponse) ProtoMessage() {}
 
 func (x *TakeSnapshotResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[15]
+	mi := &file_redan_cluster_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1174,7 +1431,7 @@ func (x *TakeSnapshotResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeSnapshotResponse.ProtoReflect.Descriptor instead.
 func (*TakeSnapshotResponse) Descriptor() ([]byte, []int) {
-	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_redan_cluster_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TakeSnapshotResponse) GetLastIndex() uint64 {
@@ -1191,12 +1448,19 @@ func (x *TakeSnapshotResponse) GetBytes() uint64 {
 	return 0
 }
 
+func (x *TakeSnapshotResponse) GetHeader() *kvv1.ResponseHeader {
+	if x != nil {
+		return x.Header
+	}
+	return nil
+}
+
 var File_redan_cluster_v1_cluster_proto protoreflect.FileDescriptor
 
 const file_redan_cluster_v1_cluster_proto_rawDesc = "" +
 	"\n" +
-	"\x1eredan/cluster/v1/cluster.proto\x12\x10redan.cluster.v1\x1a\x1egoogle/protobuf/duration.proto\"\x0f\n" +
-	"\rStatusRequest\"\xb4\x04\n" +
+	"\x1eredan/cluster/v1/cluster.proto\x12\x10redan.cluster.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x14redan/kv/v1/kv.proto\"\x0f\n" +
+	"\rStatusRequest\"\x9e\x05\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -1216,7 +1480,24 @@ const file_redan_cluster_v1_cluster_proto_rawDesc = "" +
 	"\tnot_ready\x18\r \x03(\tR\bnotReady\x12 \n" +
 	"\vquarantined\x18\x0e \x01(\bR\vquarantined\x12%\n" +
 	"\x0esnapshot_index\x18\x0f \x01(\x04R\rsnapshotIndex\x12\x1b\n" +
-	"\tlog_bytes\x18\x10 \x01(\x04R\blogBytes\"\xb3\x01\n" +
+	"\tlog_bytes\x18\x10 \x01(\x04R\blogBytes\x123\n" +
+	"\x06header\x18\x11 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\x123\n" +
+	"\averdict\x18\x12 \x01(\v2\x19.redan.cluster.v1.VerdictR\averdict\"\xb3\x01\n" +
+	"\aVerdict\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x1a\n" +
+	"\bheadline\x18\x02 \x01(\tR\bheadline\x12\x14\n" +
+	"\x05spare\x18\x03 \x01(\tR\x05spare\x12\x14\n" +
+	"\x05speed\x18\x04 \x01(\tR\x05speed\x12\x19\n" +
+	"\bmay_fail\x18\x05 \x01(\x05R\amayFail\x12/\n" +
+	"\x06alarms\x18\x06 \x03(\v2\x17.redan.cluster.v1.AlarmR\x06alarms\"\xb0\x01\n" +
+	"\x05Alarm\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
+	"\x05level\x18\x03 \x01(\tR\x05level\x12\x14\n" +
+	"\x05title\x18\x04 \x01(\tR\x05title\x12\x12\n" +
+	"\x04text\x18\x05 \x01(\tR\x04text\x12\x1a\n" +
+	"\bcommands\x18\x06 \x03(\tR\bcommands\x12#\n" +
+	"\rsince_seconds\x18\a \x01(\x03R\fsinceSeconds\"\xb3\x01\n" +
 	"\x06Member\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05voter\x18\x02 \x01(\bR\x05voter\x12!\n" +
@@ -1234,35 +1515,41 @@ const file_redan_cluster_v1_cluster_proto_rawDesc = "" +
 	"\x06active\x18\x05 \x01(\bR\x06active\x125\n" +
 	"\x06digest\x18\x06 \x01(\x0e2\x1d.redan.cluster.v1.DigestStateR\x06digest\x12!\n" +
 	"\fdigest_index\x18\a \x01(\x04R\vdigestIndex\"\x14\n" +
-	"\x12ListMembersRequest\"z\n" +
+	"\x12ListMembersRequest\"\xaf\x01\n" +
 	"\x13ListMembersResponse\x122\n" +
 	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\x12/\n" +
-	"\x13configuration_index\x18\x02 \x01(\x04R\x12configurationIndex\"I\n" +
+	"\x13configuration_index\x18\x02 \x01(\x04R\x12configurationIndex\x123\n" +
+	"\x06header\x18\x03 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"I\n" +
 	"\x10AddMemberRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12!\n" +
-	"\fpeer_address\x18\x02 \x01(\tR\vpeerAddress\"G\n" +
+	"\fpeer_address\x18\x02 \x01(\tR\vpeerAddress\"|\n" +
 	"\x11AddMemberResponse\x122\n" +
-	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\"o\n" +
+	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\x123\n" +
+	"\x06header\x18\x02 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"o\n" +
 	"\x14PromoteMemberRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12C\n" +
-	"\x10catch_up_timeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0ecatchUpTimeout\"K\n" +
+	"\x10catch_up_timeout\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x0ecatchUpTimeout\"\x80\x01\n" +
 	"\x15PromoteMemberResponse\x122\n" +
-	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\"?\n" +
+	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\x123\n" +
+	"\x06header\x18\x02 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"?\n" +
 	"\x13RemoveMemberRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05force\x18\x02 \x01(\bR\x05force\"J\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x7f\n" +
 	"\x14RemoveMemberResponse\x122\n" +
-	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\"/\n" +
+	"\amembers\x18\x01 \x03(\v2\x18.redan.cluster.v1.MemberR\amembers\x123\n" +
+	"\x06header\x18\x02 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"/\n" +
 	"\x19TransferLeadershipRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\"H\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\"}\n" +
 	"\x1aTransferLeadershipResponse\x12\x16\n" +
 	"\x06leader\x18\x01 \x01(\tR\x06leader\x12\x12\n" +
-	"\x04term\x18\x02 \x01(\x04R\x04term\"\x15\n" +
-	"\x13TakeSnapshotRequest\"K\n" +
+	"\x04term\x18\x02 \x01(\x04R\x04term\x123\n" +
+	"\x06header\x18\x03 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header\"\x15\n" +
+	"\x13TakeSnapshotRequest\"\x80\x01\n" +
 	"\x14TakeSnapshotResponse\x12\x1d\n" +
 	"\n" +
 	"last_index\x18\x01 \x01(\x04R\tlastIndex\x12\x14\n" +
-	"\x05bytes\x18\x02 \x01(\x04R\x05bytes*f\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x123\n" +
+	"\x06header\x18\x03 \x01(\v2\x1b.redan.kv.v1.ResponseHeaderR\x06header*f\n" +
 	"\x04Role\x12\x14\n" +
 	"\x10ROLE_UNSPECIFIED\x10\x00\x12\x0f\n" +
 	"\vROLE_LEADER\x10\x01\x12\x11\n" +
@@ -1301,60 +1588,72 @@ func file_redan_cluster_v1_cluster_proto_rawDescGZIP() []byte {
 }
 
 var file_redan_cluster_v1_cluster_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_redan_cluster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 16)
+var file_redan_cluster_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_redan_cluster_v1_cluster_proto_goTypes = []any{
 	(Role)(0),                          // 0: redan.cluster.v1.Role
 	(PeerState)(0),                     // 1: redan.cluster.v1.PeerState
 	(DigestState)(0),                   // 2: redan.cluster.v1.DigestState
 	(*StatusRequest)(nil),              // 3: redan.cluster.v1.StatusRequest
 	(*StatusResponse)(nil),             // 4: redan.cluster.v1.StatusResponse
-	(*Member)(nil),                     // 5: redan.cluster.v1.Member
-	(*Peer)(nil),                       // 6: redan.cluster.v1.Peer
-	(*ListMembersRequest)(nil),         // 7: redan.cluster.v1.ListMembersRequest
-	(*ListMembersResponse)(nil),        // 8: redan.cluster.v1.ListMembersResponse
-	(*AddMemberRequest)(nil),           // 9: redan.cluster.v1.AddMemberRequest
-	(*AddMemberResponse)(nil),          // 10: redan.cluster.v1.AddMemberResponse
-	(*PromoteMemberRequest)(nil),       // 11: redan.cluster.v1.PromoteMemberRequest
-	(*PromoteMemberResponse)(nil),      // 12: redan.cluster.v1.PromoteMemberResponse
-	(*RemoveMemberRequest)(nil),        // 13: redan.cluster.v1.RemoveMemberRequest
-	(*RemoveMemberResponse)(nil),       // 14: redan.cluster.v1.RemoveMemberResponse
-	(*TransferLeadershipRequest)(nil),  // 15: redan.cluster.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 16: redan.cluster.v1.TransferLeadershipResponse
-	(*TakeSnapshotRequest)(nil),        // 17: redan.cluster.v1.TakeSnapshotRequest
-	(*TakeSnapshotResponse)(nil),       // 18: redan.cluster.v1.TakeSnapshotResponse
-	(*durationpb.Duration)(nil),        // 19: google.protobuf.Duration
+	(*Verdict)(nil),                    // 5: redan.cluster.v1.Verdict
+	(*Alarm)(nil),                      // 6: redan.cluster.v1.Alarm
+	(*Member)(nil),                     // 7: redan.cluster.v1.Member
+	(*Peer)(nil),                       // 8: redan.cluster.v1.Peer
+	(*ListMembersRequest)(nil),         // 9: redan.cluster.v1.ListMembersRequest
+	(*ListMembersResponse)(nil),        // 10: redan.cluster.v1.ListMembersResponse
+	(*AddMemberRequest)(nil),           // 11: redan.cluster.v1.AddMemberRequest
+	(*AddMemberResponse)(nil),          // 12: redan.cluster.v1.AddMemberResponse
+	(*PromoteMemberRequest)(nil),       // 13: redan.cluster.v1.PromoteMemberRequest
+	(*PromoteMemberResponse)(nil),      // 14: redan.cluster.v1.PromoteMemberResponse
+	(*RemoveMemberRequest)(nil),        // 15: redan.cluster.v1.RemoveMemberRequest
+	(*RemoveMemberResponse)(nil),       // 16: redan.cluster.v1.RemoveMemberResponse
+	(*TransferLeadershipRequest)(nil),  // 17: redan.cluster.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 18: redan.cluster.v1.TransferLeadershipResponse
+	(*TakeSnapshotRequest)(nil),        // 19: redan.cluster.v1.TakeSnapshotRequest
+	(*TakeSnapshotResponse)(nil),       // 20: redan.cluster.v1.TakeSnapshotResponse
+	(*durationpb.Duration)(nil),        // 21: google.protobuf.Duration
+	(*kvv1.ResponseHeader)(nil),        // 22: redan.kv.v1.ResponseHeader
 }
 var file_redan_cluster_v1_cluster_proto_depIdxs = []int32{
-	19, // 0: redan.cluster.v1.StatusResponse.uptime:type_name -> google.protobuf.Duration
+	21, // 0: redan.cluster.v1.StatusResponse.uptime:type_name -> google.protobuf.Duration
 	0,  // 1: redan.cluster.v1.StatusResponse.role:type_name -> redan.cluster.v1.Role
-	5,  // 2: redan.cluster.v1.StatusResponse.members:type_name -> redan.cluster.v1.Member
-	6,  // 3: redan.cluster.v1.StatusResponse.peers:type_name -> redan.cluster.v1.Peer
-	1,  // 4: redan.cluster.v1.Peer.state:type_name -> redan.cluster.v1.PeerState
-	2,  // 5: redan.cluster.v1.Peer.digest:type_name -> redan.cluster.v1.DigestState
-	5,  // 6: redan.cluster.v1.ListMembersResponse.members:type_name -> redan.cluster.v1.Member
-	5,  // 7: redan.cluster.v1.AddMemberResponse.members:type_name -> redan.cluster.v1.Member
-	19, // 8: redan.cluster.v1.PromoteMemberRequest.catch_up_timeout:type_name -> google.protobuf.Duration
-	5,  // 9: redan.cluster.v1.PromoteMemberResponse.members:type_name -> redan.cluster.v1.Member
-	5,  // 10: redan.cluster.v1.RemoveMemberResponse.members:type_name -> redan.cluster.v1.Member
-	3,  // 11: redan.cluster.v1.ClusterService.Status:input_type -> redan.cluster.v1.StatusRequest
-	7,  // 12: redan.cluster.v1.ClusterService.ListMembers:input_type -> redan.cluster.v1.ListMembersRequest
-	9,  // 13: redan.cluster.v1.ClusterService.AddMember:input_type -> redan.cluster.v1.AddMemberRequest
-	11, // 14: redan.cluster.v1.ClusterService.PromoteMember:input_type -> redan.cluster.v1.PromoteMemberRequest
-	13, // 15: redan.cluster.v1.ClusterService.RemoveMember:input_type -> redan.cluster.v1.RemoveMemberRequest
-	15, // 16: redan.cluster.v1.ClusterService.TransferLeadership:input_type -> redan.cluster.v1.TransferLeadershipRequest
-	17, // 17: redan.cluster.v1.ClusterService.TakeSnapshot:input_type -> redan.cluster.v1.TakeSnapshotRequest
-	4,  // 18: redan.cluster.v1.ClusterService.Status:output_type -> redan.cluster.v1.StatusResponse
-	8,  // 19: redan.cluster.v1.ClusterService.ListMembers:output_type -> redan.cluster.v1.ListMembersResponse
-	10, // 20: redan.cluster.v1.ClusterService.AddMember:output_type -> redan.cluster.v1.AddMemberResponse
-	12, // 21: redan.cluster.v1.ClusterService.PromoteMember:output_type -> redan.cluster.v1.PromoteMemberResponse
-	14, // 22: redan.cluster.v1.ClusterService.RemoveMember:output_type -> redan.cluster.v1.RemoveMemberResponse
-	16, // 23: redan.cluster.v1.ClusterService.TransferLeadership:output_type -> redan.cluster.v1.TransferLeadershipResponse
-	18, // 24: redan.cluster.v1.ClusterService.TakeSnapshot:output_type -> redan.cluster.v1.TakeSnapshotResponse
-	18, // [18:25] is the sub-list for method output_type
-	11, // [11:18] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	7,  // 2: redan.cluster.v1.StatusResponse.members:type_name -> redan.cluster.v1.Member
+	8,  // 3: redan.cluster.v1.StatusResponse.peers:type_name -> redan.cluster.v1.Peer
+	22, // 4: redan.cluster.v1.StatusResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	5,  // 5: redan.cluster.v1.StatusResponse.verdict:type_name -> redan.cluster.v1.Verdict
+	6,  // 6: redan.cluster.v1.Verdict.alarms:type_name -> redan.cluster.v1.Alarm
+	1,  // 7: redan.cluster.v1.Peer.state:type_name -> redan.cluster.v1.PeerState
+	2,  // 8: redan.cluster.v1.Peer.digest:type_name -> redan.cluster.v1.DigestState
+	7,  // 9: redan.cluster.v1.ListMembersResponse.members:type_name -> redan.cluster.v1.Member
+	22, // 10: redan.cluster.v1.ListMembersResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	7,  // 11: redan.cluster.v1.AddMemberResponse.members:type_name -> redan.cluster.v1.Member
+	22, // 12: redan.cluster.v1.AddMemberResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	21, // 13: redan.cluster.v1.PromoteMemberRequest.catch_up_timeout:type_name -> google.protobuf.Duration
+	7,  // 14: redan.cluster.v1.PromoteMemberResponse.members:type_name -> redan.cluster.v1.Member
+	22, // 15: redan.cluster.v1.PromoteMemberResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	7,  // 16: redan.cluster.v1.RemoveMemberResponse.members:type_name -> redan.cluster.v1.Member
+	22, // 17: redan.cluster.v1.RemoveMemberResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	22, // 18: redan.cluster.v1.TransferLeadershipResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	22, // 19: redan.cluster.v1.TakeSnapshotResponse.header:type_name -> redan.kv.v1.ResponseHeader
+	3,  // 20: redan.cluster.v1.ClusterService.Status:input_type -> redan.cluster.v1.StatusRequest
+	9,  // 21: redan.cluster.v1.ClusterService.ListMembers:input_type -> redan.cluster.v1.ListMembersRequest
+	11, // 22: redan.cluster.v1.ClusterService.AddMember:input_type -> redan.cluster.v1.AddMemberRequest
+	13, // 23: redan.cluster.v1.ClusterService.PromoteMember:input_type -> redan.cluster.v1.PromoteMemberRequest
+	15, // 24: redan.cluster.v1.ClusterService.RemoveMember:input_type -> redan.cluster.v1.RemoveMemberRequest
+	17, // 25: redan.cluster.v1.ClusterService.TransferLeadership:input_type -> redan.cluster.v1.TransferLeadershipRequest
+	19, // 26: redan.cluster.v1.ClusterService.TakeSnapshot:input_type -> redan.cluster.v1.TakeSnapshotRequest
+	4,  // 27: redan.cluster.v1.ClusterService.Status:output_type -> redan.cluster.v1.StatusResponse
+	10, // 28: redan.cluster.v1.ClusterService.ListMembers:output_type -> redan.cluster.v1.ListMembersResponse
+	12, // 29: redan.cluster.v1.ClusterService.AddMember:output_type -> redan.cluster.v1.AddMemberResponse
+	14, // 30: redan.cluster.v1.ClusterService.PromoteMember:output_type -> redan.cluster.v1.PromoteMemberResponse
+	16, // 31: redan.cluster.v1.ClusterService.RemoveMember:output_type -> redan.cluster.v1.RemoveMemberResponse
+	18, // 32: redan.cluster.v1.ClusterService.TransferLeadership:output_type -> redan.cluster.v1.TransferLeadershipResponse
+	20, // 33: redan.cluster.v1.ClusterService.TakeSnapshot:output_type -> redan.cluster.v1.TakeSnapshotResponse
+	27, // [27:34] is the sub-list for method output_type
+	20, // [20:27] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_redan_cluster_v1_cluster_proto_init() }
@@ -1368,7 +1667,7 @@ func file_redan_cluster_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_redan_cluster_v1_cluster_proto_rawDesc), len(file_redan_cluster_v1_cluster_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   16,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

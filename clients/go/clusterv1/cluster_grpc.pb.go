@@ -39,6 +39,9 @@ const (
 // node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
 // (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
 // was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+//
+// A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
+// has no TLS port.
 type ClusterServiceClient interface {
 	// Describes the node that answers, the members that it knows, and, on the leader, how far each peer is. Never waits
 	// for the log: it also answers while there is no leader.
@@ -150,6 +153,9 @@ func (c *clusterServiceClient) TakeSnapshot(ctx context.Context, in *TakeSnapsho
 // node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
 // (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
 // was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+//
+// A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
+// has no TLS port.
 type ClusterServiceServer interface {
 	// Describes the node that answers, the members that it knows, and, on the leader, how far each peer is. Never waits
 	// for the log: it also answers while there is no leader.

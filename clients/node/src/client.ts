@@ -26,6 +26,7 @@ import { Lease, Lock, type LockOptions } from './leases.js';
 import { Pipeline, type Scope } from './pipeline.js';
 import type { Limits } from './policy.js';
 import { type Keys, keysOf } from './ranges.js';
+import { type TlsOptions, transportOf } from './tls.js';
 import { Transaction } from './transaction.js';
 import {
   type Argument,
@@ -47,6 +48,8 @@ export interface ClientOptions extends Partial<Limits> {
   user?: string | undefined;
   /** Proves who asks; without a user, gRPC carries printable ASCII alone. */
   password?: string | undefined;
+  /** Makes every connection use TLS; `true` trusts the authorities that Node trusts. */
+  tls?: TlsOptions | boolean | undefined;
   /** Number of the database, 0 by default. */
   database?: number;
   /** Whether writes get ids, true by default; without, one whose outcome is unknown is not repeated. */
@@ -159,7 +162,8 @@ export class Client extends Collections {
       }
       return;
     }
-    this.#connections = new Connections(from, limitsOf(options), options.user, options.password);
+    const { tls, user, password } = options;
+    this.#connections = new Connections(from, limitsOf(options), transportOf(tls), user, password);
     this.#scope = { database: options.database ?? 0 };
     this.#requestIds = options.requestIds ?? true;
   }

@@ -1,7 +1,7 @@
 // Connections to the nodes of a cluster, one each, made when it is first asked; and what is repeated, at which of them.
 
 import type { CallOptions, ClientUnaryCall, requestCallback } from '@grpc/grpc-js';
-import { credentials, Metadata } from '@grpc/grpc-js';
+import { Metadata } from '@grpc/grpc-js';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { Answer, Unary } from './collections.js';
@@ -12,6 +12,7 @@ import type { KVServiceClient } from './generated/redan/kv/v1/KVService.js';
 import { Attempts, isNodeAtFault, type Limits } from './policy.js';
 import { ClusterService, KVService } from './protos.js';
 import { Routes } from './routes.js';
+import type { Transport } from './tls.js';
 
 /** The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB. */
 const MESSAGE_BYTES_MAX = 64 * 1024 * 1024;
@@ -43,10 +44,18 @@ export class Connections {
   /** What is closed with the client. */
   readonly opened = new Set<{ close(): Promise<void> }>();
   readonly #routes: Routes;
+  readonly #transport: Transport;
   readonly #nodes = new Map<string, { kv: KVServiceClient; cluster: ClusterServiceClient }>();
   #isClosed = false;
 
-  constructor(addresses: string | readonly string[], limits: Limits, user: string | undefined, password = '') {
+  constructor(
+    addresses: string | readonly string[],
+    limits: Limits,
+    transport: Transport,
+    user: string | undefined,
+    password = '',
+  ) {
+    this.#transport = transport;
     this.#routes = new Routes(addresses);
     this.limits = limits;
     for (const [name, limit] of Object.entries(limits)) {
@@ -153,7 +162,11 @@ export class Connections {
         return this.#routes.learned(address, said, Date.now());
       } catch (failure) {
         if (!(failure instanceof RedanError)) throw failure;
-        if (failure instanceof RequestError) return address; // the call itself will be told why
+        if (failure instanceof RequestError) {
+          // A user may lack the right to Status. Any node passes calls on to the leader.
+          this.#routes.target = address;
+          return address;
+        }
         this.#routes.failed(address, Date.now());
       }
     }
@@ -175,9 +188,9 @@ export class Connections {
     if (this.#isClosed) throw new RequestError('the client is closed', 'CANCELLED');
     let node = this.#nodes.get(address);
     if (node === undefined) {
-      const insecure = credentials.createInsecure();
-      const kv = new KVService(address, insecure, CHANNEL_OPTIONS);
-      const cluster = new ClusterService(address, insecure, { channelOverride: kv.getChannel() });
+      const { credentials, options } = this.#transport;
+      const kv = new KVService(address, credentials, { ...CHANNEL_OPTIONS, ...options });
+      const cluster = new ClusterService(address, credentials, { channelOverride: kv.getChannel() });
       node = { kv, cluster };
       this.#nodes.set(address, node);
     }

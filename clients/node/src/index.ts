@@ -29,6 +29,7 @@ export type { Lease, Lock, LockOptions } from './leases.js';
 export type { Commands, Pipeline } from './pipeline.js';
 export { ClusterService, KVService } from './protos.js';
 export type { Keys } from './ranges.js';
+export type { TlsOptions } from './tls.js';
 export type { Comparison, Transaction, TransactionResult } from './transaction.js';
 export type { Argument, Reply, Text } from './values.js';
 export type { Change, Position, Watch, WatchOptions } from './watch.js';

@@ -5,6 +5,7 @@
 import { writeSync } from 'node:fs';
 
 import { Client } from '../src/index.js';
+import { options } from './environment.js';
 
 /** Print a line, and be sure that it is out. */
 function print(...words: unknown[]): void {
@@ -12,11 +13,7 @@ function print(...words: unknown[]): void {
 }
 
 const [addresses = '', seconds = '', name = 'node'] = process.argv.slice(2);
-const client = new Client(addresses, {
-  password: process.env['REDAN_PASSWORD'],
-  timeout: 100_000,
-  attemptTimeout: 2000,
-});
+const client = new Client(addresses, options);
 
 async function watch(): Promise<void> {
   const changes = client.watch({ prefix: `${name}:` });

@@ -16,9 +16,9 @@ import { writeSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, KVService } from '../src/index.js';
+import { options } from './environment.js';
 
 const PIPED = 5;
-const password = process.env['REDAN_PASSWORD'];
 
 /** What is tried out. */
 interface Writer {
@@ -29,7 +29,7 @@ interface Writer {
 }
 
 function thin(addresses: string): Writer {
-  const client = new Client(addresses, { password, timeout: 100_000, attemptTimeout: 2000 });
+  const client = new Client(addresses, options);
   return {
     set: (key, value) => client.set(key, value),
     increment: (key) => client.increment(key),
@@ -44,16 +44,20 @@ function thin(addresses: string): Writer {
 
 /** The stubs, one of a node; a write goes to the next node until one takes it, with the same request id. */
 function bare(addresses: string): Writer {
-  const stubs = addresses.split(',').map((address) => new KVService(address, credentials.createInsecure()));
+  const { user, password, tls, timeout } = options;
+  const transport = tls ? credentials.createSsl(tls.ca, tls.key, tls.cert) : credentials.createInsecure();
+  const named = tls?.servername ? { 'grpc.ssl_target_name_override': tls.servername } : {};
+  const stubs = addresses.split(',').map((address) => new KVService(address, transport, named));
   const metadata = new Metadata();
-  if (password) metadata.set('authorization', `Bearer ${password}`);
+  if (user) metadata.set('authorization', `Basic ${Buffer.from(`${user}:${password}`).toString('base64')}`);
+  else if (password) metadata.set('authorization', `Bearer ${password}`);
   let at = 0;
 
   async function repeat<T>(
     call: (stub: (typeof stubs)[number], id: string, deadline: number) => Promise<T>,
   ): Promise<T> {
     const id = randomUUID();
-    for (const ends = Date.now() + 100_000; ;) {
+    for (const ends = Date.now() + timeout; ;) {
       try {
         return await call(stubs[at] as (typeof stubs)[number], id, Date.now() + 2000);
       } catch (failure) {

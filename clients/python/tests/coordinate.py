@@ -5,12 +5,13 @@ Usage: coordinate.py HOST:PORT,HOST:PORT,… SECONDS NAME. What it prints is in 
 
 from __future__ import annotations
 
-import os
 import sys
 from threading import Thread
 from time import monotonic
 
-from redan_client import Client, RedanError, Settings
+from environment import client_at
+
+from redan_client import Client, RedanError
 
 
 def say(*words: object) -> None:
@@ -30,8 +31,7 @@ def watch(client: Client, name: str) -> None:
 def main() -> None:
     """Write under the lock until the time is over."""
     addresses, seconds, name = sys.argv[1:]
-    settings = Settings(timeout=100.0, attempt_timeout=2.0)
-    client = Client(addresses, password=os.environ.get("REDAN_PASSWORD"), settings=settings)
+    client = client_at(addresses)
     Thread(target=watch, args=(client, name), daemon=True).start()
     ends = monotonic() + float(seconds)
     while monotonic() < ends:

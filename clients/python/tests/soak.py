@@ -13,20 +13,21 @@ On standard output, one line each, written before the next write begins:
 
 from __future__ import annotations
 
-import os
 import sys
 import uuid
+from base64 import b64encode
 from collections.abc import Callable
+from pathlib import Path
 from time import monotonic, sleep
 from typing import Any, Protocol
 
 import grpc
+from environment import CA, CERT, KEY, PASSWORD, SERVER_NAME, TIMEOUT, USER, client_at
 
-from redan_client import Client, RedanError, Settings
+from redan_client import RedanError
 from redan_client.stubs import kv_pb2, kv_pb2_grpc
 
 PIPED = 5
-PASSWORD = os.environ.get("REDAN_PASSWORD")
 
 
 class Writer(Protocol):
@@ -46,8 +47,7 @@ class Thin:
     """The client."""
 
     def __init__(self, addresses: str) -> None:
-        settings = Settings(timeout=100.0, attempt_timeout=2.0)
-        self._client = Client(addresses, password=PASSWORD, settings=settings)
+        self._client = client_at(addresses)
 
     def set(self, key: str, value: int) -> None:
         self._client.set(key, value)
@@ -62,15 +62,26 @@ class Thin:
         return pipeline.execute()
 
 
+def bare_channel(address: str) -> grpc.Channel:
+    """Return a channel that is made without the client."""
+    if not CA:
+        return grpc.insecure_channel(address)
+    pems = (Path(file).read_bytes() if file else None for file in (CA, KEY, CERT))
+    named = [("grpc.ssl_target_name_override", SERVER_NAME)] if SERVER_NAME else []
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*pems), named)
+
+
 class Bare:
     """The stubs, one of a node; a write goes to the next node until one takes it, with the same request id."""
 
     def __init__(self, addresses: str) -> None:
-        self._stubs = [kv_pb2_grpc.KVServiceStub(grpc.insecure_channel(one)) for one in addresses.split(",")]
+        self._stubs = [kv_pb2_grpc.KVServiceStub(bare_channel(one)) for one in addresses.split(",")]
         self._metadata = [("authorization", f"Bearer {PASSWORD}")] if PASSWORD else []
+        if USER:
+            self._metadata = [("authorization", "Basic " + b64encode(f"{USER}:{PASSWORD}".encode()).decode())]
 
     def _repeat(self, call: Callable[[Any, str, dict[str, Any]], Any]) -> Any:
-        request_id, ends = uuid.uuid4().hex, monotonic() + 100
+        request_id, ends = uuid.uuid4().hex, monotonic() + TIMEOUT
         while True:
             try:
                 return call(self._stubs[0], request_id, {"timeout": 2.0, "metadata": self._metadata})

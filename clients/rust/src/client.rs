@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tonic::{
     Code, Request,
     metadata::{Ascii, MetadataValue},
-    transport::{Channel, Endpoint},
+    transport::Channel,
 };
 
 use crate::{
@@ -28,6 +28,7 @@ use crate::{
         cluster::{StatusRequest, StatusResponse, cluster_service_client::ClusterServiceClient},
         kv::kv_service_client::KvServiceClient,
     },
+    transport::Transport,
 };
 
 /// The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB.
@@ -50,6 +51,7 @@ struct Shared {
     /// What the ids of this client's writes begin with; empty if writes get none.
     id_prefix: String,
     ids: AtomicU64,
+    transport: Transport,
     routes: Mutex<Routes>,
     channels: Mutex<HashMap<String, Channel>>,
 }
@@ -59,6 +61,7 @@ struct Shared {
 pub struct Connect {
     routes: Result<Routes, Error>,
     settings: Settings,
+    transport: Transport,
     user: Option<String>,
     password: String,
     database: u32,
@@ -66,6 +69,15 @@ pub struct Connect {
 }
 
 impl Connect {
+    /// Makes every connection use TLS; needs the feature `tls`.
+    ///
+    /// A `domain_name` is expected of all nodes. Without one, each node's certificate must have the host of its address.
+    #[cfg(feature = "tls")]
+    pub fn tls(mut self, config: crate::ClientTlsConfig) -> Self {
+        self.transport = Transport::Tls(Box::new(config));
+        self
+    }
+
     /// Is another user than the default one.
     pub fn user(mut self, name: impl Into<String>) -> Self {
         self.user = Some(name.into());
@@ -111,6 +123,10 @@ impl Connect {
 
     /// Makes the client without asking a node; the first call does. Needs a runtime of tokio.
     pub fn lazy(self) -> Result<Client, Error> {
+        // This parses the certificates, and connects nothing.
+        if let Err(cause) = self.transport.endpoint("localhost") {
+            return Err(Error::invalid(format!("the TLS settings cannot be used: {cause}")));
+        }
         let authorization = match self.user {
             Some(user) => format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{}", self.password))),
             None if self.password.is_empty() => String::new(),
@@ -126,6 +142,7 @@ impl Connect {
             authorization,
             id_prefix,
             ids: AtomicU64::new(1),
+            transport: self.transport,
             routes: Mutex::new(self.routes?),
             channels: Mutex::default(),
         };
@@ -141,8 +158,11 @@ impl IntoFuture for Connect {
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let client = self.lazy()?;
-            client.status().await?;
-            Ok(client)
+            match client.status().await {
+                // A user who has no right to Status has still logged in.
+                Err(error) if error.reason() != "PERMISSION_DENIED" => Err(error),
+                _ => Ok(client),
+            }
         })
     }
 }
@@ -162,6 +182,7 @@ impl Client {
         Connect {
             routes: Routes::new(addresses),
             settings: Settings::default(),
+            transport: Transport::Plain,
             user: None,
             password: String::new(),
             database: 0,
@@ -266,8 +287,8 @@ impl Client {
         for address in &candidates {
             match self.ask_status(address, attempts.limit().min(self.settings.attempt_timeout / 3)).await {
                 Ok(status) => return self.routes().learned(address, &status, Instant::now()),
-                // The call itself will be told why.
-                Err(Error::Request(_) | Error::Authentication(_)) => return address.clone(),
+                // A user may lack the right to Status. Any node passes calls on to the leader.
+                Err(Error::Request(_) | Error::Authentication(_)) => return self.routes().choose(address),
                 Err(_) => self.routes().failed(address, Instant::now()),
             }
         }
@@ -316,7 +337,7 @@ impl Client {
         if let Some(found) = channels.get(address) {
             return Ok(found.clone());
         }
-        let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| {
+        let endpoint = self.shared.transport.endpoint(address).map_err(|error| {
             let failure = Failure::new(Code::Unavailable, format!("{address:?} is no address: {error}"));
             Error::NotApplied(Box::new(failure))
         })?;

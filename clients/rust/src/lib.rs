@@ -35,6 +35,7 @@ mod sorted_sets;
 mod strings;
 pub mod stubs;
 mod transactions;
+mod transport;
 mod watches;
 
 #[cfg(test)]
@@ -42,6 +43,8 @@ mod tests;
 
 pub use bytes::Bytes;
 pub use tonic::Code;
+#[cfg(feature = "tls")]
+pub use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 pub use calls::Call;
 pub use client::{Client, Connect};

@@ -72,9 +72,12 @@ impl Routes {
         self.term = self.term.max(status.term);
         let mut leaders = reachable.filter(|member| member.leader && status.node != status.leader);
         let leader = leaders.find(|member| self.avoided.get(&member.grpc_address).is_none_or(|until| *until <= now));
-        let target = leader.map_or(address, |member| &member.grpc_address).to_owned();
-        self.target = Some(target.clone());
-        target
+        self.choose(leader.map_or(address, |member| &member.grpc_address))
+    }
+
+    /// Chooses a node until it fails, and returns it.
+    pub fn choose(&mut self, address: &str) -> String {
+        self.target.insert(address.to_owned()).clone()
     }
 
     /// Notes a response: in a new term there may be a new leader, which has to be found out.

@@ -241,7 +241,11 @@ impl Receiver {
 
     /// Looks whether a node that has nothing to tell would hear of changes.
     async fn check(&self, limit: Duration) -> Result<(), Error> {
-        let status = self.client.ask_status(&self.address, limit).await?;
+        let status = match self.client.ask_status(&self.address, limit).await {
+            // A user who has no right to ask may still watch.
+            Err(error) if error.code() == Code::PermissionDenied => return Ok(()),
+            answered => answered?,
+        };
         if status.leader.is_empty() {
             let reason = "NO_LEADER".to_owned();
             let text = format!("{} knows no leader", self.address);

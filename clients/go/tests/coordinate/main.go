@@ -13,15 +13,14 @@ import (
 	"time"
 
 	redan "github.com/redan-kv/redan/clients/go"
+	"github.com/redan-kv/redan/clients/go/tests/internal/environment"
 )
 
 func main() {
 	addresses, name := os.Args[1], os.Args[3]
 	seconds, err := strconv.ParseFloat(os.Args[2], 64)
 	check(err)
-	client, err := redan.New(
-		[]string{addresses}, redan.WithPassword(os.Getenv("REDAN_PASSWORD")), redan.WithTimeout(100*time.Second, 2*time.Second),
-	)
+	client, err := redan.New([]string{addresses}, environment.Options()...)
 	check(err)
 	ctx := context.Background()
 	go watch(ctx, client, name)

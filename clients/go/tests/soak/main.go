@@ -13,6 +13,7 @@ package main
 
 import (
 	"context"
+	"encoding/base64"
 	"flag"
 	"fmt"
 	"os"
@@ -21,11 +22,13 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
 
 	redan "github.com/redan-kv/redan/clients/go"
 	"github.com/redan-kv/redan/clients/go/kvv1"
+	"github.com/redan-kv/redan/clients/go/tests/internal/environment"
 )
 
 const piped = 5
@@ -96,9 +99,7 @@ func check(err error) {
 type thin struct{ client *redan.Client }
 
 func newThin(addresses []string) (writer, error) {
-	client, err := redan.New(
-		addresses, redan.WithPassword(os.Getenv("REDAN_PASSWORD")), redan.WithTimeout(100*time.Second, 2*time.Second),
-	)
+	client, err := redan.New(addresses, environment.Options()...)
 	return thin{client}, err
 }
 
@@ -137,9 +138,12 @@ type bare struct {
 
 func newBare(addresses []string) (writer, error) {
 	made := &bare{}
+	transport := insecure.NewCredentials()
+	if config := environment.TLS(); config != nil {
+		transport = credentials.NewTLS(config)
+	}
 	for _, address := range addresses {
-		connection, err := grpc.NewClient(
-			address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
+		connection, err := grpc.NewClient(address, grpc.WithTransportCredentials(transport), grpc.WithNoProxy())
 		if err != nil {
 			return nil, err
 		}
@@ -151,11 +155,14 @@ func newBare(addresses []string) (writer, error) {
 func (b *bare) repeat(ctx context.Context, call func(context.Context, kvv1.KVServiceClient, string) error) error {
 	b.id++
 	id := fmt.Sprintf("%d-%d", os.Getpid(), b.id)
-	if password := os.Getenv("REDAN_PASSWORD"); password != "" {
+	if user, password := os.Getenv("REDAN_USER"), os.Getenv("REDAN_PASSWORD"); user != "" {
+		named := base64.StdEncoding.EncodeToString([]byte(user + ":" + password))
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Basic "+named)
+	} else if password != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+password)
 	}
 	var err error
-	for ends := time.Now().Add(100 * time.Second); time.Now().Before(ends); time.Sleep(20 * time.Millisecond) {
+	for ends := time.Now().Add(environment.Timeout); time.Now().Before(ends); time.Sleep(20 * time.Millisecond) {
 		limited, cancel := context.WithTimeout(ctx, 2*time.Second)
 		err = call(limited, b.stubs[b.at], id)
 		cancel()

@@ -53,6 +53,59 @@ pub struct StatusResponse {
     /// Bytes that the log takes on the disk of this node.
     #[prost(uint64, tag = "16")]
     pub log_bytes: u64,
+    /// The node that answered, and how far it was.
+    #[prost(message, optional, tag = "17")]
+    pub header: ::core::option::Option<super::kv::ResponseHeader>,
+    /// The health of the whole cluster, as this node judges it. The console shows the same.
+    #[prost(message, optional, tag = "18")]
+    pub verdict: ::core::option::Option<Verdict>,
+}
+/// The health of a cluster.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Verdict {
+    /// "well", "attention" or "down".
+    #[prost(string, tag = "1")]
+    pub state: ::prost::alloc::string::String,
+    /// The state in a few words, such as "Serving without n3".
+    #[prost(string, tag = "2")]
+    pub headline: ::prost::alloc::string::String,
+    /// How many nodes may still fail, in words.
+    #[prost(string, tag = "3")]
+    pub spare: ::prost::alloc::string::String,
+    /// Whether anything is slow, in words.
+    #[prost(string, tag = "4")]
+    pub speed: ::prost::alloc::string::String,
+    /// Voters that may fail before the majority is lost; negative when it is lost.
+    #[prost(int32, tag = "5")]
+    pub may_fail: i32,
+    /// What an operator should act on, the gravest first.
+    #[prost(message, repeated, tag = "6")]
+    pub alarms: ::prost::alloc::vec::Vec<Alarm>,
+}
+/// Something that an operator should act on.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Alarm {
+    /// What kind it is; docs/watch.md lists them.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The member that it is about; empty if it is about the cluster.
+    #[prost(string, tag = "2")]
+    pub node: ::prost::alloc::string::String,
+    /// "attention" or "down".
+    #[prost(string, tag = "3")]
+    pub level: ::prost::alloc::string::String,
+    /// What is wrong.
+    #[prost(string, tag = "4")]
+    pub title: ::prost::alloc::string::String,
+    /// What to do.
+    #[prost(string, tag = "5")]
+    pub text: ::prost::alloc::string::String,
+    /// Shell commands to copy.
+    #[prost(string, repeated, tag = "6")]
+    pub commands: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Since when the node that answers knows of it, in seconds since 1970.
+    #[prost(int64, tag = "7")]
+    pub since_seconds: i64,
 }
 /// One node of the configuration.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -113,6 +166,9 @@ pub struct ListMembersResponse {
     /// Index of the log entry of this configuration; 0 if it is the first one.
     #[prost(uint64, tag = "2")]
     pub configuration_index: u64,
+    /// The node that answered, and how far it was.
+    #[prost(message, optional, tag = "3")]
+    pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
 /// Asks to add a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -130,6 +186,9 @@ pub struct AddMemberResponse {
     /// The members now.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
+    /// The node that answered, and how far it was.
+    #[prost(message, optional, tag = "2")]
+    pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
 /// Asks to give a learner a vote.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -147,6 +206,9 @@ pub struct PromoteMemberResponse {
     /// The members now.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
+    /// The node that answered, and how far it was.
+    #[prost(message, optional, tag = "2")]
+    pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
 /// Asks to remove a member.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -164,6 +226,9 @@ pub struct RemoveMemberResponse {
     /// The members now.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
+    /// The node that answered, and how far it was.
+    #[prost(message, optional, tag = "2")]
+    pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
 /// Asks for another leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -181,12 +246,15 @@ pub struct TransferLeadershipResponse {
     /// Its term.
     #[prost(uint64, tag = "2")]
     pub term: u64,
+    /// The node that answered, and how far it was.
+    #[prost(message, optional, tag = "3")]
+    pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
 /// Asks for a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeSnapshotRequest {}
 /// The snapshot is on disk.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TakeSnapshotResponse {
     /// Index of the last entry that it holds.
     #[prost(uint64, tag = "1")]
@@ -194,6 +262,9 @@ pub struct TakeSnapshotResponse {
     /// Its size on disk.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
+    /// The node that answered, and how far it was.
+    #[prost(message, optional, tag = "3")]
+    pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
 /// What a node does in the consensus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -324,6 +395,9 @@ pub mod cluster_service_client {
     /// node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
     /// (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
     /// was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+    ///
+    /// A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
+    /// has no TLS port.
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -692,6 +766,9 @@ pub mod cluster_service_server {
     /// node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
     /// (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
     /// was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+    ///
+    /// A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
+    /// has no TLS port.
     #[derive(Debug)]
     pub struct ClusterServiceServer<T> {
         inner: Arc<T>,

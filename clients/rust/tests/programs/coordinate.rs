@@ -2,6 +2,8 @@
 //!
 //! Usage: coordinate HOST:PORT,HOST:PORT,… SECONDS NAME. What it prints is in clients/tests/soaks.py.
 
+mod environment;
+
 use std::{
     env,
     time::{Duration, Instant},
@@ -14,8 +16,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [_, addresses, seconds, name] =
         env::args().collect::<Vec<_>>().try_into().map_err(|_| "usage: coordinate ADDRESSES SECONDS NAME")?;
     let ends = Instant::now() + Duration::from_secs_f64(seconds.parse()?);
-    let connect = Client::connect([addresses]).password(env::var("REDAN_PASSWORD").unwrap_or_default());
-    let client = connect.timeout(Duration::from_secs(100)).attempt_timeout(Duration::from_secs(2)).lazy()?;
+    let client = environment::connect(&addresses)?.await?;
     let watching = watch(client.clone(), name.clone());
     tokio::spawn(async { watching.await.unwrap_or_else(|error| println!("failed {error}")) });
     while Instant::now() < ends {

@@ -12,6 +12,8 @@
 //! failed TEXT      a write failed for good; the program goes on
 //! ```
 
+mod environment;
+
 use std::{
     env, process,
     time::{Duration, Instant},
@@ -39,8 +41,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let password = env::var("REDAN_PASSWORD").unwrap_or_default();
     let ends = Instant::now() + Duration::from_secs_f64(seconds.parse()?);
     let mut bare = Bare::new(addresses, &password)?;
-    let connect = Client::connect([addresses]).password(&password);
-    let client = connect.timeout(Duration::from_secs(100)).attempt_timeout(Duration::from_secs(2)).lazy()?;
+    let client = environment::connect(addresses)?.lazy()?;
     let mut number = 0;
     while Instant::now() < ends {
         number += 1;

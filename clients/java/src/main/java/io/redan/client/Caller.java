@@ -143,7 +143,7 @@ final class Caller implements AutoCloseable {
               made.complete(
                   failure == null
                       ? routes.learned(found.address(), found.status(), System.nanoTime())
-                      : candidates.get(0));
+                      : routes.candidates(System.nanoTime()).get(0));
             });
     return made;
   }
@@ -160,7 +160,10 @@ final class Caller implements AutoCloseable {
                 return CompletableFuture.completedFuture(new Found(address, status));
               }
               var isRejected = errorOf(failure) instanceof RequestException;
-              if (!isRejected) {
+              if (isRejected) {
+                // A user may lack the right to Status. Any node passes calls on to the leader.
+                routes.use(address);
+              } else {
                 routes.failed(address, System.nanoTime());
               }
               return isRejected || !addresses.hasNext()

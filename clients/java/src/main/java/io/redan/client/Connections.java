@@ -4,10 +4,11 @@ import io.grpc.Channel;
 import io.grpc.ClientInterceptor;
 import io.grpc.ConnectivityState;
 import io.grpc.ManagedChannel;
-import io.grpc.ManagedChannelBuilder;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import io.grpc.stub.MetadataUtils;
+import java.nio.charset.StandardCharsets;
+import java.util.Base64;
 import java.util.HashMap;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -23,6 +24,7 @@ final class Connections implements AutoCloseable {
   private static final Metadata.Key<String> AUTHORIZATION =
       Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
 
+  private final Transport transport;
   private final ClientInterceptor credentials;
   private final Map<String, ManagedChannel> channels = new HashMap<>();
   private boolean isClosed;
@@ -30,13 +32,17 @@ final class Connections implements AutoCloseable {
   /** How each lease and watch ends that is open; all end with the client. */
   private final Map<Object, Supplier<CompletableFuture<Void>>> opened = new ConcurrentHashMap<>();
 
-  Connections(String password) {
-    if (password.chars().anyMatch(one -> one < ' ' || one > '~')) {
+  Connections(Transport transport, String user, String password) {
+    this.transport = transport;
+    if (user.isEmpty() && password.chars().anyMatch(one -> one < ' ' || one > '~')) {
       throw new IllegalArgumentException(
           "the password has characters that gRPC cannot carry: it takes printable ASCII");
     }
     var headers = new Metadata();
-    if (!password.isEmpty()) {
+    if (!user.isEmpty()) {
+      var named = (user + ":" + password).getBytes(StandardCharsets.UTF_8);
+      headers.put(AUTHORIZATION, "Basic " + Base64.getEncoder().encodeToString(named));
+    } else if (!password.isEmpty()) {
       headers.put(AUTHORIZATION, "Bearer " + password);
     }
     credentials = MetadataUtils.newAttachHeadersInterceptor(headers);
@@ -57,7 +63,14 @@ final class Connections implements AutoCloseable {
     if (isClosed) {
       throw new RequestException("the client is closed", Status.Code.CANCELLED, "", Map.of(), null);
     }
-    var channel = channels.computeIfAbsent(address, this::make);
+    ManagedChannel channel;
+    try {
+      channel = channels.computeIfAbsent(address, this::make);
+    } catch (IllegalArgumentException unusable) {
+      // A member may tell a host name that Java refuses, such as one with an underscore.
+      throw new NotAppliedException(
+          unusable.getMessage(), Status.Code.UNAVAILABLE, "", Map.of(), unusable);
+    }
     if (channel.getState(false) == ConnectivityState.TRANSIENT_FAILURE) {
       channel.resetConnectBackoff(); // gRPC would leave a node that was away alone for up to two
       // minutes
@@ -66,8 +79,8 @@ final class Connections implements AutoCloseable {
   }
 
   private ManagedChannel make(String address) {
-    return ManagedChannelBuilder.forTarget("dns:///" + address)
-        .usePlaintext()
+    return transport
+        .builderFor(address)
         .proxyDetector(to -> null) // no proxy of the environment stands between
         .disableRetry()
         .disableServiceConfigLookUp()

@@ -11,6 +11,7 @@ import java.net.ConnectException;
 import java.net.UnknownHostException;
 import java.util.Map;
 import java.util.Set;
+import javax.net.ssl.SSLHandshakeException;
 
 /**
  * Reads errors from calls and commands that failed. One that is not known to be harmless is an
@@ -33,7 +34,7 @@ final class Errors {
   static RedanException ofCall(Throwable failure) {
     var status = Status.fromThrowable(failure);
     var code = status.getCode();
-    var text = status.getDescription() == null ? code.toString() : status.getDescription();
+    var text = textOf(status);
     var info = errorInfo(failure);
     if (code == Status.Code.UNAUTHENTICATED) {
       return new AuthenticationException(
@@ -93,6 +94,19 @@ final class Errors {
     return new OutcomeUnknownException(text, code, reason, metadata, cause);
   }
 
+  /** Adds the root cause, because gRPC describes a failed handshake only as "io exception". */
+  private static String textOf(Status status) {
+    var text = status.getDescription() == null ? status.getCode().name() : status.getDescription();
+    var cause = status.getCause();
+    if (cause == null) {
+      return text;
+    }
+    while (cause.getCause() != null) {
+      cause = cause.getCause();
+    }
+    return text.lines().findFirst().orElse("") + ": " + cause;
+  }
+
   private static ErrorInfo errorInfo(Throwable failure) {
     var status = StatusProto.fromThrowable(failure);
     if (status != null) {
@@ -113,7 +127,9 @@ final class Errors {
   /** Tells whether a call found no connection to leave by. */
   private static boolean wasNeverSent(Status status) {
     for (var cause = status.getCause(); cause != null; cause = cause.getCause()) {
-      if (cause instanceof ConnectException || cause instanceof UnknownHostException) {
+      if (cause instanceof ConnectException
+          || cause instanceof UnknownHostException
+          || cause instanceof SSLHandshakeException) {
         return status.getCode() == Status.Code.UNAVAILABLE;
       }
     }

@@ -1,5 +1,6 @@
 package io.redan.client;
 
+import io.grpc.ChannelCredentials;
 import java.time.Duration;
 import java.util.List;
 import java.util.Objects;
@@ -100,6 +101,8 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
   /** The settings of a client that is to be made. */
   public static final class Builder {
     private final List<String> addresses;
+    private Transport transport = Transport.PLAIN;
+    private String user = "";
     private String password = "";
     private int database;
     private Settings settings = Settings.DEFAULT;
@@ -108,7 +111,27 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
       this.addresses = List.of(addresses);
     }
 
-    /** Proves who asks; gRPC carries printable ASCII alone. */
+    /**
+     * Makes every connection use TLS, with what {@link io.grpc.TlsChannelCredentials} builds. Each
+     * node's certificate must have the host of its address.
+     */
+    public Builder tls(ChannelCredentials credentials) {
+      return tls(credentials, "");
+    }
+
+    /** Does the same, and expects one name in the certificates of all nodes. */
+    public Builder tls(ChannelCredentials credentials, String serverName) {
+      this.transport = Transport.tls(credentials, Objects.requireNonNull(serverName));
+      return this;
+    }
+
+    /** Calls as an ACL user instead of the default one. */
+    public Builder user(String name) {
+      this.user = Objects.requireNonNull(name);
+      return this;
+    }
+
+    /** Proves who asks; without a user, gRPC carries printable ASCII alone. */
     public Builder password(String password) {
       this.password = Objects.requireNonNull(password);
       return this;
@@ -153,7 +176,8 @@ public final class RedanClient<V> extends Ranges<V> implements AutoCloseable {
 
     /** Returns the client. Nothing is connected yet. */
     public RedanClient<String> build() {
-      var caller = new Caller(settings, new Routes(addresses), new Connections(password));
+      var connections = new Connections(transport, user, password);
+      var caller = new Caller(settings, new Routes(addresses), connections);
       var view = new View<>(database, ReadMode.DEFAULT, Codec.TEXT);
       return new RedanClient<>(new AsyncRedanClient<>(caller, view));
     }

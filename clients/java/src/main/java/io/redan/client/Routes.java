@@ -109,6 +109,11 @@ final class Routes {
     return target;
   }
 
+  /** Chooses a node until it fails. */
+  synchronized void use(String address) {
+    target = address;
+  }
+
   /** Notes a response: in a new term there may be a new leader, which has to be found out. */
   synchronized void answered(ResponseHeader header) {
     if (header.getTerm() > term) {

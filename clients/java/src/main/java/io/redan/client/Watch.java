@@ -4,6 +4,7 @@ import io.grpc.CallOptions;
 import io.grpc.Context;
 import io.grpc.Status;
 import io.grpc.stub.ClientCalls;
+import io.redan.cluster.v1.StatusResponse;
 import io.redan.kv.v1.KVServiceGrpc;
 import io.redan.kv.v1.KeyChange;
 import io.redan.kv.v1.WatchPosition;
@@ -211,8 +212,15 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
    * no leader.
    */
   private void check() {
-    var status =
-        Waiting.on(caller.statusOf(address, caller.settings.attemptTimeout().toNanos() / 3));
+    StatusResponse status;
+    try {
+      status = Waiting.on(caller.statusOf(address, caller.settings.attemptTimeout().toNanos() / 3));
+    } catch (RequestException refused) {
+      if (refused.code() == Status.Code.PERMISSION_DENIED) {
+        return; // a user who has no right to ask may still watch
+      }
+      throw refused;
+    }
     if (status.getLeader().isEmpty()) {
       throw new NotAppliedException(
           address + " knows no leader", Status.Code.UNAVAILABLE, "NO_LEADER", Map.of(), null);

@@ -1,5 +1,6 @@
 package io.redan.client;
 
+import java.io.IOException;
 import java.time.Duration;
 import java.util.Arrays;
 
@@ -12,13 +13,9 @@ import java.util.Arrays;
 public final class Coordinate {
   private Coordinate() {}
 
-  public static void main(String... args) {
+  public static void main(String... args) throws IOException {
     var name = args[2];
-    var client =
-        RedanClient.builder(args[0])
-            .password(System.getenv().getOrDefault("REDAN_PASSWORD", ""))
-            .timeout(Duration.ofSeconds(100), Duration.ofSeconds(2))
-            .build();
+    var client = Environment.clientAt(args[0]);
     new Thread(() -> watch(client, name)).start();
     var ends = System.nanoTime() + (long) (Double.parseDouble(args[1]) * 1e9);
     while (System.nanoTime() - ends < 0) {

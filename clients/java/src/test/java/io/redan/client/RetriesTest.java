@@ -142,7 +142,7 @@ class RetriesTest {
 
   @Test
   void aNodeThatIsNotThereWasNotAskedToDoAnything() {
-    try (var connections = new Connections("")) {
+    try (var connections = new Connections(Transport.PLAIN, "", "")) {
       var stub = KVServiceGrpc.newBlockingStub(connections.to("127.0.0.1:1"));
       var refused =
           assertThrows(

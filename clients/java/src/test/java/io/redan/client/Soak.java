@@ -12,6 +12,7 @@ import io.redan.kv.v1.KVServiceGrpc.KVServiceBlockingStub;
 import io.redan.kv.v1.PipelineRequest;
 import io.redan.kv.v1.PipelineResponse;
 import io.redan.kv.v1.SetRequest;
+import java.io.IOException;
 import java.time.Duration;
 import java.util.Arrays;
 import java.util.List;
@@ -42,11 +43,11 @@ public final class Soak {
     List<Long> pipeline(String key);
   }
 
-  public static void main(String... args) {
+  public static void main(String... args) throws IOException {
     var isBare = args[0].equals("--bare");
     var rest = isBare ? Arrays.copyOfRange(args, 1, args.length) : args;
     var password = System.getenv().getOrDefault("REDAN_PASSWORD", "");
-    var using = isBare ? new Bare(rest[0], password) : new Thin(rest[0], password);
+    var using = isBare ? new Bare(rest[0], password) : new Thin(rest[0]);
     var ends = System.nanoTime() + (long) (Double.parseDouble(rest[1]) * 1e9);
     for (var number = 1; System.nanoTime() - ends < 0; number++) {
       try {
@@ -76,12 +77,8 @@ public final class Soak {
   private static final class Thin implements Writer {
     private final RedanClient<String> client;
 
-    Thin(String addresses, String password) {
-      client =
-          RedanClient.builder(addresses)
-              .password(password)
-              .timeout(PATIENCE, Duration.ofSeconds(2))
-              .build();
+    Thin(String addresses) throws IOException {
+      client = Environment.clientAt(addresses);
     }
 
     @Override

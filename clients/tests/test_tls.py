@@ -1,0 +1,205 @@
+"""TLS and named users against real nodes: our five clients, bare gRPC stubs, and stock Redis clients."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from socketserver import BaseRequestHandler, ThreadingTCPServer
+from threading import Thread
+from typing import Final, NamedTuple
+
+import pytest
+
+from clients.tests.soaks import BUILT, LANGUAGES, STEP, Soak, skip_without, soaks
+from clients.tests.test_leader_kill import FEW, assert_all_there, assert_coordinated
+from redan_client import AsyncClient, NotAppliedError, Settings, Tls
+from tests.harness.certificates import OPENSSL
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
+from tests.harness.tls_nodes import (
+    PASSWORD,
+    SERVER_NAME,
+    USER,
+    Certificates,
+    add_user,
+    address_of,
+    tls_nodes,
+    tls_options,
+)
+
+pytestmark = [pytest.mark.timeout(600), pytest.mark.skipif(OPENSSL is None, reason="openssl makes the certificates")]
+STOCK: Final = ROOT / "clients" / "tests" / "stock"
+NODE_MODULES: Final = ROOT / "build" / "user-tools" / "node_modules"
+PROGRAMS: Final = {
+    **{one: ("grpc", [str(STEP), one, "soak"]) for one in LANGUAGES},
+    **{f"{one}-stub": ("grpc", [str(STEP), one, "soak", "--bare"]) for one in ("python", "go", "node")},
+    "redis-py": ("resp", [sys.executable, str(STOCK / "redis_py.py")]),
+    "ioredis": ("resp", ["env", f"NODE_PATH={NODE_MODULES}", "node", str(STOCK / "ioredis.mjs")]),
+    "go-redis": ("resp", [str(BUILT / "go" / "go-redis")]),
+}
+"""The port that each program speaks to, and its command."""
+TLS_HANDSHAKE: Final = b"\x16"
+
+
+class Case(NamedTuple):
+    """How a client connects, and what it says if that fails."""
+
+    node: str = "mutual"
+    shows: str = "good"
+    trusts: str = "good"
+    user: str = USER
+    password: str = PASSWORD
+    says: str = ""
+
+    def variables(self, made: Certificates) -> dict[str, str]:
+        found = {"REDAN_USER": self.user, "REDAN_PASSWORD": self.password}
+        if self.trusts:
+            found["REDAN_CACERT"] = str(getattr(made, self.trusts).authority)
+        if self.shows:
+            own = getattr(made, self.shows)
+            found |= {"REDAN_CERT": str(own.certificate), "REDAN_KEY": str(own.key)}
+        return found
+
+
+# A node that refuses a client's certificate may just close the connection, so these cases have no words to expect.
+REFUSED: Final = {
+    "other CA": Case(trusts="foreign", says="verif|issuer|certification path|self.signed"),
+    "expired node": Case("expired", says="expired"),
+    "other name": Case("named", says="hostname|mismatch|IP SANs|alternative names|not valid for name"),
+    "no certificate": Case(shows=""),
+    "expired certificate": Case(shows="expired"),
+    "certificate of other CA": Case(shows="foreign"),
+    "wrong password": Case(password="wrong", says="invalid username-password"),
+    "no right": Case(user="reader", says="no permissions"),
+}
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
+    return Certificates(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture(scope="module")
+def nodes(tmp_path_factory: pytest.TempPathFactory, made: Certificates) -> Iterator[dict[str, NodeProcess]]:
+    with tls_nodes(tmp_path_factory.mktemp("nodes"), made) as running:
+        yield running
+
+
+def run_all_until(line: str, node: NodeProcess, folder: Path, **variables: str) -> None:
+    """Run every program against TLS ports until it prints a line. Its keys begin with the name of the folder."""
+    skip_without(*LANGUAGES)
+    if not NODE_MODULES.exists():
+        pytest.skip("make user-tools installs ioredis")
+    with ExitStack() as ending:
+        running = []
+        for name, (plane, command) in PROGRAMS.items():
+            running.append(
+                Soak(f"{folder.name}-{name}", command, (), [address_of(node, f"{plane}_tls")], folder, **variables)
+            )
+            ending.callback(running[-1].stop)
+        for program in running:
+            program.wait_for_line(line)
+            program.stop()
+
+
+@pytest.mark.parametrize("case", [Case(), Case("open", shows="")], ids=["client certificate", "none"])
+def test_every_client_writes_over_tls_as_a_named_user(
+    tmp_path: Path, made: Certificates, nodes: dict[str, NodeProcess], case: Case
+) -> None:
+    run_all_until("set .*:1$", nodes[case.node], tmp_path, **case.variables(made))
+    assert nodes[case.node].client().mget(f"{tmp_path.name}-{name}:1" for name in PROGRAMS) == [b"1"] * len(PROGRAMS)
+
+
+@pytest.mark.parametrize("case", REFUSED.values(), ids=REFUSED)
+def test_every_client_is_refused_and_writes_nothing(
+    tmp_path: Path, made: Certificates, nodes: dict[str, NodeProcess], case: Case
+) -> None:
+    run_all_until(f"failed .*({case.says})", nodes[case.node], tmp_path, **case.variables(made), REDAN_TIMEOUT="1")
+    assert nodes[case.node].client().keys(f"{tmp_path.name}-*") == []
+
+
+@pytest.mark.parametrize("step", ["soak", "coordinate"])
+def test_clients_with_tls_go_on_through_the_death_of_the_leader(tmp_path: Path, made: Certificates, step: str) -> None:
+    skip_without(*LANGUAGES)
+    with ClusterProcesses(tmp_path, 3, *tls_options(made.named)) as cluster:
+        leader = cluster.leader()
+        if step == "soak":
+            # Writers know one node, so they have to learn the TLS addresses of the others.
+            add_user(leader)
+            known = [leader]
+            cluster.until(lambda: all(one.grpc_address for one in leader.status().members), "the members' addresses")
+        else:
+            # The usual user of an application has no right to INFO, and so none to Status.
+            add_user(leader, USER, "-@dangerous")
+            known = [leader, *cluster.followers()]
+        cluster.until_all_applied()
+        variables = {**Case().variables(made), "REDAN_SERVER_NAME": SERVER_NAME}
+        with soaks([address_of(node) for node in known], tmp_path, step, **variables) as running:
+            for soak in running:
+                soak.wait_for(FEW)
+            leader.kill()
+            for soak in running:
+                soak.wait_for(FEW)
+        if step == "soak":
+            for soak in running:
+                assert_all_there(soak, cluster.leader())
+        else:
+            assert_coordinated(running, [int(one) for one in cluster.leader().client().lrange("soak:tokens", 0, -1)])
+
+
+@contextmanager
+def dead_end() -> Iterator[tuple[str, list[bytes]]]:
+    """Listen, note the first byte of each connection, and close it."""
+    first_bytes: list[bytes] = []
+
+    class Noting(BaseRequestHandler):
+        def handle(self) -> None:
+            first_bytes.append(self.request.recv(1))
+
+    with ThreadingTCPServer(("127.0.0.1", 0), Noting) as server:
+        Thread(target=server.serve_forever).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}", first_bytes
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.parametrize("told", ["missing", "unusable"])
+def test_clients_stay_with_tls_and_a_follower_if_the_leaders_address_is(
+    tmp_path: Path, made: Certificates, told: str
+) -> None:
+    skip_without(*LANGUAGES)
+    with dead_end() as (nowhere, first_bytes):
+        options = (*tls_options(made.good), "--advertise-grpc-tls-addr", nowhere) if told == "unusable" else ()
+        with ClusterProcesses(tmp_path, 1, *options) as cluster:
+            add_user(cluster["n1"])
+            follower = cluster.joining("n2", *tls_options(made.good)).start()
+            with soaks([address_of(follower)], tmp_path, "soak", **Case().variables(made)) as running:
+                for soak in running:
+                    soak.wait_for(FEW)
+            for soak in running:
+                assert_all_there(soak, follower)
+    assert set(first_bytes) - {b""} == ({TLS_HANDSHAKE} if told == "unusable" else set())
+
+
+async def test_the_client_for_asyncio_follows_the_leader_over_tls_and_never_speaks_plain(
+    tmp_path: Path, made: Certificates
+) -> None:
+    tls = Tls(made.ca, cert=made.good.certificate, key=made.good.key, server_name=SERVER_NAME)
+    with ClusterProcesses(tmp_path, 3, *tls_options(made.named)) as cluster:
+        leader = cluster.leader()
+        add_user(leader)
+        cluster.until_all_applied()
+        async with AsyncClient(leader.grpc_endpoint, tls=tls, settings=Settings(timeout=0.5)) as client:
+            with pytest.raises(NotAppliedError):
+                await client.get("counter")
+        addresses = [address_of(node) for node in cluster.running()]
+        async with AsyncClient(
+            addresses, user=USER, password=PASSWORD, tls=tls, settings=Settings(timeout=TIMEOUT_S)
+        ) as client:
+            assert await client.increment("counter") == 1
+            leader.kill()
+            assert await client.increment("counter") == 2
+            assert await client.execute("ACL", "WHOAMI") == USER.encode()
