@@ -18,10 +18,12 @@ from kvservice.observability.latency_monitor import LatencyMonitor
 from kvservice.observability.slowlog import SlowLog
 from kvservice.protocol.table import Command
 from kvservice.settings.config import Config
+from kvservice.settings.printable import printable
 
 PAGE_BYTES: Final = sysconf("SC_PAGE_SIZE")
 ERRORS_MAX: Final = 128
 """Kinds of errors that are counted one by one; more count in the total only, as in Redis."""
+PREFIX_CHARACTERS_MAX: Final = 32
 RATE_SAMPLES: Final = 16
 """Samples that a rate is the mean of: 1.6 s at ten a second, as in Redis."""
 DEFAULT_PERCENTILES: Final = (50.0, 99.0, 99.9)
@@ -267,7 +269,8 @@ class Stats:
 
     def _count_error(self, error: RedanError) -> None:
         self.error_replies += 1
-        prefix = error.resp_prefix
+        # A script chooses the prefix of its errors, and INFO and /metrics print it.
+        prefix = printable(error.resp_prefix[:PREFIX_CHARACTERS_MAX]).replace(":", "_")
         if prefix in self.errors or len(self.errors) < ERRORS_MAX:
             self.errors[prefix] = self.errors.get(prefix, 0) + 1
 

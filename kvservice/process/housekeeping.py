@@ -33,6 +33,8 @@ REST_TICKS: Final = 10
 REST_SECONDS: Final = REST_TICKS * TICK_SECONDS
 SETTLED_TICKS: Final = max(RATE_SAMPLES, SHARDS)
 """After so many without work all rates are those of rest, and shards with more or fewer keys were measured."""
+RESTS_A_SAMPLE: Final = 5
+"""The rates of a resting node hardly change, and sampling them is a quarter of its tick."""
 CLOCK_STEP_SECONDS: Final = 0.25
 """From here on a change of the wall clock is a step and no drift: it happened within one tick."""
 IDLE_SECONDS: Final = 0.95
@@ -120,7 +122,11 @@ class Housekeeping:
         self._idle_ticks += 1
         if self._idle_ticks <= SETTLED_TICKS:
             return TICK_SECONDS
-        deadlines = [due for each in machine.databases if (due := each.expiry.next_deadline_ms()) is not None]
+        deadlines = [
+            due
+            for each in machine.databases
+            if each.expiry_count and (due := each.expiry.next_deadline_ms()) is not None
+        ]
         left_s = (min(deadlines) - service.runner.wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
         return min(REST_SECONDS, max(TICK_SECONDS, left_s))
 
@@ -136,7 +142,8 @@ class Housekeeping:
                 self._move_time_if_due()
             self._expire()
         self._measure_memory(now_s)
-        service.stats.sample(now_s, machine.memory.used_bytes)
+        if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
+            service.stats.sample(now_s, machine.memory.used_bytes)
         for act in self.each_tick:
             act()
         if now_s >= self._idle_due_s:
@@ -163,7 +170,7 @@ class Housekeeping:
         machine = self._service.machine
         now_ms = self._service.runner.wall_clock_ms()
         for database in machine.databases:
-            due_ms = database.expiry.next_deadline_ms()
+            due_ms = database.expiry.next_deadline_ms() if database.expiry_count else None
             if due_ms is not None and machine.clock.stamp_ms < due_ms <= now_ms:
                 self._service.move_time()
                 return

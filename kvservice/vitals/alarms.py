@@ -2,7 +2,7 @@
 
 Guarantees: an alarm is raised when its cause has lasted for the delay of its kind, so a restart or an election raises
 none. It ends with its cause. Its words name no key, client, path or secret.
-Leaves to the caller: the facts, about once a second.
+Leaves to the caller: the facts, every few seconds, and every second while an alarm is pending.
 """
 
 from __future__ import annotations
@@ -61,6 +61,8 @@ class Alarms:
     """Remembers since when each cause is there."""
 
     def __init__(self) -> None:
+        self.is_pending = False
+        """Whether there is a cause that has not lasted long enough yet."""
         self._since: dict[tuple[str, str], float] = {}
 
     def update(self, facts: Facts) -> list[Alarm]:
@@ -72,6 +74,7 @@ class Alarms:
             since_s = self._since[key] = min(facts.now_s, before.get(key, alarm.since or facts.now_s))
             if facts.now_s - since_s >= KINDS[alarm.kind].delay_s:
                 raised.append(replace(alarm, since=int(since_s)))
+        self.is_pending = len(raised) < len(self._since)
         return sorted(raised, key=lambda alarm: alarm.level != "down")
 
 

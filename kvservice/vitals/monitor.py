@@ -1,8 +1,8 @@
 """The vitals of one node: gathers the facts, has them judged, and answers the console, gRPC and /metrics.
 
 Guarantees: it answers from memory, also while the node loads and while there is no leader. It has no timer and sends no
-message of its own: it looks when digests are exchanged, once a second, and when somebody asks. A defect in it is logged
-and does not reach consensus.
+message of its own: it looks when digests are exchanged, once a second, and when somebody asks. A defect in such
+a look is logged and does not reach consensus.
 Leaves to the caller: the rights to what it answers (vitals/answers).
 """
 
@@ -50,6 +50,8 @@ from persistence.disk import Disk
 
 STANDSTILL_SECONDS: Final = SILENT_SECONDS - 1
 """After so long a gap between its own reports, the last ones of others may look too old."""
+REST_TURNS: Final = 5
+"""When nothing has happened for so many turns, it looks only once in as many: a look costs an idle node 0.3 ms."""
 
 log = Log("vitals")
 
@@ -69,6 +71,7 @@ class Vitals:
     ) -> None:
         self._node = node
         self._members = members
+        self._hears = peers.hearing.hears
         self._roster = Roster(members.name, peers.hearing.hears)
         self._reporter = Reporter(node, health, members, lag, snapshots)
         self._inspection = Inspection(node, members, peers, snapshots, disk)
@@ -79,6 +82,10 @@ class Vitals:
         self._events = Events()
         self._events.add(node.started_s, f"{members.name} started")
         self._reported_s = monotonic()
+        self._content = b""
+        """The last report of this node."""
+        self._signs: tuple[object, ...] = ()
+        self._quiet_turns = 0
         self._counted = NO_TRAFFIC
         """The part of this node's traffic that is in the samples."""
         peers.own_report, peers.on_report = self._own_report, self._report_received
@@ -217,13 +224,25 @@ class Vitals:
     def _own_report(self) -> bytes:
         before_s, self._reported_s = self._reported_s, monotonic()
         try:
+            if self._may_rest():
+                return self._content
             # A node that stood still has yet to read what the others said meanwhile, so it does not judge them.
             has_stood_still = self._reported_s - before_s >= STANDSTILL_SECONDS
-            return msgpack.encode(self._reporter.report() if has_stood_still else self.look()[0].own)
+            self._content = msgpack.encode(self._reporter.report() if has_stood_still else self.look()[0].own)
         except Exception as error:
             # This runs within a tick of consensus, which has to go on.
             log.error(Event.DEFECT_FOUND, error=repr(error), exc_info=error)
-            return b""
+            self._content = b""
+        return self._content
+
+    def _may_rest(self) -> bool:
+        """Tell whether this turn can repeat the last report."""
+        node, consensus = self._node, self._node.consensus
+        heard = map(self._hears, self._members.configuration.members)
+        signs = (node.stats.commands_processed, consensus.applied_index, consensus.leader_id, *heard)
+        self._quiet_turns = self._quiet_turns + 1 if signs == self._signs and not self._alarms.is_pending else 0
+        self._signs = signs
+        return self._quiet_turns > REST_TURNS and self._quiet_turns % REST_TURNS != 0
 
     def _report_received(self, name: str, content: bytes) -> None:
         traffic = self._roster.received(name, content, monotonic())

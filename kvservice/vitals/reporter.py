@@ -2,7 +2,7 @@
 
 Guarantees: ``report`` does no I/O. Disk and certificates are read in a thread, one reading at a time, so a file system
 that hangs holds up nothing.
-Leaves to the caller: asking about once a second.
+Leaves to the caller: asking every few seconds.
 """
 
 from __future__ import annotations

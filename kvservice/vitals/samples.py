@@ -1,7 +1,7 @@
 """The traffic of the cluster over time: the last STEP_SECONDS as a sliding window, and an hour of samples.
 
 Guarantees: memory is bounded. Only this node's clock is used, so the clocks of the members need not agree.
-Leaves to the caller: the time, and calling ``advance`` about once a second.
+Leaves to the caller: the time, and calling ``advance`` every few seconds.
 """
 
 from __future__ import annotations

@@ -137,15 +137,14 @@ def test_the_command_of_the_memory_alarm_ends_it(cluster):
     assert client.set("more", "1")
 
 
-def test_a_disk_without_room_and_long_commands_are_named(tmp_path):
-    with NodeProcess(
-        tmp_path, "--name", "n1", "--snapshot-every-bytes", "1000000gb", "--enable-debug-command", "local"
-    ) as node:
+def test_a_disk_without_room_and_a_standstill_are_named(tmp_path):
+    with NodeProcess(tmp_path, "--name", "n1", "--snapshot-every-bytes", "1000000gb") as node:
         assert alarms_of(node, "disk")[0]["title"] == "The disk of n1 is nearly full"
-        client = node.client()
-        client.get("key")
-        client.execute_command("DEBUG", "SLEEP", 1)
-        answer_when(node, "cluster", lambda state: state["speed"].endswith("Long commands hold up n1."))
+        node.client().get("key")
+        node.pause()
+        time.sleep(2)
+        node.resume()
+        answer_when(node, "cluster", lambda state: state["speed"].startswith("Slow: a node stood still for over"))
 
 
 def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, capsys):
