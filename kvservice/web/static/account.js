@@ -20,7 +20,11 @@ async function signIn() {
   async function submit(name, password) {
     try {
       const { user } = await authenticate(name.trim() || "default", password);
-      draw("account", h("span.soft", null, printable(user)), button("Sign out", () => location.reload(), { class: "quiet" }));
+      draw(
+        "account",
+        h("span.soft", null, printable(user)),
+        button("Sign out", () => location.reload(), { class: "quiet" }),
+      );
     } catch (error) {
       throw new Error(error.code === "WRONGPASS" ? "The user or the password is wrong." : error.message);
     }
@@ -31,5 +35,10 @@ async function signIn() {
 export function refusal(error) {
   const needsUser = ["NOAUTH", "WRONGPASS", "NOPERM", "DENIED"].includes(error.code);
   const text = error.code === "NOAUTH" ? "This cluster has a password. Sign in to see this." : error.message;
-  return h("div.refusal", { role: "status" }, h("p", null, text), needsUser && h("p.row", null, button("Sign in", signIn)));
+  return h(
+    "div.refusal",
+    { role: "status" },
+    h("p", null, text),
+    needsUser && h("p.row", null, button("Sign in", signIn)),
+  );
 }

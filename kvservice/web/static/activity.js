@@ -37,7 +37,12 @@ export async function showActivity({ db }) {
     return false;
   }
   const part = (title, { value, reason }, view) => block(title, reason ? refusal(reason) : view(value, db));
-  draw("activity-tables", part("Slow commands", activity, slowCommands), part(`Largest keys of database ${db}`, survey, largestKeys), part("Clients", activity, clients));
+  draw(
+    "activity-tables",
+    part("Slow commands", activity, slowCommands),
+    part(`Largest keys of database ${db}`, survey, largestKeys),
+    part("Clients", activity, clients),
+  );
   return !activity.reason && !survey.reason;
 }
 
@@ -46,7 +51,11 @@ function slowCommands({ slow, not_asked: missing }) {
 }
 
 function largestKeys({ big, time, complete }, db) {
-  const columns = [["Key", (row) => keyLink(row.key, db), "wide"], ["Type", (row) => row.type], ["Size", (row) => size(row.bytes), "number"]];
+  const columns = [
+    ["Key", (row) => keyLink(row.key, db), "wide"],
+    ["Type", (row) => row.type],
+    ["Size", (row) => size(row.bytes), "number"],
+  ];
   return [soft(complete ? `Counted ${ago(time)}.` : "Still counting."), big.length > 0 && table(columns, big)];
 }
 

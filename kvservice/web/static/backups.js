@@ -26,12 +26,20 @@ export async function showBackups() {
   try {
     const { backups } = await get("backups");
     const { snapshots, not_asked: missing } = await get("snapshots");
-    const advice = [h("p", null, "None yet. If all disks are lost, so is the data. Make one in a directory or on S3:"), copyable("redan backup s3://BUCKET/PREFIX")];
-    draw("backups-tables",
+    const advice = [
+      h("p", null, "None yet. If all disks are lost, so is the data. Make one in a directory or on S3:"),
+      copyable("redan backup s3://BUCKET/PREFIX"),
+    ];
+    draw(
+      "backups-tables",
       block("Backups, away from the nodes", backups.length ? table(BACKUP_COLUMNS, backups) : advice),
-      block("Snapshots, on each node", soft("They make a restart fast. They are no backup, because they are on the same disks."),
+      block(
+        "Snapshots, on each node",
+        soft("They make a restart fast. They are no backup, because they are on the same disks."),
         h("div", null, notAsked(missing), snapshots.length > 0 && table(SNAPSHOT_COLUMNS, snapshots)),
-        h("p.row", null, button("Take a snapshot", takeSnapshot))));
+        h("p.row", null, button("Take a snapshot", takeSnapshot)),
+      ),
+    );
     return true;
   } catch (error) {
     draw("backups-tables", refusal(error));

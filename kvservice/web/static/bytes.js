@@ -2,7 +2,10 @@
 
 const hexOf = (byte) => byte.toString(16).padStart(2, "0");
 const asciiOf = (byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : null);
-const escaped = (value) => bytesOf(value).map((byte) => asciiOf(byte) ?? `\\x${hexOf(byte)}`).join("");
+const escaped = (value) =>
+  bytesOf(value)
+    .map((byte) => asciiOf(byte) ?? `\\x${hexOf(byte)}`)
+    .join("");
 
 export const isText = (value) => typeof value === "string";
 export const base64Of = (bytes) => btoa(bytes.map((byte) => String.fromCharCode(byte)).join(""));
@@ -15,7 +18,8 @@ export function bytesOf(value) {
 
 export function fromHex(text) {
   const digits = text.replace(/\s/g, "");
-  if (digits.length % 2 || /[^0-9a-f]/i.test(digits)) throw new Error("Write two hex digits for each byte, such as 0a ff.");
+  if (digits.length % 2 || /[^0-9a-f]/i.test(digits))
+    throw new Error("Write two hex digits for each byte, such as 0a ff.");
   const bytes = (digits.match(/../g) ?? []).map((pair) => parseInt(pair, 16));
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(Uint8Array.from(bytes));
@@ -30,7 +34,11 @@ export function printable(value) {
 }
 
 export function inUrl(value) {
-  return isText(value) ? encodeURIComponent(value) : bytesOf(value).map((byte) => `%${hexOf(byte)}`).join("");
+  return isText(value)
+    ? encodeURIComponent(value)
+    : bytesOf(value)
+        .map((byte) => `%${hexOf(byte)}`)
+        .join("");
 }
 
 export function fromUrl(text) {
@@ -42,8 +50,13 @@ export function hexDump(value, width) {
   const lines = [];
   for (let offset = 0; offset < bytes.length; offset += width) {
     const part = bytes.slice(offset, offset + width);
-    const digits = part.map(hexOf).join(" ").padEnd(width * 3);
-    lines.push(`${offset.toString(16).padStart(4, "0")}  ${digits}${part.map((byte) => asciiOf(byte) ?? ".").join("")}`);
+    const digits = part
+      .map(hexOf)
+      .join(" ")
+      .padEnd(width * 3);
+    lines.push(
+      `${offset.toString(16).padStart(4, "0")}  ${digits}${part.map((byte) => asciiOf(byte) ?? ".").join("")}`,
+    );
   }
   return lines.join("\n");
 }

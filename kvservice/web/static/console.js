@@ -23,7 +23,8 @@ let visits = 0;
 
 async function pause(ms) {
   await new Promise((resolve) => setTimeout(resolve, ms));
-  if (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+  if (document.hidden)
+    await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
 }
 
 async function showCluster() {

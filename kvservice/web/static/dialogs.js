@@ -26,7 +26,12 @@ export function copyable(command) {
       notice("Selected: copy it from the menu");
     }
   }
-  return h("div.run", null, h("code", null, command), button("Copy", copy, { class: "quiet", "aria-label": `Copy ${command}` }));
+  return h(
+    "div.run",
+    null,
+    h("code", null, command),
+    button("Copy", copy, { class: "quiet", "aria-label": `Copy ${command}` }),
+  );
 }
 
 // Shows a form until `submit` succeeds or the user leaves it, and resolves to whether it succeeded.
@@ -34,10 +39,23 @@ export function copyable(command) {
 export function ask({ title, text, fields = [], action, isDangerous = false, submit }) {
   const problem = h("p.problem", { role: "alert" });
   const confirm = h(isDangerous ? "button.danger" : "button", null, action);
-  const cancel = button(isDangerous ? "Keep it" : "Cancel", () => dialog.close(), { class: "quiet", autofocus: isDangerous });
-  const dialog = h("dialog", { "aria-labelledby": "dialog-title" },
-    h("form", { onsubmit }, h("h2", { id: "dialog-title" }, title), text && h("p", null, text),
-      fields.map((field) => field.element), problem, h("p.row", null, confirm, cancel)));
+  const cancel = button(isDangerous ? "Keep it" : "Cancel", () => dialog.close(), {
+    class: "quiet",
+    autofocus: isDangerous,
+  });
+  const dialog = h(
+    "dialog",
+    { "aria-labelledby": "dialog-title" },
+    h(
+      "form",
+      { onsubmit },
+      h("h2", { id: "dialog-title" }, title),
+      text && h("p", null, text),
+      fields.map((field) => field.element),
+      problem,
+      h("p.row", null, confirm, cancel),
+    ),
+  );
   let submitting = null;
 
   async function attempt() {

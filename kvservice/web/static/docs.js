@@ -37,7 +37,10 @@ function schemaView(title, schema) {
       ["Field", ([field]) => mono(required.includes(field) ? field : `${field}?`)],
       ["Type", ([, type]) => [mono(typeOf(type, named)), type.description && soft(type.description)], "wide"],
     ];
-    views.push(h("p", null, views.length > 1 && h("b", null, `${name}: `), description), table(columns, Object.entries(properties)));
+    views.push(
+      h("p", null, views.length > 1 && h("b", null, `${name}: `), description),
+      table(columns, Object.entries(properties)),
+    );
   }
   return views;
 }
@@ -56,12 +59,15 @@ function trial(method, path, { parameters, requestBody }) {
   const area = requestBody && h("textarea", { ...VERBATIM, rows: 4 }, JSON.stringify(jsonOf(requestBody).example));
   const status = h("p", { role: "status" });
   const result = h("div");
-  const given = (place) => fields.filter((field) => field.in === place && field.read()).map((field) => [field.name, field.read()]);
+  const given = (place) =>
+    fields.filter((field) => field.in === place && field.read()).map((field) => [field.name, field.read()]);
 
   async function onsubmit(event) {
     event.preventDefault();
     const target = new URL(`.${path}`, location);
-    target.search = given("query").map(([name, value]) => `${name}=${encoded(value)}`).join("&");
+    target.search = given("query")
+      .map(([name, value]) => `${name}=${encoded(value)}`)
+      .join("&");
     const options = given("header").map(([name, value]) => `-H ${quoted(`${name}: ${value}`)}`);
     if (area) options.push(`--json ${quoted(area.value)}`);
     const curl = copyable([`curl -X ${method}`, quoted(target.href), ...options].join(" "));
@@ -70,32 +76,62 @@ function trial(method, path, { parameters, requestBody }) {
     try {
       const response = await send(method, target, { body: area?.value, headers: Object.fromEntries(given("header")) });
       const text = await response.text();
-      const answer = text.length > ANSWER_CHARACTERS_MAX ? `${text.slice(0, ANSWER_CHARACTERS_MAX)}…` : (indentedJson(text) ?? text);
+      const answer =
+        text.length > ANSWER_CHARACTERS_MAX ? `${text.slice(0, ANSWER_CHARACTERS_MAX)}…` : (indentedJson(text) ?? text);
       status.textContent = `${response.status} ${response.statusText}`;
       result.replaceChildren(h("pre", { tabindex: 0 }, answer), curl);
     } catch (error) {
       status.textContent = `No answer: ${error.message}`;
     }
   }
-  return h("form", { onsubmit }, fields.map((field) => field.element), area && h("label.field", null, "Body", area),
-    h("div.row", null, h("button", null, "Send"), status), result);
+  return h(
+    "form",
+    { onsubmit },
+    fields.map((field) => field.element),
+    area && h("label.field", null, "Body", area),
+    h("div.row", null, h("button", null, "Send"), status),
+    result,
+  );
 }
 
 function operationView({ method, path, operation }) {
   const [success] = Object.values(operation.responses);
-  return h("details.operation", { id: operation.operationId },
+  return h(
+    "details.operation",
+    { id: operation.operationId },
     h("summary", null, h("b.mono", null, `${method} ${path}`), " ", h("span.soft", null, operation.summary)),
-    h("div.panes", null,
+    h(
+      "div.panes",
+      null,
       h("div", null, h("p", null, operation.description), trial(method, path, operation)),
-      h("div.schemas", null, operation.requestBody && schemaView("Body", jsonOf(operation.requestBody).schema), schemaView("Answer", jsonOf(success).schema))));
+      h(
+        "div.schemas",
+        null,
+        operation.requestBody && schemaView("Body", jsonOf(operation.requestBody).schema),
+        schemaView("Answer", jsonOf(success).schema),
+      ),
+    ),
+  );
 }
 
 const operations = Object.entries(openapi.paths).flatMap(([path, methods]) =>
-  Object.entries(methods).map(([method, operation]) => ({ method: method.toUpperCase(), path, operation, tag: operation.tags[0] })));
+  Object.entries(methods).map(([method, operation]) => ({
+    method: method.toUpperCase(),
+    path,
+    operation,
+    tag: operation.tags[0],
+  })),
+);
 const tags = [...new Set(operations.map(({ tag }) => tag))];
-const errorColumns = [["Status", ([name]) => name.replace("Error", "")], ["Codes", ([, { description }]) => description, "prose"]];
+const errorColumns = [
+  ["Status", ([name]) => name.replace("Error", "")],
+  ["Codes", ([, { description }]) => description, "prose"],
+];
 
 startAccount();
 draw("about", openapi.info.description);
-draw("operations", tags.map((tag) => block(tag, operations.filter((one) => one.tag === tag).map(operationView))),
-  block("Errors", table(errorColumns, Object.entries(openapi.components.responses))));
+draw(
+  "operations",
+  tags.map((tag) => block(tag, operations.filter((one) => one.tag === tag).map(operationView))),
+  block("Errors", table(errorColumns, Object.entries(openapi.components.responses))),
+);

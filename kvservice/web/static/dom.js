@@ -10,7 +10,9 @@ export const byId = (id) => document.getElementById(id);
 // h("p.soft", { id: "x" }, "text"). A function among the attributes is an event handler, such as onclick.
 export function h(name, attributes, ...children) {
   const [tag, ...classes] = name.split(".");
-  const node = SVG_TAGS.includes(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
+  const node = SVG_TAGS.includes(tag)
+    ? document.createElementNS("http://www.w3.org/2000/svg", tag)
+    : document.createElement(tag);
   if (classes.length) node.classList.add(...classes);
   for (const [key, value] of Object.entries(attributes ?? {})) {
     if (typeof value === "function") node[key] = value;
@@ -52,9 +54,13 @@ function morph(old, next) {
 // Browsers drop the semantics of a table in that layout unless the roles are spelled out.
 export function table(columns, rows) {
   const heading = ([label, , kind]) => h("th", { scope: "col", role: "columnheader", class: kind }, label);
-  const cells = (row) => columns.map(([label, cell, kind]) => h("td", { role: "cell", class: kind, "data-label": label }, cell(row)));
+  const cells = (row) =>
+    columns.map(([label, cell, kind]) => h("td", { role: "cell", class: kind, "data-label": label }, cell(row)));
   const line = (children) => h("tr", { role: "row" }, children);
-  return h("table", { role: "table" },
+  return h(
+    "table",
+    { role: "table" },
     h("thead", { role: "rowgroup" }, line(columns.map(heading))),
-    h("tbody", { role: "rowgroup" }, rows.map(cells).map(line)));
+    h("tbody", { role: "rowgroup" }, rows.map(cells).map(line)),
+  );
 }

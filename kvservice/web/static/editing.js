@@ -31,7 +31,13 @@ function unchanged({ key, type }, entry) {
 
 function expiryField(ttlMs) {
   const value = ttlMs && Math.ceil(ttlMs / 1000);
-  const { element, read } = lineField("Expires in (seconds)", { type: "number", min: 1, max: 1e12, placeholder: "never", value });
+  const { element, read } = lineField("Expires in (seconds)", {
+    type: "number",
+    min: 1,
+    max: 1e12,
+    placeholder: "never",
+    value,
+  });
   return { element, read: () => Number(read()) };
 }
 
@@ -83,7 +89,10 @@ export function changeExpiry({ db, key, ttl_ms: ttlMs }) {
     text: "Leave it empty to keep the key for good.",
     fields: [expiryField(ttlMs)],
     conflict: GONE,
-    transaction: (seconds) => ({ compare: [{ key, exists: true }], commands: [seconds ? ["EXPIRE", key, seconds] : ["PERSIST", key]] }),
+    transaction: (seconds) => ({
+      compare: [{ key, exists: true }],
+      commands: [seconds ? ["EXPIRE", key, seconds] : ["PERSIST", key]],
+    }),
   });
 }
 
@@ -105,7 +114,10 @@ export function addEntry({ db, key, type }) {
     fields: fields(),
     conflict: isNew ? `This ${parts[0]} exists already, or the key does not exist any more.` : GONE,
     // A key that has expired meanwhile would come back without its expiry.
-    transaction: (...values) => ({ compare: [{ key, exists: true }, ...(isNew ? [isNew(key, ...values)] : [])], commands: add(key, ...values) }),
+    transaction: (...values) => ({
+      compare: [{ key, exists: true }, ...(isNew ? [isNew(key, ...values)] : [])],
+      commands: add(key, ...values),
+    }),
   });
 }
 

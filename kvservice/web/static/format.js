@@ -1,6 +1,10 @@
 // Figures, times and JSON as text for people.
 
-const TIME_UNITS = [[86400, "d"], [3600, "h"], [60, "min"]];
+const TIME_UNITS = [
+  [86400, "d"],
+  [3600, "h"],
+  [60, "min"],
+];
 const SIZE_UNITS = ["B", "KB", "MB", "GB", "TB"];
 const INDENT_MAX = 32;
 
@@ -57,5 +61,8 @@ export function indentedJson(text) {
     if (token === ",") return token + newLine();
     return token === ":" ? ": " : token;
   };
-  return text.match(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:"]+/g).map(indent).join("");
+  return text
+    .match(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]|[^\s{}[\],:"]+/g)
+    .map(indent)
+    .join("");
 }

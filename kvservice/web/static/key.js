@@ -57,16 +57,23 @@ async function load(cursor) {
 
 function drawPane(...content) {
   const reload = button("Reload", () => load(), { class: "quiet far" });
-  draw("key-pane", h("a.back", { href: opened.back }, "Back to the list"), h("div.title", null, h("h2", null, shown(opened.name)), reload), content);
+  draw(
+    "key-pane",
+    h("a.back", { href: opened.back }, "Back to the list"),
+    h("div.title", null, h("h2", null, shown(opened.name)), reload),
+    content,
+  );
   // The button that had the focus may have gone with its entry.
   if (document.activeElement === document.body) byId("key-pane").focus({ preventScroll: true });
 }
 
 // The key is read again after a cancelled dialog too, which may have met somebody else's change.
-const editing = (dialog, ...target) => async () => {
-  if (await dialog(...target)) notice("Saved");
-  if (opened) await load();
-};
+const editing =
+  (dialog, ...target) =>
+  async () => {
+    if (await dialog(...target)) notice("Saved");
+    if (opened) await load();
+  };
 
 function drawKey() {
   const { key, back } = opened;
@@ -80,12 +87,19 @@ function drawKey() {
   }
   const expiry = key.ttl_ms === null ? "does not expire" : key.ttl_ms && `expires in ${duration(key.ttl_ms / 1000)}`;
   const facts = [TYPES[key.type].label, key.bytes && `${size(key.bytes)} in memory`, expiry];
-  drawPane(soft(facts.filter(Boolean).join(", ")),
-    h("p.row", null,
-      key.entries ? button("Add entry", editing(addEntry, key)) : !key.truncated && button("Edit value", editing(editString, key)),
+  drawPane(
+    soft(facts.filter(Boolean).join(", ")),
+    h(
+      "p.row",
+      null,
+      key.entries
+        ? button("Add entry", editing(addEntry, key))
+        : !key.truncated && button("Edit value", editing(editString, key)),
       button("Expiry", editing(changeExpiry, key)),
-      button("Delete key", remove, { class: "danger far" })),
-    key.entries ? entriesView(key) : stringView(key));
+      button("Delete key", remove, { class: "danger far" }),
+    ),
+    key.entries ? entriesView(key) : stringView(key),
+  );
 }
 
 function stringView({ value, length, truncated }) {
@@ -101,9 +115,12 @@ function stringView({ value, length, truncated }) {
     drawKey();
   };
   return [
-    h("p.row.views", { role: "group", "aria-label": "Show the value as" },
+    h(
+      "p.row.views",
+      { role: "group", "aria-label": "Show the value as" },
       Object.keys(views).map((name) => button(name, choose(name), { "aria-pressed": String(name === chosen) })),
-      h("span.soft.far", null, `${size(length)} of ${isText(value) ? "text" : "binary data"}`)),
+      h("span.soft.far", null, `${size(length)} of ${isText(value) ? "text" : "binary data"}`),
+    ),
     h("pre", { tabindex: 0 }, views[chosen]()),
     truncated && soft(`Only the first ${size(VALUE_BYTES_MAX)} are shown, so the value cannot be edited here.`),
   ];
@@ -116,17 +133,28 @@ const COLUMNS = {
   id: ["ID", (entry) => mono(entry.id)],
   score: ["Score", (entry) => mono(entry.score)],
   value: ["Value", (entry) => [shown(entry.value), entry.truncated && h("span.tag", null, "too long to edit")], "wide"],
-  fields: ["Fields", (entry) => entry.fields.map(([field, value]) => h("div", null, h("b", null, shown(field)), " ", shown(value))), "wide"],
+  fields: [
+    "Fields",
+    (entry) => entry.fields.map(([field, value]) => h("div", null, h("b", null, shown(field)), " ", shown(value))),
+    "wide",
+  ],
 };
 
 function entriesView(key) {
   const type = TYPES[key.type];
   const action = (text, dialog, entry) =>
     button(text, editing(dialog, key, entry), { class: "quiet", "aria-label": `${text} ${entryName(key, entry)}` });
-  const actions = (entry) => [type.edit && !entry.truncated && action("Edit", editEntry, entry), action("Remove", removeEntry, entry)];
+  const actions = (entry) => [
+    type.edit && !entry.truncated && action("Edit", editEntry, entry),
+    action("Remove", removeEntry, entry),
+  ];
   return [
     table([...type.parts.map((part) => COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
-    h("p.row", null, h("span.soft", null, `${count(key.entries.length)} of ${count(key.length)}`),
-      key.cursor && button("Show more", () => load(key.cursor))),
+    h(
+      "p.row",
+      null,
+      h("span.soft", null, `${count(key.entries.length)} of ${count(key.length)}`),
+      key.cursor && button("Show more", () => load(key.cursor)),
+    ),
   ];
 }

@@ -61,12 +61,24 @@ async function drawChoices(asked) {
   const { db } = asked;
   const identity = await get("whoami").catch(() => null);
   if (asked !== search) return;
-  draw("db", Array.from({ length: identity?.databases ?? 1 }, (_, number) => h("option", { value: number }, `db ${number}`)));
+  draw(
+    "db",
+    Array.from({ length: identity?.databases ?? 1 }, (_, number) => h("option", { value: number }, `db ${number}`)),
+  );
   byId("db").value = db;
   const survey = identity && (await get("survey", { db }).catch(() => null));
   if (asked !== search) return;
-  draw("prefixes", survey?.prefixes.map(({ prefix, keys }) =>
-    h("a", { href: addressOf("keys", prefix, db) }, printable(prefix), h("span", null, count(keys), !survey.complete && "+"))));
+  draw(
+    "prefixes",
+    survey?.prefixes.map(({ prefix, keys }) =>
+      h(
+        "a",
+        { href: addressOf("keys", prefix, db) },
+        printable(prefix),
+        h("span", null, count(keys), !survey.complete && "+"),
+      ),
+    ),
+  );
 }
 
 async function loadMore(asked) {
@@ -112,6 +124,9 @@ function drawList() {
     ["Size", (key) => key.bytes && size(key.bytes), "number"],
   ];
   const more = cursor && search.examined > 0 && button("Show more", () => loadMore(search));
-  draw("found", h("div", null, keys.length > 0 && table(columns, keys)),
-    error ? refusal(error) : h("p.row", null, h("span.soft", { role: "status" }, progress(search)), more));
+  draw(
+    "found",
+    h("div", null, keys.length > 0 && table(columns, keys)),
+    error ? refusal(error) : h("p.row", null, h("span.soft", { role: "status" }, progress(search)), more),
+  );
 }

@@ -19,7 +19,10 @@ export function drawNow(cluster) {
 // The old figures stay on the page, in grey.
 export function drawSilence(error, lastCluster) {
   const note = lastCluster ? `no answer since ${clock(lastCluster.time)}` : "";
-  const advice = [lastCluster && `The figures below are from ${clock(lastCluster.time)}.`, "Every other node has this console too."];
+  const advice = [
+    lastCluster && `The figures below are from ${clock(lastCluster.time)}.`,
+    "Every other node has this console too.",
+  ];
   if (error.code === "NO_ANSWER") drawVerdict("unknown", "This node does not answer", advice, note);
   else drawVerdict("unknown", "This node refuses to answer", [error.message], note);
   draw("quorum");
@@ -30,22 +33,33 @@ function drawVerdict(state, headline, sentences, note) {
   document.title = `${headline} · ${byId("name").textContent}`;
   document.querySelector("meta[name=theme-color]").content = getComputedStyle(byId("verdict")).backgroundColor;
   draw("asked", note);
-  draw("answers", h("h1", { id: "headline" }, headline), sentences.filter(Boolean).map((text) => h("p", null, text)));
+  draw(
+    "answers",
+    h("h1", { id: "headline" }, headline),
+    sentences.filter(Boolean).map((text) => h("p", null, text)),
+  );
 }
 
 // Voters that answer come first, and a line stands behind the majority. What is solid beyond the line may fail.
 function drawQuorum({ members, majority, leader }) {
-  const voters = members.filter((member) => member.voter).sort((a, b) => b.up - a.up || (b.name === leader) - (a.name === leader));
-  const voter = ({ up, name, role }) => h(up ? "li.up" : "li.gone", null, h("b", null, name), h("span", null, up ? role : "no answer"));
-  const group = (label, some) => some.length > 0 &&
+  const voters = members
+    .filter((member) => member.voter)
+    .sort((a, b) => b.up - a.up || (b.name === leader) - (a.name === leader));
+  const voter = ({ up, name, role }) =>
+    h(up ? "li.up" : "li.gone", null, h("b", null, name), h("span", null, up ? role : "no answer"));
+  const group = (label, some) =>
+    some.length > 0 &&
     h("div", { "data-nodes": some.length }, h("p", null, label), h("ol", { "aria-label": label }, some.map(voter)));
   draw("quorum", group(`${majority} needed`, voters.slice(0, majority)), group("to spare", voters.slice(majority)));
 }
 
 function alarm({ level, title, text, commands, since: start }) {
-  return h("article.alarm", { "data-level": level },
+  return h(
+    "article.alarm",
+    { "data-level": level },
     h("div", null, h("h2", null, title), start && soft(`since ${clock(start)}, for ${since(start)}`)),
-    h("div", null, h("p", null, text), commands.map(copyable)));
+    h("div", null, h("p", null, text), commands.map(copyable)),
+  );
 }
 
 function firstStep({ members, node }) {
@@ -76,7 +90,12 @@ function drawEvents(events) {
     showsAllEvents = !showsAllEvents;
     drawEvents(events);
   }
-  const item = ({ time, text }) => h("li", null, h("time", { title: new Date(time * 1000).toISOString() }, clock(time)), h("span", null, text));
-  draw("events", h("ol", null, (showsAllEvents ? events : events.slice(0, EVENTS_SHOWN)).map(item)),
-    events.length > EVENTS_SHOWN && h("button.quiet", { onclick }, showsAllEvents ? "Show fewer" : `Show all ${events.length}`));
+  const item = ({ time, text }) =>
+    h("li", null, h("time", { title: new Date(time * 1000).toISOString() }, clock(time)), h("span", null, text));
+  draw(
+    "events",
+    h("ol", null, (showsAllEvents ? events : events.slice(0, EVENTS_SHOWN)).map(item)),
+    events.length > EVENTS_SHOWN &&
+      h("button.quiet", { onclick }, showsAllEvents ? "Show fewer" : `Show all ${events.length}`),
+  );
 }

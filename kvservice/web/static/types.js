@@ -32,7 +32,10 @@ export const TYPES = {
     remove(key, { index }) {
       // No command removes by index, and LREM of the value itself could hit an equal element.
       const marker = `removed-${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
-      return [["LSET", key, index, marker], ["LREM", key, 1, marker]];
+      return [
+        ["LSET", key, index, marker],
+        ["LREM", key, 1, marker],
+      ];
     },
   },
   set: {
@@ -80,6 +83,10 @@ function pairsField() {
     pair[0].element.querySelector("textarea").focus();
   }
   addPair();
-  const read = () => pairs.map((pair) => pair.map((field) => field.read())).filter((pair, index) => index === 0 || pair.some(Boolean)).flat();
+  const read = () =>
+    pairs
+      .map((pair) => pair.map((field) => field.read()))
+      .filter((pair, index) => index === 0 || pair.some(Boolean))
+      .flat();
   return { element: h("div", null, list, button("Another field", addPair, { class: "quiet" })), read };
 }
