@@ -61,6 +61,6 @@ def _changes(old: MemberFacts, new: MemberFacts, *, was_leader: bool) -> Iterato
         if old.report.started_s != new.report.started_s:
             yield f"{name} was restarted"
         elif set(old.not_ready) - {"no leader"} and not new.not_ready:
-            yield f"{name} has caught up"
+            yield f"{name} is ready"
     if new.is_voter and not old.is_voter:
         yield f"{name} has a vote now"

@@ -87,7 +87,7 @@ class Reporter:
             started_s=node.started_s,
             role=group.role,
             term=node.consensus.term,
-            not_ready=self._health.reasons_not_ready(),
+            not_ready=list(self._health.reasons_not_ready()),
             lags={peer.name: peer.lag_entries for peer in group.peers() if peer.is_active},
             differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
             disk=self._disk,

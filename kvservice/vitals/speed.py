@@ -19,7 +19,7 @@ COMMANDS_MIN: Final = 20
 """One a second. With fewer, a single command would decide."""
 CAUSE_SHARE: Final = 0.25
 """A delay explains a latency if it is this part of it: a write may wait for two syncs, each known to a half."""
-STEPS_MS: Final = tuple(digit * 10**power for power in range(7) for digit in (1, 2, 5))
+STEPS_MS: Final[tuple[int, ...]] = tuple(digit * 10**power for power in range(7) for digit in (1, 2, 5))
 
 
 class Slowness(NamedTuple):

@@ -174,7 +174,7 @@ EVENTS = [
         ["n1 leads in term 2", "n2 stopped answering; it was the leader"],
     ),
     ({"gone": "n3"}, {}, ["n3 answers"]),
-    ({"n3": saying("catching up")}, {}, ["n3 has caught up"]),
+    ({"n3": saying("catching up")}, {}, ["n3 is ready"]),
     ({}, {"n3": Report(started_s=5)}, ["n3 was restarted"]),
     ({}, {"count": 4}, ["n4 was added"]),
     ({"learners": "n3"}, {}, ["n3 has a vote now"]),
