@@ -337,15 +337,17 @@ class Router:
     def send_off(self, batch: Batch) -> None:
         """Propose what a batch of scripts has written, or answer it after a round if that is nothing."""
         try:
-            if not batch.payload:
+            if batch.payload:
+                let_wait(self._runner.machine, batch)
+                self.node.propose(EntryKind.COMMANDS, batch.whole_payload(), batch, batch.stamp_ms)
+                self._proposed = batch
+            else:
                 self.node.read(batch)
-                return
-            let_wait(self._runner.machine, batch)
-            self.node.propose(EntryKind.COMMANDS, batch.whole_payload(), batch, batch.stamp_ms)
         except ReplicationError as error:
             self._not_taken(batch, error)
-        else:
-            self._proposed = batch
+        # The writes that waited go before the next scripts, or a steady stream of scripts would starve them.
+        if self._open is not None:
+            self._propose(self._open)
 
     def _overdue(self, batch: Batch) -> None:
         """Wait no longer for what was proposed before ``batch``."""

@@ -105,6 +105,23 @@ def test_writes_of_others_wait_for_scripts_and_reads_do_not() -> None:
     assert bench.machine.databases[0].get(b"n") == 10
 
 
+@pytest.mark.parametrize("script", ["up", "read"])
+def test_scripts_that_keep_coming_do_not_hold_up_a_write_for_ever(script: str) -> None:
+    bench = ScriptBench()
+    writer = bench.peer()
+    bench.send(bench.peer(), f"EVAL {script} 1 n")
+    bench.turn()
+    bench.send(writer, "SET other 1")
+    for _ in range(3):
+        bench.send(bench.peer(), f"EVAL {script} 1 n")
+        bench.lua.work()
+        bench.turn()
+        bench.commit()
+        bench.fire_timers()
+        bench.turn()
+    assert writer.taken() == [OK]
+
+
 def test_a_script_that_writes_nothing_needs_no_entry() -> None:
     bench = ScriptBench()
     assert bench.run(bench.peer(), "EVAL read 1 n") == [None]
