@@ -140,7 +140,7 @@ test-console: install console-tools ## The HTTP API, and the console in headless
 
 .PHONY: test-ecosystem
 test-ecosystem: install user-tools ## Packages that users' programs are made of, through the death of a leader
-	$(BIN)/python -m pytest -s -rs tests/system/test_packages.py $(PYTEST_ARGS)
+	$(BIN)/python -m pytest -s -rs tests/system/test_packages.py tests/system/test_operator_tools.py $(PYTEST_ARGS)
 
 .PHONY: test-helm
 test-helm: install chart-tools helm-check ## Hold the chart against Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool

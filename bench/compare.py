@@ -1,8 +1,8 @@
 """Redan beside redis-server: everything that the targets speak of, in one run.
 
 Usage: python -m bench [--rounds N] [--seconds S] [--only SECTION …] [--quick]. A full run takes 10 to 15 minutes.
-Sections: throughput, limits (of memory), tls, commands, feeds, transactions, flood, connections, million (memory,
-stall, start-up), grpc.
+Sections: throughput, limits (of memory), tls, commands, wakeups, feeds, transactions, flood, connections, million
+(memory, stall, start-up), grpc.
 
 Guarantees: the two servers alternate in every round, and who goes first alternates too; figures are medians of the
 rounds. The result goes to bench/results/compare.json (--quick: bench/results/quick/), sections that were not run stay
@@ -33,12 +33,14 @@ from bench.servers import allow_many_connections
 from bench.throughput import Plan, measure_connections, measure_limits, measure_throughput
 from bench.tls import measure_tls
 from bench.transactions import measure_transactions
+from bench.wakeups import measure_wakeups
 
 SECTIONS: Final = (
     "throughput",
     "limits",
     "tls",
     "commands",
+    "wakeups",
     "feeds",
     "transactions",
     "flood",
@@ -51,6 +53,7 @@ TITLES: Final = {
     "limits": "50 clients, with a limit of memory",
     "tls": "50 clients, TLS on both sides",
     "commands": "Other commands, 50 clients, values of 3 bytes",
+    "wakeups": "A client that waits for a list, durable",
     "feeds": "Messages and streams, 50 clients",
     "transactions": "Transactions and scripts, 50 clients",
     "flood": "PING of one client while another sends 1,000 commands at a time",
@@ -92,6 +95,8 @@ def measure(section: str, options: argparse.Namespace, say: Callable[[str], None
             measure_tls(rounds, seconds, 2000 if quick else KEYS, figures, say)
         case "commands":
             measure_default_set(rounds, seconds, figures, say)
+        case "wakeups":
+            measure_wakeups(rounds, seconds, figures, say)
         case "feeds":
             measure_feeds(rounds, seconds, figures, say)
         case "transactions":

@@ -144,6 +144,11 @@ def test_socket_io_reaches_the_clients_of_all_its_servers_when_a_leader_dies(tmp
     work_through_a_failover(tmp_path, which("node") or "node", *programs)
 
 
+@pytest.mark.skipif(which("sidekiq") is None, reason="sidekiq is not installed")
+def test_sidekiq_does_every_job_when_a_leader_dies(tmp_path: Path) -> None:
+    work_through_a_failover(tmp_path, "ruby", ("job_queues.rb",), rounds=MANY_ROUNDS)
+
+
 @pytest.mark.skipif(not JARS.exists(), reason="make user-tools installs the packages for Java")
 def test_spring_session_hears_once_that_a_session_has_expired_when_a_leader_dies(tmp_path: Path) -> None:
     work_through_a_failover(tmp_path, which("java") or "java", ("SpringSessions.java",))

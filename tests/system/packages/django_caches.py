@@ -1,4 +1,4 @@
-"""Django's own cache for Redis, and django-redis: values, deadlines, counters and locks.
+"""Django's own cache for Redis, and django-redis: values, deadlines, counters, locks and sessions.
 
 While a leader dies django-redis only stores values. Its ``incr`` takes every error for a number that is too large: it
 then reads the counter and writes it back, which no server can make safe.
@@ -28,6 +28,7 @@ settings.configure(
     }
 )
 
+from django.contrib.sessions.backends.cache import SessionStore  # noqa: E402
 from django.core.cache import caches  # noqa: E402 - Django wants its settings first.
 
 own: Any = caches["default"]
@@ -35,6 +36,7 @@ other: Any = caches["django_redis"]
 counted, stored = Tally(), Tally()
 names = count()
 kept: list[str] = []
+sessions: dict[str, str] = {}
 
 
 def check_cache(cache: Any) -> None:
@@ -87,11 +89,15 @@ def check_django_redis() -> None:
 
 
 def work() -> None:
-    """Add one to a counter, and store a value."""
+    """Add one to a counter, store a value, and sign somebody in."""
     counted.add(lambda: own.incr("counter"))
     name = f"kept:{next(names)}"
     if stored.add(lambda: other.get_or_set(name, name, None)):
         kept.append(name)
+    session = SessionStore()
+    session["user"] = name
+    if Tally().add(lambda: session.save() or True):
+        sessions[session.session_key] = name
 
 
 def main() -> None:
@@ -103,6 +109,8 @@ def main() -> None:
     until_told(work)
     counted.check("Django", own.get("counter"))
     assert list(other.get_many(kept).values()) == kept
+    assert {key: SessionStore(key)["user"] for key in sessions} == sessions != {}
+    print(f"Django sessions: {len(sessions)} saved and found")
     print(f"django-redis: {len(kept)} kept, {stored.acknowledged} acknowledged, {stored.unknown} unknown")
 
 
