@@ -87,6 +87,8 @@ class BackupService:
         self._authorize(context)
         if request.offset > request.resume.size_bytes:
             raise InvalidField("offset", "is behind the end of the file that is resumed")
+        # A node that still loads may not know its users yet.
+        self._node()
         respond = partial(backup_pb2.ReadSnapshotResponse, header=self._edge.header())
         preparing = asyncio.ensure_future(self._prepare(request))
         try:

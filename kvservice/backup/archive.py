@@ -127,6 +127,10 @@ class Archive:
             return None
         return manifest
 
+    async def has_newest_snapshot(self) -> bool:
+        """Tell whether the newest snapshot of the catalog is still there."""
+        return await self.store.get(f"{self.catalog.snapshots[-1].folder}/{FINISHED}") is not None
+
     def stored_bytes(self, snapshot: Snapshot) -> int:
         """Return how much of a snapshot is there, from its beginning on."""
         return sum(self._parts(snapshot).values())
@@ -255,6 +259,15 @@ class Archive:
         await self.store.delete([note.name for note in notes if note.last_index <= oldest.index])
         await self.load()
         return list(removed.values())
+
+    async def drop_damaged_parts(self, snapshot: Snapshot) -> None:
+        """Check the parts of an unfinished snapshot, so that no run builds on a damaged one."""
+        for name in self._parts(snapshot):
+            try:
+                await self._checked(name)
+            except DamageError:
+                await self.store.delete([name])
+                del self._folders[snapshot.folder][name]
 
     async def _remove(self, folder: str, snapshot: Snapshot | None) -> None:
         """Remove a snapshot in such an order that a kill leaves an unfinished one, and no damaged one."""

@@ -109,7 +109,9 @@ class Catalog:
     @property
     def archived_index(self) -> int:
         """The entry behind which archiving goes on. There has to be a snapshot."""
-        return max([self.snapshots[0].index, *(last for _first, last in self._covered())])
+        return max(
+            [self.snapshots[0].index, *(gap.last_index for gap in self.gaps), *(file.last_index for file in self.log)]
+        )
 
     def span_of(self, snapshot: Snapshot) -> Span:
         """Return what can be restored from one snapshot."""
@@ -132,13 +134,11 @@ class Catalog:
         problems = list(self.damage)
         if self.snapshots:
             index, end = self.snapshots[0].index, (self.promised_index or 0) + 1
-            for first, last in [*self._covered(), (end, end)]:
+            # The empty range at the promised end shows whether the last files are missing.
+            for first, last in sorted([*self.gaps, *(file[:2] for file in self.log), (end, end - 1)]):
                 if first > index + 1:
                     problems.append(f"the log files with {Gap(index + 1, first - 1)} are missing")
                 index = max(index, last)
         elif self.promised_index and not problems:
             problems.append("all snapshots are missing")
         return problems
-
-    def _covered(self) -> list[tuple[int, int]]:
-        return sorted([*self.gaps, *(file[:2] for file in self.log)])

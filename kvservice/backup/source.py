@@ -20,6 +20,7 @@ from google.protobuf.message import Message
 from kvservice.backup.catalog import Snapshot
 from kvservice.backup.errors import BackupError, NodeError, NotKeptError, UsageError
 from kvservice.cluster.client import explained
+from kvservice.errors import NewerVersionNeeded
 from kvservice.settings.printable import printable
 from redan.backup.v1 import backup_pb2, backup_pb2_grpc
 from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
@@ -143,6 +144,8 @@ class Source:
             failure = explained(self.endpoint, error)[0]
             if failure.reason == "NOT_KEPT":
                 raise NotKeptError(failure) from None
+            if failure.reason == NewerVersionNeeded.reason:
+                raise BackupError("some members run an older version; until they are upgraded, add --stale") from None
             if error.code() is grpc.StatusCode.UNIMPLEMENTED and self.status.node:
                 raise NodeError(f"{self.endpoint}: this version has no backups; upgrade the node") from None
             raise (NodeError if error.code().name in _PASSING else BackupError)(failure) from None

@@ -150,7 +150,8 @@ class Backup:
             self._require_ready(source)
             if is_last:
                 await source.begin()
-            elif self._is_snapshot_due():
+            # A target that was emptied or unmounted would go on taking log that nobody can restore.
+            elif self._is_snapshot_due() or not await self._archive.has_newest_snapshot():
                 source = await self._choose()
                 await self._back_up(source)
             await self._catch_up(source)
@@ -208,6 +209,7 @@ class Backup:
         """Finish the snapshot of a run that broke off, if a node still has it; else copy a new one."""
         catalog = self._archive.catalog
         if catalog.unfinished[-1:] > catalog.snapshots[-1:]:
+            await self._archive.drop_damaged_parts(catalog.unfinished[-1])
             async for holder in self._each_node(source):
                 with suppress(NotKeptError):
                     return await self._download(holder, catalog.unfinished[-1])
@@ -233,9 +235,8 @@ class Backup:
 
             await self._archive.write_snapshot(snapshot, offset, pieces(offset, snapshot.size_bytes))
         self._snapshot_s = time()
-        self._report.say(
-            f"snapshot of index {snapshot.index}: {snapshot.keys:,} keys, {size_text(snapshot.size_bytes)}"
-        )
+        keys = "1 key" if snapshot.keys == 1 else f"{snapshot.keys:,} keys"
+        self._report.say(f"snapshot of index {snapshot.index}: {keys}, {size_text(snapshot.size_bytes)}")
 
     # -- the log ------------------------------------------------------------------------------------------------------
 

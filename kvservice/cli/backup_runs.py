@@ -145,7 +145,10 @@ async def restore_into(
         return
     await asyncio.to_thread(require_empty, path, RealDisk())
     catalog = await _load(archive)
-    restored = await restore(archive, moment, path, name, report)
+    try:
+        restored = await restore(archive, moment, path, name, report)
+    except OSError as error:
+        raise BackupError(f"{error.filename or path}: {error.strerror}") from None
     reached = f"index {restored.last_index} ({format_time(restored.last_stamp_ms)})"
     report.say(f"restored cluster {catalog.cluster_id} at {reached} as the new cluster {restored.cluster_id}")
     report.say(f"start it with: redan serve --data-dir {shlex.quote(str(path))} --name {name}")

@@ -6,8 +6,11 @@ import copy
 import json
 import os
 import random
+import re
 import shutil
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -27,7 +30,7 @@ from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.backups import back_up, endpoint_of, listed, redan, redan_running, restored, until, until_said
 from tests.harness.certificates import OPENSSL, authority, certificate
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports, store
-from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -204,6 +207,10 @@ def test_a_backup_that_was_killed_is_resumed_behind_its_last_part(tmp_path: Path
             [part] = until(lambda: list(target.glob("snapshots/*/*.part")), "the first part")
         inode = part.stat().st_ino
         shutil.copytree(target, late)
+        damaged = shutil.copytree(target, tmp_path / "damaged")
+        (damaged / part.relative_to(target)).write_bytes(bytes(PART_BYTES))
+        assert "at 0 bytes" in back_up(damaged, node)
+        redan("backups", "verify", damaged)
         assert "no finished backup" in redan("restore", target, "--data-dir", tmp_path / "new", code=2)
         values["longer than a message"] = os.urandom(300_000)
         client.set("longer than a message", values["longer than a message"])
@@ -264,6 +271,45 @@ def test_a_run_that_follows_takes_snapshots_and_waits_out_a_target_that_fails(tm
     assert len(listed(target)["snapshots"]) == 2
     with restored(target, tmp_path / "new") as node:
         assert node.client().get("meanwhile") == b"written"
+
+
+def test_a_run_that_follows_begins_anew_in_a_target_that_was_taken_away(tmp_path: Path) -> None:
+    target, output = tmp_path / "target", tmp_path / "follow.log"
+    with (
+        NodeProcess(tmp_path) as node,
+        redan_running(output, "backup", target, "--endpoint", endpoint_of(node), "--follow", "--interval", "50ms"),
+    ):
+        until_said(output, "following")
+        until(lambda: listed(target)["log_bytes"], "the entry that records the backup")
+        last_index = listed(target)["restorable"][0]["last_index"]
+        until(lambda: json.loads((target / "archive.json").read_text())["archived_index"] == last_index, "an idle run")
+        target.rename(tmp_path / "away")
+        until_said(output, "(?s)following.*restorable")
+    redan("backups", "verify", target)
+
+
+def test_the_walk_through_of_the_manual_brings_back_what_was_deleted(tmp_path: Path) -> None:
+    page = (ROOT / "docs" / "backup.md").read_text().split("\n## ")[1]
+    steps = re.findall(r"^\$ (.*)\n((?:[^$`].*\n)*)", page, re.MULTILINE)
+    assert len(steps) >= 8
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
+
+    def general(text: str) -> str:
+        """Leave out identities, times, ports, sizes and paths."""
+        return re.sub(r"[0-9a-f]{16,}|\d{4}-\S+Z|:\d{4,5}|[\d.]+ (bytes|kB)|/\S+", "…", text)
+
+    with NodeProcess(tmp_path) as node:
+        for command, shown in steps:
+            if command.startswith("redan serve "):
+                assert node.stop() == 0
+                node.data_dir = tmp_path / command.split("--data-dir ")[1].split()[0]
+                node.start()
+                continue
+            environment["REDANCTL_ENDPOINT"] = endpoint_of(node)
+            said = subprocess.check_output(
+                command, shell=True, cwd=tmp_path, env=environment, text=True, timeout=TIMEOUT_S
+            )
+            assert general(said) == general(shown), command
 
 
 def test_a_node_that_was_set_back_by_a_copy_of_its_disk_is_refused(tmp_path: Path) -> None:
