@@ -72,7 +72,7 @@ def test_the_schemas_of_kubernetes_find_a_misspelt_field() -> None:
     assert "publishNotReadyAdresses" in text
 
 
-def test_the_objects_for_prometheus_and_cert_manager_fit_their_schemas() -> None:
+def test_monitors_and_certificates_fit_the_schemas_of_their_operators() -> None:
     tool("node_modules")
     watched = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] in CUSTOM_APIS]
     assert {manifest["kind"] for manifest in watched} == {

@@ -28,7 +28,7 @@ def test_services_policies_and_monitors_name_only_ports_that_pods_open(name: str
             assert {port["port"] for rule in spec["ingress"] for port in rule["ports"]} == opened
 
 
-def test_cert_manager_issues_what_is_mounted_and_no_client_passes_for_a_node() -> None:
+def test_every_mounted_certificate_is_issued_and_no_client_passes_for_a_node() -> None:
     options = ("--set", f"{ONLY},clientTls.issuedBy=certManager,peerTls.issuedBy=certManager")
     objects = manifests(*options)
     issued = {found["spec"]["secretName"]: found["spec"] for found in objects if found["kind"] == "Certificate"}
