@@ -72,7 +72,7 @@ class Vitals:
         self._node = node
         self._members = members
         self._hears = peers.hearing.hears
-        self._roster = Roster(members.name, peers.hearing.hears)
+        self._roster = Roster(members.name, node.started_s, peers.hearing.hears)
         self._reporter = Reporter(node, health, members, lag, snapshots)
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)

@@ -34,8 +34,9 @@ class _Known:
 class Roster:
     """The members, as one node hears them."""
 
-    def __init__(self, name: str, hears: Callable[[str], bool]) -> None:
+    def __init__(self, name: str, started_s: float, hears: Callable[[str], bool]) -> None:
         self._name = name
+        self._started_s = started_s
         self._hears = hears
         self._known: dict[str, _Known] = {}
 
@@ -48,10 +49,12 @@ class Roster:
             return NO_TRAFFIC
         old, new = known.report, decode_report(content)
         known.content, known.report = content, new
-        # The traffic of a long time without reports would show as a peak of this moment.
-        if old is None or new is None or gap_s >= STEP_SECONDS:
+        if new is None:
             return NO_TRAFFIC
-        return growth(old.traffic, new.traffic) if old.started_s == new.started_s else new.traffic
+        # The traffic of a long time without reports would show as a peak of this moment.
+        if old is None or old.started_s != new.started_s:
+            return new.traffic if new.started_s > self._started_s - STEP_SECONDS else NO_TRAFFIC
+        return growth(old.traffic, new.traffic) if gap_s < STEP_SECONDS else NO_TRAFFIC
 
     def members(self, configuration: Configuration, own: Report, leader: str | None, now_s: float) -> list[MemberFacts]:
         """Return every member, by name; this node alone before any are known."""

@@ -51,18 +51,23 @@ def test_a_forwarded_command_counts_once_with_the_time_that_its_client_saw(forwa
 
 @pytest.mark.parametrize(
     ("after_s", "started_s", "reads", "counted"),
-    [(1, 1, 105, 5), (1, 1, 100, 0), (1, 1, 3, 0), (5, 2, 3, 3), (600, 1, 9999, 0)],
+    [(1, 1, 105, 5), (1, 1, 100, 0), (1, 1, 3, 0), (60, 555, 3, 3), (600, 1, 9999, 0)],
     ids=["more", "idle", "reset", "restarted", "long silence"],
 )
 def test_only_new_traffic_of_a_report_is_counted(after_s, started_s, reads, counted):
-    roster = Roster("n1", lambda _name: True)
+    roster = Roster("n1", 500, lambda _name: True)
     assert roster.received("n2", msgpack.encode(Report(started_s=1, traffic=Traffic(reads=100))), 0) == NO_TRAFFIC
     report = Report(started_s=started_s, traffic=Traffic(reads=reads))
     assert roster.received("n2", msgpack.encode(report), after_s).reads == counted
 
 
+def test_the_first_report_of_a_member_that_started_with_this_node_is_counted():
+    report = Report(started_s=499, traffic=Traffic(writes=181))
+    assert Roster("n1", 500, lambda _name: True).received("n2", msgpack.encode(report), 0).writes == 181
+
+
 def test_a_member_that_only_the_leader_hears_is_up_until_the_leader_misses_it():
-    roster = Roster("n1", lambda name: name == "n2")
+    roster = Roster("n1", 0, lambda name: name == "n2")
     seen = []
     for now_s, lags in ((0, {"n3": 0}), (50, {"n3": 0}), (57, {})):
         roster.received("n2", msgpack.encode(Report(lags=lags)), now_s)
