@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
+	"regexp"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
@@ -40,8 +40,9 @@ var byReason = map[string]error{
 
 const domain = "redan"
 
-// handshakeFailed is how gRPC begins the text of a call that was never sent because TLS failed.
-const handshakeFailed = `connection error: desc = "transport: authentication handshake failed`
+// handshakeFailed is how gRPC begins the text of a call that was never sent because a handshake failed.
+var handshakeFailed = regexp.MustCompile(
+	`^connection error: desc = "(transport: authentication handshake failed|error reading server preface)`)
 
 // Error is what a call or a command failed with.
 type Error struct {
@@ -102,7 +103,7 @@ func errorOfCall(err error) *Error {
 	case codes.Unauthenticated:
 		found.outcome = ErrRejected
 	case codes.Unavailable:
-		if strings.HasPrefix(found.Message, handshakeFailed) {
+		if handshakeFailed.MatchString(found.Message) {
 			found.outcome = ErrNotApplied
 		}
 	case codes.InvalidArgument, codes.Unimplemented, codes.PermissionDenied, codes.NotFound:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from threading import Thread
@@ -63,14 +64,15 @@ class Case(NamedTuple):
         return found
 
 
-# A node that refuses a client's certificate may just close the connection, so these cases have no words to expect.
+TURNED_AWAY: Final = "certificate|alert|reset|closed|pipe|EOF|Unwrap failed"
+"""A client that is already writing may find the connection closed before it reads the node's alert."""
 REFUSED: Final = {
     "other CA": Case(trusts="foreign", says="verif|issuer|certification path|self.signed"),
     "expired node": Case("expired", says="expired"),
     "other name": Case("named", says="hostname|mismatch|IP SANs|alternative names|not valid for name"),
-    "no certificate": Case(shows=""),
-    "expired certificate": Case(shows="expired"),
-    "certificate of other CA": Case(shows="foreign"),
+    "no certificate": Case(shows="", says=TURNED_AWAY),
+    "expired certificate": Case(shows="expired", says=TURNED_AWAY),
+    "certificate of other CA": Case(shows="foreign", says=TURNED_AWAY),
     "wrong password": Case(password="wrong", says="invalid username-password"),
     "no right": Case(user="reader", says="no permissions"),
 }
@@ -92,16 +94,17 @@ def run_all_until(line: str, node: NodeProcess, folder: Path, **variables: str) 
     skip_without(*LANGUAGES)
     if not NODE_MODULES.exists():
         pytest.skip("make user-tools installs ioredis")
-    with ExitStack() as ending:
-        running = []
-        for name, (plane, command) in PROGRAMS.items():
-            running.append(
-                Soak(f"{folder.name}-{name}", command, (), [address_of(node, f"{plane}_tls")], folder, **variables)
-            )
-            ending.callback(running[-1].stop)
-        for program in running:
+
+    def run(name: str) -> None:
+        plane, command = PROGRAMS[name]
+        program = Soak(f"{folder.name}-{name}", command, (), [address_of(node, f"{plane}_tls")], folder, **variables)
+        try:
             program.wait_for_line(line)
+        finally:
             program.stop()
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(run, PROGRAMS))
 
 
 @pytest.mark.parametrize("case", [Case(), Case("open", shows="")], ids=["client certificate", "none"])

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 DEFAULT_ENDPOINT: Final = "127.0.0.1:7400"
 PASSWORD_VARIABLE: Final = "REDANCTL_PASSWORD"
+CONNECT_MS: Final = 20_000
+"""gRPC's default. A channel is for one chosen node, so a slow node is worth waiting for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +61,7 @@ class Connection:
 
         from redan_client.channels import open_channel
 
-        return open_channel(grpc, endpoint, self.tls)
+        return open_channel(grpc, endpoint, self.tls, CONNECT_MS)
 
     def aio_channel(self, endpoint: str) -> grpc.aio.Channel:
         """Return a channel to one node for asyncio."""
@@ -67,7 +69,7 @@ class Connection:
 
         from redan_client.channels import open_channel
 
-        return open_channel(grpc.aio, endpoint, self.tls)
+        return open_channel(grpc.aio, endpoint, self.tls, CONNECT_MS)
 
     def check(self) -> None:
         """End the command with the cause if TLS keeps it from the endpoints: waiting would not help."""

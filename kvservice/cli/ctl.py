@@ -25,7 +25,7 @@ from kvservice.settings.values import parse_member_name, parse_reachable_address
 app = typer.Typer(
     help="See and change a running cluster.",
     no_args_is_help=True,
-    epilog=examples("redan ctl status", "redan ctl get greeting --endpoint db1:7443 --cacert ca.pem"),
+    epilog=examples("redan ctl status", "redan ctl get greeting --endpoint db1:7410 --cacert ca.pem"),
 )
 
 Form = Literal["table", "json"]
@@ -37,7 +37,7 @@ Timeout = Annotated[
 NodeName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node.", show_default=False)]
 
 
-@app.command(epilog=examples("redan ctl status", "redan ctl status --endpoint db1:7443 --cacert ca.pem -o json"))
+@app.command(epilog=examples("redan ctl status", "redan ctl status --endpoint db1:7410 --cacert ca.pem -o json"))
 @connects
 def status(
     connection: Connection,

@@ -81,10 +81,10 @@ def _cause_with_tls(endpoint: str, tls: Tls) -> str:
 
 
 def _handshake(endpoint: str, context: ssl.SSLContext, server_name: str | None) -> ssl.SSLSocket:
-    host, port = parse_reachable_address(endpoint)
+    address = parse_reachable_address(endpoint)
     context.set_alpn_protocols(["h2"])
-    with socket.create_connection((host, port), PROBE_SECONDS) as plain:
-        return context.wrap_socket(plain, server_hostname=server_name or host)
+    with socket.create_connection((address.host, address.port), PROBE_SECONDS) as plain:
+        return context.wrap_socket(plain, server_hostname=server_name or address.host)
 
 
 def _is_closed_by_node(connection: ssl.SSLSocket) -> bool:

@@ -18,6 +18,9 @@ from redan_client.tls import Tls
 Channel_co = TypeVar("Channel_co", covariant=True)
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """The server's own bound, by default; gRPC's of 4 MiB is too small for values of 16 MiB."""
+CONNECT_MS: Final = 500
+TLS_CONNECT_MS: Final = 2000
+"""TLS adds up to two round trips, and a signature on each side."""
 
 
 class Grpc(Protocol[Channel_co]):
@@ -30,20 +33,20 @@ class Grpc(Protocol[Channel_co]):
         """Return a channel with TLS."""
 
 
-def open_channel(module: Grpc[Channel_co], address: str, tls: Tls | None) -> Channel_co:
+def open_channel(module: Grpc[Channel_co], address: str, tls: Tls | None, connect_ms: int | None = None) -> Channel_co:
     """Return a channel to a node; it connects at its first call."""
     if tls is None:
-        return module.insecure_channel(address, channel_options())
+        return module.insecure_channel(address, channel_options(connect_ms or CONNECT_MS))
     named = [("grpc.ssl_target_name_override", tls.server_name)] if tls.server_name else []
-    return module.secure_channel(address, tls.credentials, [*channel_options(), *named])
+    return module.secure_channel(address, tls.credentials, [*channel_options(connect_ms or TLS_CONNECT_MS), *named])
 
 
-def channel_options() -> list[tuple[str, int]]:
+def channel_options(connect_ms: int = CONNECT_MS) -> list[tuple[str, int]]:
     """Return the options of a channel."""
     return [
         ("grpc.enable_http_proxy", 0),
         ("grpc.initial_reconnect_backoff_ms", 50),
-        ("grpc.min_reconnect_backoff_ms", 500),
+        ("grpc.min_reconnect_backoff_ms", connect_ms),  # despite its name, the time limit of an attempt to connect
         ("grpc.max_reconnect_backoff_ms", 1000),
         ("grpc.keepalive_time_ms", 10_000),
         ("grpc.keepalive_timeout_ms", 5_000),

@@ -37,6 +37,8 @@ REFUSED_BY_GRPC: Final = frozenset(("INVALID_ARGUMENT", "UNIMPLEMENTED", "PERMIS
 
 NEVER_SENT: Final = "failed to connect to all addresses"
 """How gRPC begins the text of a call that found no connection to leave by."""
+TLS_ALERT: Final = "Unwrap failed"
+"""All that gRPC says of an alert after the handshake, which is how TLS 1.3 refuses a client."""
 
 
 class RedanError(Exception):
@@ -107,7 +109,8 @@ def error_of_call(code: str, text: str, trailers: Iterable[tuple[str, str | byte
     if code == "UNAUTHENTICATED":
         return AuthenticationError(text, code=code)
     if code == "UNAVAILABLE" and text.startswith(NEVER_SENT):
-        return NotAppliedError(text.partition("\n")[0], code=code)
+        hint = "; the node may require a client certificate, or have refused this one" if TLS_ALERT in text else ""
+        return NotAppliedError(text.partition("\n")[0] + hint, code=code)
     kind = RequestError if code in REFUSED_BY_GRPC else OutcomeUnknownError
     return kind(text.partition("\n")[0] or code, code=code)
 
