@@ -76,6 +76,8 @@ class MigrationService:
         """REDAN.EXEC."""
         if len(request.commands) > PARTS_MAX:
             raise InvalidField("commands", f"has {len(request.commands)} elements, allowed are 0..{PARTS_MAX}")
+        if not request.request_id:
+            raise InvalidField("request_id", "is required")
         refusals: list[pb.Refusal] = []
         rows: set[Command] = set()
         placed: list[tuple[int, Args]] = []

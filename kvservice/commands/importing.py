@@ -15,7 +15,7 @@ Leaves to the caller: sending the pieces of a key in order, each once.
 from __future__ import annotations
 
 from heapq import nsmallest
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from kvservice.commands.collections import closed, dropped, opened
 from kvservice.commands.dump import BAD_FORMAT
@@ -27,6 +27,7 @@ from kvservice.commands.rdb_strings import BadPayload
 from kvservice.commands.rdb_values import READERS, STRING
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
+from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.values import Value, compact
@@ -136,18 +137,17 @@ def import_keys(ctx: Context, args: Args) -> Reply:
 
 
 def _store_strings(ctx: Context, run: _Import, strings: list[Key]) -> None:
-    """Store live strings; hot. The compiled loops of GET and SET take those without a deadline."""
-    if not run.flags & REPLACE:
-        found = None if _plain is None else _plain.get_all(ctx.db, strings, ctx.clock.now_ms)
-        if found is None or found[1]:
-            strings = [key for key in strings if run.admits(key[1])]
-    lasting = [key for key in strings if key[0] is None]
-    expiring = [key for key in strings if key[0] is not None]
-    if _plain is not None and ctx.on_event is None:
-        _plain.set_all(ctx.db, lasting)
-        lasting = []
-    for deadline_ms, key, text in lasting + expiring:
-        run.store(key, compact(text), deadline_ms)
+    """Store live strings; hot. The loop of SET takes them together, unless somebody listens to events."""
+    if not run.flags & REPLACE and (_plain is None or _plain.has_any(ctx.db, strings)):
+        strings = [key for key in strings if run.admits(key[1])]
+    if ctx.on_event is not None:
+        for deadline_ms, key, text in strings:
+            run.store(key, compact(text), deadline_ms)
+        return
+    (Database.set_all if _plain is None else _plain.set_all)(ctx.db, cast("list[Args]", strings))
+    for deadline_ms, key, _text in strings:
+        if deadline_ms is not None:
+            run.complete(key, deadline_ms)
 
 
 def import_piece(ctx: Context, args: Args) -> Reply:

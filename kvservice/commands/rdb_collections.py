@@ -171,6 +171,8 @@ def collection_of(body: bytes, limits: Thresholds) -> Collection:
 def _form(value: Hash | SortedSet, entries_max: int, bytes_max: int) -> int:
     if len(value) > entries_max:
         return LARGE
+    if bytes_max == NO_LIMIT:
+        return SMALL
     texts = chain.from_iterable(value.items())
     return LARGE if any(type(text) is bytes and len(text) > bytes_max for text in texts) else SMALL
 

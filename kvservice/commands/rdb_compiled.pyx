@@ -127,6 +127,7 @@ cdef class _Reader:
 
     cdef const uint8_t* start
     cdef Py_ssize_t at, end
+    cdef Py_ssize_t saved  # by compression, in the strings that were skipped
 
     def __cinit__(self, bytes body, Py_ssize_t at):
         self.start = <const uint8_t*>PyBytes_AS_STRING(body)
@@ -224,6 +225,8 @@ cdef uint64_t _skip_string(_Reader reader) except? 0xFFFFFFFFFFFFFFFF:
         reader.at -= 1
         stored = size = reader.length()
     reader.take(stored)
+    if size > stored:
+        reader.saved += <Py_ssize_t>min(size - stored, <uint64_t>1 << 30)
     return size
 
 
@@ -269,19 +272,21 @@ cdef int _skip_key(_Reader reader, _Key* key) except -1:
     return 0
 
 
-def skip_keys(bytes content, Py_ssize_t at, Py_ssize_t bytes_max, Py_ssize_t count_max) -> tuple[int, int]:
-    """Return how many whole keys stand at a position within the limits, and where they end."""
+def skip_keys(bytes content, Py_ssize_t at, Py_ssize_t bytes_max, Py_ssize_t count_max) -> tuple[int, int, int]:
+    """Return how many whole keys stand at a position within the limits, their expanded size, and where they end."""
     cdef _Reader reader = _Reader(content, at)
     cdef _Key key
-    cdef Py_ssize_t count = 0
+    cdef Py_ssize_t count = 0, size = 0, start = at
     reader.end = min(reader.end, at + bytes_max)
     try:
         while count < count_max:
             _skip_key(reader, &key)
-            count, at = count + 1, reader.at
+            if reader.at - start + reader.saved > bytes_max:
+                break
+            count, size, at = count + 1, reader.at - start + reader.saved, reader.at
     except ValueError:
         pass
-    return count, at
+    return count, size, at
 
 
 def read_keys(

@@ -68,11 +68,11 @@ def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max:
     return strings, others
 
 
-def skip_usual_keys(content: bytes, at: int, bytes_max: int, count_max: int) -> tuple[int, int]:
-    """Return how many whole keys the compiled loop can skip at a position, and where they end. It may skip none."""
+def skip_usual_keys(content: bytes, at: int, bytes_max: int, count_max: int) -> tuple[int, int, int]:
+    """Return how many whole keys the compiled loop skips (maybe none), their expanded size, and where they end."""
     if _compiled is None:
-        return 0, at
-    found: tuple[int, int] = _compiled.skip_keys(content, at, bytes_max, count_max)
+        return 0, 0, at
+    found: tuple[int, int, int] = _compiled.skip_keys(content, at, bytes_max, count_max)
     return found
 
 
@@ -82,6 +82,16 @@ def string_bytes(content: bytes, at: int) -> int:
     if first in INTEGERS:
         return 0
     return length_at(content, skip_length(content, at + 1) if first == LZF else at)[0]
+
+
+def expanded_bytes(kind: int, element: bytes) -> int:
+    """Return about how long an element of a type, or a value that is one string, is without compression."""
+    at = 0
+    if kind == types.QUICKLIST:
+        at = skip_length(element, 0)
+    elif kind == types.HASH or kind in STREAM_STATES:
+        at = skip_string(element, 0)
+    return max(len(element), string_bytes(element, at))
 
 
 # -- where a value ends ------------------------------------------------------------------------------------------------

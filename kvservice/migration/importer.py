@@ -59,7 +59,9 @@ class Importer:
                 if follows:
                     _switch_on_signal(replica)
                     replica.follow(loader)
-        if follows and not loader.refused:
+        if follows and loader.refused:
+            self.display.say("the source has no more writes; look at the listed keys before you move your clients")
+        elif follows:
             self.display.say("nothing is left: the cluster has every write of the source; point your clients at it")
         return loader.refused
 

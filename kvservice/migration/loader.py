@@ -94,19 +94,19 @@ class Loader:
 
     def _add_keys(self, keys: Keys) -> None:
         if (batch := self._open.pop(keys.database, None)) is not None:
-            count = batch.key_count + keys.key_count
-            if count > BATCH_KEYS or len(batch.records) + len(keys.records) > BATCH_BYTES:
+            count, size = batch.key_count + keys.key_count, batch.expanded_bytes + keys.expanded_bytes
+            if count > BATCH_KEYS or size > BATCH_BYTES:
                 self._send_keys(batch)
             else:
-                keys = Keys(keys.database, batch.records + keys.records, count)
-        if len(keys.records) > BATCH_BYTES:
+                keys = Keys(keys.database, batch.records + keys.records, count, size)
+        if keys.expanded_bytes > BATCH_BYTES:
             self._send_keys(keys)
         else:
             self._open[keys.database] = keys
 
     def _send_keys(self, keys: Keys) -> None:
         # A long string travels alone: several in one entry of the log would delay the leader's heartbeats.
-        while len(self._in_flight) >= (1 if len(keys.records) > BATCH_BYTES else IN_FLIGHT_MAX):
+        while len(self._in_flight) >= (1 if keys.expanded_bytes > BATCH_BYTES else IN_FLIGHT_MAX):
             self._await_keys()
         request = pb.ImportKeysRequest(
             database=keys.database, records=keys.records, request_id=uuid4().hex, **self._options

@@ -20,6 +20,7 @@ from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
 
 BATCH_BYTES: Final = 128 * 1024
+"""Counted without compression: so many compressed bytes can hold five million elements of a list."""
 BATCH_KEYS: Final = 2000
 """A node stores so many strings in 3 ms, and so many small hashes in 30 ms."""
 
@@ -37,6 +38,7 @@ class Keys(NamedTuple):
     database: int
     records: bytes
     key_count: int
+    expanded_bytes: int
 
 
 class Piece(NamedTuple):
@@ -134,9 +136,9 @@ class RdbReader:
     def _records(self) -> Iterator[Part]:
         buffer = self._buffer
         while True:
-            count, end = rdb.skip_usual_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
+            count, size, end = rdb.skip_usual_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
             if count:
-                yield Keys(self._database, self._take(fixed(end - buffer.at)), count)
+                yield Keys(self._database, self._take(fixed(end - buffer.at)), count, size)
                 continue
             mark = buffer.parse(lambda content, at: (byte_at(content, at), at))
             if mark not in (rdb.END, rdb.DATABASE, rdb.FUNCTIONS, rdb.MODULE_STATE, rdb.AUXILIARY, *_IGNORED):
@@ -170,7 +172,8 @@ class RdbReader:
         if kind in rdb.ELEMENTS:
             yield from self._collection(head, kind, key)
         elif kind in rdb.VALUES:
-            yield Keys(self._database, head + self._take(rdb.VALUES[kind]), 1)
+            value = self._take(rdb.VALUES[kind])
+            yield Keys(self._database, head + value, 1, len(head) + rdb.expanded_bytes(kind, value))
         elif kind == MODULE:
             yield Refusal(self._database, key, f"a value of the module type {self._module()}; Redan has no modules")
         elif (self._server, kind) in _UNSUPPORTED:
@@ -188,15 +191,19 @@ class RdbReader:
         size, is_first = 0, True
         for _ in range(self._length()):
             element = self._take(rdb.ELEMENTS[kind])
-            if elements and size + len(element) > BATCH_BYTES:
+            element_bytes = rdb.expanded_bytes(kind, element)
+            if elements and size + element_bytes > BATCH_BYTES:
                 yield Piece(self._database, key, _record(head, elements), is_first, is_last=False)
                 elements, size, is_first = [], 0, False
             elements.append(element)
-            size += len(element)
+            size += element_bytes
         record = _record(head, elements)
         if kind in rdb.STREAM_STATES:
             record += self._take(rdb.STREAM_STATES[kind])
-        yield Keys(self._database, record, 1) if is_first else Piece(self._database, key, record, False, is_last=True)
+        if is_first:
+            yield Keys(self._database, record, 1, max(size, len(record)))
+        else:
+            yield Piece(self._database, key, record, is_first=False, is_last=True)
 
     def _module(self) -> str:
         """Skip what a module has written; return the name of its type."""

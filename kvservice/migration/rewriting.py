@@ -59,6 +59,11 @@ def _set(args: list[bytes], now_ms: int) -> list[bytes]:
     return command
 
 
+def _hsetex(args: list[bytes], _now_ms: int) -> list[bytes]:
+    """Return HSET for the form in which Redis 8 replicates HINCRBYFLOAT."""
+    return [b"HSET", args[1], *args[5:]] if args[2:4] == [b"KEEPTTL", b"FIELDS"] else args
+
+
 def _restore(args: list[bytes], now_ms: int) -> list[bytes]:
     options = [word for word in args[4:] if word.upper() != b"ABSTTL"]
     word = b"PX" if options == args[4:] else b"PXAT"
@@ -97,5 +102,6 @@ _REWRITES: Final[dict[bytes, Callable[[list[bytes], int], list[bytes]]]] = {
     **dict.fromkeys((b"RESTORE", b"RESTORE-ASKING"), _restore),
     **dict.fromkeys((b"XADD", b"XTRIM"), _trim),
     b"SET": _set,
+    b"HSETEX": _hsetex,
     b"FUNCTION": _function,
 }

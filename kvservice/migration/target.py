@@ -33,7 +33,8 @@ class Target(Client):
         attempts, started_s = self._attempts(), monotonic()
         while True:
             address = self._find(attempts)
-            send = getattr(MigrationServiceStub(self._channel(address)), method)
+            channel: Any = self._channel(address)  # the stubs are typed for asyncio only
+            send = getattr(MigrationServiceStub(channel), method)
             try:
                 response = send(request, timeout=attempts.seconds(monotonic()), metadata=self._metadata)
             except grpc.RpcError as failure:

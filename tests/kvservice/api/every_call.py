@@ -96,7 +96,7 @@ RIGHT: Final[dict[str, Message]] = {
     "RecordBackup": backup_pb2.RecordBackupRequest(target="/backups"),
     "ImportKeys": migration_pb2.ImportKeysRequest(records=b"\x00\x08imported\x01v", replace=True),
     "ImportPiece": migration_pb2.ImportPieceRequest(record=b"\x01\x06pieces\x01\x01v", replace=True, first=True),
-    "Replay": migration_pb2.ReplayRequest(commands=[{"args": [b"SET", b"replayed", b"v"]}]),
+    "Replay": migration_pb2.ReplayRequest(commands=[{"args": [b"SET", b"replayed", b"v"]}], request_id="replay"),
     "ReleaseDeadlines": migration_pb2.ReleaseDeadlinesRequest(),
 }
 """By the name of the call."""

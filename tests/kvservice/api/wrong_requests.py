@@ -174,6 +174,7 @@ NEEDED: Final = {
     "name": "Lock Unlock LockGet PromoteMember RemoveMember",
     "peer_address": "AddMember",
     "first_index": "ReadLog",
+    "request_id": "Replay",
     "target": "RecordBackup",
 }
 """What a request without any field is refused for; the other calls take it, as an empty key is a key like others."""

@@ -135,6 +135,14 @@ def test_memory_does_not_grow_with_a_collection() -> None:
         tracemalloc.stop()
 
 
+def test_a_list_that_compresses_well_is_cut_by_its_real_size() -> None:
+    with Oracle() as oracle:
+        oracle.send([[b"RPUSH", b"list", *[b"x" * 100] * 10_000]])
+        content = saved(oracle)
+    assert len(content) < 50_000
+    assert len(read_file(content)) >= 8
+
+
 def test_compiled_code_and_python_find_the_same_keys_in_any_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     def outcome(records: bytes) -> object:
         try:

@@ -8,18 +8,20 @@ import signal
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from threading import Event
 from typing import Any
 
 import pytest
+import redis
 
 from kvservice.migration.target import Target
 from tests.harness.certificates import OPENSSL, authority, certificate
 from tests.harness.cluster_processes import ClusterProcesses, free_ports
 from tests.harness.process import ROOT, TIMEOUT_S
+from tests.harness.scripts import ALWAYS, SCRIPTS, steps_of
 from tests.kvservice.migration.servers import LIBRARY, Following, Node, Server, redis_server, until
 
 WRITES = """MULTI; INCR rounds; RPUSH order {n}; SELECT 3; INCR rounds; SELECT 0; EXEC; HINCRBYFLOAT hash {k} 0.5;
@@ -124,6 +126,21 @@ def test_keys_that_go_on_expiring_do_not_delay_the_switch(node: Node, source: Se
     assert "still takes writes" not in following.said
 
 
+def test_a_replica_is_followed_in_the_database_that_its_stream_is_in(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
+    with redis_server(tmp_path / "replica", "--replicaof", "127.0.0.1", str(source.port)) as replica:
+        until(lambda: "master_link_status:up" in replica("INFO replication"))
+        source("SELECT 5")
+        source("INCR counter")
+        assert source("WAIT 1 50000") == 1
+        with Following(tmp_path, node, replica.url) as following:
+            following.until_it_says("in sync")
+            source("INCR counter")
+            node("SELECT 5")
+            until(lambda: node("GET counter") == "2")
+
+
 def test_a_gap_in_the_stream_fails_the_import(node: Node, source: Server, tmp_path: Path) -> None:
     source("SET session 1 EX 9000")
     with Following(tmp_path, node, source.url) as following:
@@ -198,3 +215,24 @@ def test_the_walk_through_of_the_manual_prints_what_it_shows(
             printed = "".join(node.redan(*arguments)[1:])
         varying = re.compile(r"\^C\n|following: .*\n|in [\d.]+ s|as of .* UTC|127.0.0.1:\d+")
         assert varying.sub("", printed) == varying.sub("", shown)
+
+
+def test_all_that_redis_replicates_for_the_command_scripts_is_replayed(
+    node: Node, source: Server, tmp_path: Path
+) -> None:
+    # Redis does not replicate a BITFIELD that only creates its key. Stored distances and cached counts differ anyway.
+    differing = ("bitfield", "geo", "hyperloglog")
+    with Following(tmp_path, node, source.url) as following:
+        following.until_it_says("in sync")
+        for script in sorted(SCRIPTS.glob("*.txt")):
+            source("SELECT 0")
+            source("FLUSHALL")
+            for step in steps_of(script.read_text()):
+                if step.since == ALWAYS and not step.expected.startswith("(error)"):
+                    with suppress(redis.ResponseError):
+                        source("", *step.command)
+            assert source("WAIT 1 50000") == 1
+            if script.stem not in differing and "redis_version:7.0" in source("INFO server"):
+                until(lambda: node("DEBUG DIGEST") == source("DEBUG DIGEST"))
+        following.terminate()
+        following.ends_with(0, "nothing is left")

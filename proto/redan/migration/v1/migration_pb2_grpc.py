@@ -80,7 +80,7 @@ class MigrationServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Replay(self, request, context):
-        """Runs commands of an append-only file or a replication stream as one transaction.
+        """Runs commands of an append-only file or a replication stream as one transaction. It needs a request id.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
