@@ -53,8 +53,8 @@ class Comparison(NamedTuple):
 
 
 def digest_of(value: bytes | float) -> str:
-    """Return the digest of a string or a score."""
-    return sha256(repr(value).encode() if isinstance(value, float) else value).hexdigest()[:DIGEST_DIGITS]
+    """Return the digest of a string or a score. Adding 0.0 gives the scores -0 and 0 the same one."""
+    return sha256(repr(value + 0.0).encode() if isinstance(value, float) else value).hexdigest()[:DIGEST_DIGITS]
 
 
 def has_digest(read: Args, digest: str | None) -> Comparison:

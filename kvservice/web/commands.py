@@ -6,7 +6,7 @@ Guarantees: they take the commands that gRPC's Execute and Txn take. Of a refuse
 from __future__ import annotations
 
 from asyncio import to_thread
-from typing import Annotated, Any, TypeAlias
+from typing import Annotated, Any, Final, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -21,6 +21,9 @@ from kvservice.protocol.table import Args
 from kvservice.web.call import Call
 from kvservice.web.errors import HttpError, failure_of, status_of
 from kvservice.web.values import Bytes, Database, Digest, Strict, from_json, reply_to_json
+
+ARGUMENTS_MAX: Final = 100_000
+"""Of all commands of a request. Each takes the event loop about a microsecond, and a leader must keep its heartbeat."""
 
 Command: TypeAlias = Annotated[list[Bytes | int | float], Meta(min_length=1, description="A name and its arguments.")]
 Commands: TypeAlias = Annotated[list[Command], Meta(max_length=PARTS_MAX)]
@@ -76,6 +79,7 @@ async def run_command(call: Call, body: CommandRequest) -> CommandResult:
     Commands about a connection are refused, such as SELECT, MULTI and SUBSCRIBE.
     """
     call.select(body.db)
+    _check_count([body.command])
     args = _checked(call, body.command)
     try:
         reply = await call.run(*args)
@@ -93,10 +97,16 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
     No other command runs in between. As with EXEC, a command that fails does not undo the others.
     """
     call.select(body.db)
+    _check_count([*body.commands, *body.otherwise])
     comparisons = [_comparison(call, one, f"compare[{position}]") for position, one in enumerate(body.compare)]
     success, failure = _branch(call, body.commands, "commands"), _branch(call, body.otherwise, "otherwise")
     has_held, replies = await call.transact(comparisons, success, failure)
     return TransactionResult(has_held, await _converted(call, replies))
+
+
+def _check_count(commands: list[Command]) -> None:
+    if (count := sum(map(len, commands))) > ARGUMENTS_MAX:
+        raise HttpError(413, "TOO_LARGE", f"The request has {count} arguments, allowed are {ARGUMENTS_MAX}.")
 
 
 def _checked(call: Call, command: Command) -> Args:

@@ -87,7 +87,7 @@ async def summarize(call: Call, keys: list[bytes]) -> list[KeySummary]:
     """Return what the user may know of keys. What cannot be read now is left out too."""
     names = ([b"TYPE"], [b"PTTL"], [b"MEMORY", b"USAGE"])
     commands = [[*name, key] for name in names for key in keys if call.may(*name, key)]
-    replies = await call.session.run(commands.copy()) if commands else []
+    replies = await call.session.run(list(commands)) if commands else []
     summaries = {key: KeySummary(to_json(key)) for key in keys}
     for (name, *_, key), reply in zip(commands, replies, strict=True):
         match name, reply:

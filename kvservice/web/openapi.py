@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from kvservice.web.commands import ARGUMENTS_MAX
 from kvservice.web.decoding import BODY_BYTES_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM
 from kvservice.web.errors import Failure
 from kvservice.web.routes import ROUTES, Route
@@ -25,7 +26,7 @@ ERRORS: Final = {
     403: "NOPERM: the user lacks the right. DENIED: other machines need a password. WRONG_ORIGIN.",
     404: "NO_SUCH_KEY, NOGROUP, NOSCRIPT.",
     409: "CHANGED: the digest is not that of the value. EXISTS, BUSYKEY, BUSYGROUP.",
-    413: f"TOO_LARGE: the body has more than {BODY_BYTES_MAX} bytes.",
+    413: f"TOO_LARGE: the body has more than {BODY_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments.",
     415: "NOT_JSON: the body is not declared as application/json.",
     421: "WRONG_HOST: the Host header is no address, and no name in admin_hosts.",
     503: "CLUSTERDOWN, LOADING, TRYAGAIN, BUSY: nothing was applied. Send it again.",

@@ -33,6 +33,8 @@ class ReadQuery(KeyQuery):
 
     cursor: Cursor = "0"
     limit: Limit = 50
+    match: Annotated[str, Meta(description="Hash, set: only fields or members that match, as in HSCAN.")] = ""
+    reverse: Annotated[bool, Meta(description="List, sorted set, stream: begin at the end.")] = False
     truncate: Annotated[int, Meta(ge=0, description="Cut each value after so many bytes; 0 = never.")] = 0
 
 
@@ -64,7 +66,8 @@ class Key(KeySummary, omit_defaults=True):
 async def get_key(call: Call, query: ReadQuery) -> Key:
     """Read a key of any type.
 
-    A small hash or set comes in one page whatever the limit, as with HSCAN.
+    A small hash or set comes in one page whatever the limit, as with HSCAN. With match, a page may be empty
+    and still have a cursor.
     """
     call.select(query.db)
     name = query_bytes(query.key)
@@ -77,10 +80,10 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
     if kind in LENGTH_COMMANDS:
         key.length = integer_of(await call.run(LENGTH_COMMANDS[kind], name))
         limit = query.limit
-        elements, key.cursor = await _page(call, kind, name, query.cursor, limit)
+        elements, key.cursor = await _page(call, kind, query, limit)
         while limit > 1 and (size_bytes := size_of(elements)) > PAGE_BYTES:
             limit = max(1, min(limit, key.length) * PAGE_BYTES // size_bytes)
-            elements, key.cursor = await _page(call, kind, name, query.cursor, limit)
+            elements, key.cursor = await _page(call, kind, query, limit)
         key.entries = _entries(kind, elements, query)
     elif kind == "string" and (value := bytes_of(await call.run(b"GET", name))) is not None:
         key.length, key.digest = len(value), digest_of(value)
@@ -90,24 +93,34 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
     return key
 
 
-async def _page(call: Call, kind: str, key: bytes, cursor: str, limit: int) -> tuple[list[Any], str | None]:
+async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[list[Any], str | None]:
     """Return the elements of a page as their command answers them, and the next cursor."""
+    key, cursor = query_bytes(query.key), query_bytes(query.cursor)
     if kind in ("hash", "set"):
-        scan = b"HSCAN" if kind == "hash" else b"SSCAN"
-        following, elements = list_of(await call.run(scan, key, cursor.encode(), b"COUNT", b"%d" % limit))
+        if query.reverse:
+            raise InvalidField("reverse", f"a {kind} has no order")
+        options = (b"COUNT", b"%d" % limit, b"MATCH", query_bytes(query.match or "*"))
+        following, elements = list_of(await call.run(b"HSCAN" if kind == "hash" else b"SSCAN", key, cursor, *options))
         return elements, None if following == b"0" else following.decode()
-    # The other types read one entry beyond the page, to learn whether there is a next one.
+    if query.match:
+        raise InvalidField("match", f"is for hashes and sets, and this is a {kind}")
+    # The ordered types read one entry beyond the page, to learn whether there is a next one.
     if kind == "stream":
-        elements = list_of(await call.run(b"XRANGE", key, cursor.encode(), b"+", b"COUNT", b"%d" % (limit + 1)))
+        backwards = (b"XREVRANGE", key, b"+" if cursor == b"0" else cursor, b"-")
+        command = backwards if query.reverse else (b"XRANGE", key, cursor, b"+")
+        elements = list_of(await call.run(*command, b"COUNT", b"%d" % (limit + 1)))
         return elements[:limit], elements[limit][0].decode() if len(elements) > limit else None
-    if not cursor.isdecimal():
+    if not cursor.isdigit():
         raise InvalidField("cursor", f"is not the cursor of a {kind}")
-    end = int(cursor) + limit
-    if kind == "list":
-        elements = list_of(await call.run(b"LRANGE", key, cursor.encode(), b"%d" % end))
-    else:
-        flat = list_of(await call.run(b"ZRANGE", key, cursor.encode(), b"%d" % end, b"WITHSCORES"))
+    start, end = int(cursor), int(cursor) + limit
+    if kind == "zset":
+        order = [b"REV"] if query.reverse else []
+        flat = list_of(await call.run(b"ZRANGE", key, cursor, b"%d" % end, *order, b"WITHSCORES"))
         elements = [list(pair) for pair in _pairs(flat)]
+    elif query.reverse:
+        elements = list_of(await call.run(b"LRANGE", key, b"%d" % (-1 - end), b"%d" % (-1 - start)))[::-1]
+    else:
+        elements = list_of(await call.run(b"LRANGE", key, cursor, b"%d" % end))
     return elements[:limit], str(end) if len(elements) > limit else None
 
 
@@ -122,7 +135,8 @@ def _entries(kind: str, elements: list[Any], query: ReadQuery) -> list[Entry]:
         case "hash":
             return [with_value(value, field=to_json(field)) for field, value in _pairs(elements)]
         case "list":
-            return [with_value(value, index=index) for index, value in enumerate(elements, int(query.cursor))]
+            numbered = enumerate(elements, int(query.cursor))
+            return [with_value(value, index=-1 - index if query.reverse else index) for index, value in numbered]
         case "set":
             return [Entry(member=to_json(member)) for member in elements]
         case "zset":

@@ -8,6 +8,7 @@ from http.client import HTTPConnection
 import pytest
 
 from kvservice.errors import CommitTimeout, LeadershipLost
+from kvservice.web.commands import ARGUMENTS_MAX
 from kvservice.web.errors import failure_of, status_of
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
@@ -46,6 +47,13 @@ def test_every_kind_of_reply_has_its_json(http):
 @pytest.mark.parametrize("line", ["NOSUCH", "GET", "SUBSCRIBE c", "MULTI", "CLIENT REPLY OFF", "REDAN.ONCE 1 SET k v"])
 def test_what_a_request_cannot_run_is_refused(http, line):
     assert refusal(command(http, *line.split())) == (400, "ERR")
+
+
+def test_arguments_are_bounded_for_the_whole_request(http):
+    longest = ["RPUSH", "k", *range(ARGUMENTS_MAX - 2)]
+    assert refusal(command(http, *longest, "more")) == (413, "TOO_LARGE")
+    assert refusal(transaction(http, commands=[longest], otherwise=[["GET", "k"]])) == (413, "TOO_LARGE")
+    assert command(http, *longest).json() == {"reply": ARGUMENTS_MAX - 2}
 
 
 def test_errors_have_the_codes_of_redis(http, resp):

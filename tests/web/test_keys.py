@@ -77,8 +77,9 @@ def test_writers_with_a_digest_lose_no_update(http, resp):
     assert int(resp.get("k")) == statuses.count(200) > 0
 
 
-def test_an_old_digest_neither_sets_nor_deletes(http, resp):
-    digest = http.put(KEY, json={"value": "1"}).json()["digest"]
+@pytest.mark.parametrize("length", [1, 5_000_000])
+def test_an_old_digest_neither_sets_nor_deletes(http, resp, length):
+    digest = http.put(KEY, json={"value": "1" * length}).json()["digest"]
     resp.append("k", "0")
     assert refusal(http.put(KEY, json={"value": "2", "digest": digest})) == (409, "CHANGED")
     assert refusal(http.delete(f"{KEY}&digest={digest}")) == (409, "CHANGED")
@@ -154,6 +155,14 @@ def test_pages_of_a_collection_have_each_entry_once(http, resp, kind, adding, en
     assert [(page["type"], page["length"]) for page in found] == [(kind, 600)] * 3
     entries = [{name: one[name] for name in one if name != "digest"} for page in found for one in page["entries"]]
     assert sorted(entries, key=str) == sorted(map(entry, range(600)), key=str)
+    if kind in ("hash", "set"):
+        assert sum(len(page["entries"]) for page in pages(http, "/v1/key", key="k", match="?59?")) == 10
+    else:
+        forwards = [
+            {**one, "index": one["index"] - 600} if kind == "list" else one for page in found for one in page["entries"]
+        ]
+        backwards = pages(http, "/v1/key", key="k", limit=70, reverse=True)
+        assert [one for page in backwards for one in page["entries"]] == forwards[::-1]
 
 
 def test_long_entries_make_short_pages(http, resp):

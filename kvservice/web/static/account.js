@@ -33,12 +33,11 @@ async function signIn() {
 }
 
 export function refusal(error) {
-  const needsUser = ["NOAUTH", "WRONGPASS", "NOPERM", "DENIED"].includes(error.code);
   const text = error.code === "NOAUTH" ? "This cluster has a password. Sign in to see this." : error.message;
   return h(
     "div.refusal",
     { role: "status" },
     h("p", null, text),
-    needsUser && h("p.row", null, button("Sign in", signIn)),
+    error.needsUser && h("p.row", null, button("Sign in", signIn)),
   );
 }

@@ -3,7 +3,7 @@
 import { refusal } from "./account.js";
 import { get } from "./api.js";
 import { printable } from "./bytes.js";
-import { block, draw, mono, soft, table } from "./dom.js";
+import { block, draw, mono, shortened, soft, table } from "./dom.js";
 import { ago, count, duration, milliseconds, size } from "./format.js";
 import { keyLink } from "./keys.js";
 
@@ -25,7 +25,8 @@ const CLIENT_COLUMNS = [
   ["Library", (row) => row.library || null],
 ];
 
-const rowsOrNone = (text, columns, rows) => (rows.length ? [soft(text), table(columns, rows)] : soft("None."));
+const rowsOrNone = (text, columns, rows) =>
+  rows.length ? [soft(text), shortened(table(columns, rows), rows.length)] : soft("None.");
 
 export const notAsked = (nodes) => nodes.length > 0 && soft(`Without ${nodes.join(", ")}, which did not answer.`);
 
@@ -34,7 +35,7 @@ export async function showActivity({ db }) {
   const [activity, survey] = await Promise.allSettled([get("activity"), get("survey", { db })]);
   if (activity.reason && survey.reason) {
     draw("activity-tables", refusal(activity.reason));
-    return false;
+    return !activity.reason.needsUser;
   }
   const part = (title, { value, reason }, view) => block(title, reason ? refusal(reason) : view(value, db));
   draw(
@@ -43,7 +44,7 @@ export async function showActivity({ db }) {
     part(`Largest keys of database ${db}`, survey, largestKeys),
     part("Clients", activity, clients),
   );
-  return !activity.reason && !survey.reason;
+  return !activity.reason?.needsUser && !survey.reason?.needsUser;
 }
 
 function slowCommands({ slow, not_asked: missing }) {
@@ -56,7 +57,10 @@ function largestKeys({ big, time, complete }, db) {
     ["Type", (row) => row.type],
     ["Size", (row) => size(row.bytes), "number"],
   ];
-  return [soft(complete ? `Counted ${ago(time)}.` : "Still counting."), big.length > 0 && table(columns, big)];
+  return [
+    soft(complete ? `Counted ${ago(time)}.` : "Still counting."),
+    big.length > 0 && shortened(table(columns, big), big.length),
+  ];
 }
 
 function clients({ clients: rows, client_count: total, not_asked: missing }) {

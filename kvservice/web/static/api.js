@@ -14,13 +14,14 @@ export class ApiError extends Error {
     super(message);
     this.code = code;
     this.applied = applied;
+    this.needsUser = ["NOAUTH", "WRONGPASS", "NOPERM", "DENIED"].includes(code);
   }
 }
 
 export function url(route, query = {}) {
   const parameters = Object.entries(query)
     .filter(([, value]) => value !== undefined)
-    .map(([name, value]) => `${name}=${typeof value === "number" ? value : inUrl(value)}`);
+    .map(([name, value]) => `${name}=${inUrl(typeof value === "object" ? value : String(value))}`);
   return parameters.length ? `v1/${route}?${parameters.join("&")}` : `v1/${route}`;
 }
 

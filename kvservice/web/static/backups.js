@@ -43,7 +43,7 @@ export async function showBackups() {
     return true;
   } catch (error) {
     draw("backups-tables", refusal(error));
-    return false;
+    return !error.needsUser;
   }
 }
 

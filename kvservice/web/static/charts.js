@@ -1,9 +1,10 @@
 // The three charts of the last hour, and the slider that moves all of them to one moment.
 
 import { byId, draw, h } from "./dom.js";
-import { clock, milliseconds, rate, size } from "./format.js";
+import { clock, duration, milliseconds, rate, size } from "./format.js";
 
 const NO_SAMPLE = "no data";
+const SAMPLES_MIN = 15;
 const slider = byId("at");
 const isNow = () => slider.value === slider.max;
 
@@ -12,13 +13,20 @@ export function drawCharts(history, hasKeys) {
   byId("hour").hidden = !hasKeys && ![...series.reads, ...series.writes].some(Boolean);
   const wasNow = isNow();
   slider.max = series.reads.length - 1;
+  // A node that started a few minutes ago would otherwise draw a sliver at the right edge.
+  const firstSample = series.memory.findIndex((bytes) => bytes !== null);
+  slider.min = Math.max(0, Math.min(firstSample, slider.max - SAMPLES_MIN));
   if (wasNow) slider.value = slider.max;
   slider.oninput = () => drawCharts(history, hasKeys);
 
   const at = Number(slider.value);
   slider.ariaValueText = isNow() ? "now" : clock(history.start + at * history.step_s);
   draw("at-time", slider.ariaValueText);
-  draw("charts", [commands(series, at), latency(series, at), memory(history, at)].map(chart));
+  const period = duration((slider.max - slider.min) * history.step_s);
+  draw(
+    "charts",
+    [commands(series, at), latency(series, at), memory(history, at)].map((figures) => chart(figures, period)),
+  );
 }
 
 function commands({ reads, writes }, at) {
@@ -26,7 +34,7 @@ function commands({ reads, writes }, at) {
     value: rate(reads[at] + writes[at]),
     detail: `${rate(reads[at])} reads, ${rate(writes[at])} writes (grey)`,
   };
-  return { title: "Commands a second", lines: [reads, writes], ...figures };
+  return { title: "Commands a second", format: rate, lines: [reads, writes], ...figures };
 }
 
 function latency({ p99_ms: p99, p50_ms: p50 }, at) {
@@ -34,7 +42,7 @@ function latency({ p99_ms: p99, p50_ms: p50 }, at) {
     value: milliseconds(p99[at]),
     detail: `half of them ${milliseconds(p50[at])} (grey)`,
   };
-  return { title: "99% take less than", lines: [p99, p50], topMin: 5, ...figures };
+  return { title: "99% take less than", format: milliseconds, lines: [p99, p50], topMin: 5, ...figures };
 }
 
 function memory({ series, memory_max: limit, policy }, at) {
@@ -43,12 +51,14 @@ function memory({ series, memory_max: limit, policy }, at) {
     value: size(series.memory[at]),
     detail: limit ? `of ${size(limit)}, ${evicted} (${policy})` : "no limit is set",
   };
-  return { title: "Memory", lines: [series.memory], limit, ...figures };
+  return { title: "Memory", format: size, lines: [series.memory], limit, ...figures };
 }
 
-function chart({ title, lines, value = NO_SAMPLE, detail = "", limit = 0, topMin = 1 }) {
-  const width = lines[0].length - 1;
-  const top = Math.max(topMin, limit, ...lines.flat()) * 1.1;
+function chart({ title, format, lines, value = NO_SAMPLE, detail = "", limit = 0, topMin = 1 }, period) {
+  const { min: first, max: last } = slider;
+  const highest = Math.max(...lines.flat());
+  const peak = highest ? `peak ${format(highest)}` : "";
+  const top = Math.max(topMin, limit, highest) * 1.1;
   const y = (amount) => (100 - (amount / top) * 100).toFixed(1);
   // A gap stays a gap. "h0" makes a sample between two gaps show as a dot.
   function point(amount, x, amounts) {
@@ -64,15 +74,21 @@ function chart({ title, lines, value = NO_SAMPLE, detail = "", limit = 0, topMin
     h(
       "svg",
       {
-        viewBox: `0 0 ${width} 100`,
+        viewBox: `${first} 0 ${last - first} 100`,
         preserveAspectRatio: "none",
         role: "img",
-        "aria-label": `${title}, the last hour`,
+        "aria-label": `${title}, the last ${period}. ${peak}`,
       },
-      limit > 0 && h("line", { x1: 0, x2: width, y1: y(limit), y2: y(limit) }),
+      limit > 0 && h("line", { x1: first, x2: last, y1: y(limit), y2: y(limit) }),
       lines.map((amounts, index) => h(index ? "path.second" : "path", { d: amounts.map(point).join("") })),
       !isNow() && h("line.at", { x1: slider.value, x2: slider.value, y1: 0, y2: 100 }),
     ),
-    h("p.axis", { "aria-hidden": "true" }, h("span", null, "1 h ago"), h("span", null, "now")),
+    h(
+      "p.axis",
+      { "aria-hidden": "true" },
+      h("span", null, `${period} ago`),
+      h("span", null, peak),
+      h("span", null, "now"),
+    ),
   );
 }

@@ -81,6 +81,7 @@ export function ask({ title, text, fields = [], action, isDangerous = false, sub
     confirm.ariaDisabled = null;
   }
 
+  byId("notice").replaceChildren(); // an earlier "Saved" must not be read as this dialog's
   document.body.append(dialog);
   dialog.showModal();
   return new Promise((resolve) => {

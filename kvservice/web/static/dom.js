@@ -2,6 +2,7 @@
 // The content security policy (trusted types) makes the browser refuse anything else.
 
 const SVG_TAGS = ["svg", "path", "line"];
+const SHORTENED_ROWS = 8; // as in console.css
 const isPresent = (value) => value !== null && value !== undefined && value !== false;
 const flattened = (children) => children.flat(Infinity).filter(isPresent);
 
@@ -63,4 +64,10 @@ export function table(columns, rows) {
     h("thead", { role: "rowgroup" }, line(columns.map(heading))),
     h("tbody", { role: "rowgroup" }, rows.map(cells).map(line)),
   );
+}
+
+// Shows the first rows of a table or list until a box is checked. The style sheet hides the others.
+export function shortened(list, length) {
+  const choice = h("label", null, h("input", { type: "checkbox" }), `Show all ${length}`);
+  return h("div.shortened", null, list, length > SHORTENED_ROWS && choice);
 }

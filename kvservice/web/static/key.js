@@ -3,25 +3,21 @@
 import { refusal } from "./account.js";
 import { go } from "./address.js";
 import { get } from "./api.js";
-import { hexDump, isText, printable } from "./bytes.js";
-import { notice } from "./dialogs.js";
-import { button, byId, draw, h, mono, soft, table } from "./dom.js";
+import { hexDump, isText } from "./bytes.js";
+import { ENTRY_COLUMNS, shown } from "./cells.js";
+import { VERBATIM, notice } from "./dialogs.js";
+import { button, byId, draw, h, soft, table } from "./dom.js";
 import { addEntry, changeExpiry, deleteKey, editEntry, editString, removeEntry } from "./editing.js";
 import { count, duration, indentedJson, size } from "./format.js";
 import { TYPES, entryName } from "./types.js";
 
 // A longer value is cut and cannot be edited here: saving it would drop the rest.
 const VALUE_BYTES_MAX = 256 * 1024;
-const CELL_CHARACTERS_MAX = 300;
+const PAGE_ENTRIES = 50;
+const PAGE_ENTRIES_MAX = 1000;
+const REQUESTS_MAX = 20; // for one press, while a search finds nothing
 
 let opened = null;
-
-export function shown(value) {
-  if (value === "") return h("span.tag", null, "empty");
-  const text = printable(value);
-  const start = text.length > CELL_CHARACTERS_MAX ? `${text.slice(0, CELL_CHARACTERS_MAX)}…` : text;
-  return [mono(start), !isText(value) && [" ", h("span.tag", null, "binary")]];
-}
 
 export function closeKey() {
   opened = null;
@@ -31,18 +27,31 @@ export function closeKey() {
 
 // `back` is the address of the list. `onLoad` is told the name and the key whenever it has been read.
 export function openKey({ db, name, back, onLoad }) {
-  opened = { db, name, back, onLoad, view: null, key: null };
+  opened = { db, name, back, onLoad, view: null, filter: {}, key: null };
   byId("page-keys").classList.add("has-key");
   drawPane(soft("Loading…"));
   byId("key-pane").focus();
   load();
 }
 
+// Without a cursor, it reads as many entries as are shown, so that an edit far down does not lose the place.
+async function read({ name, db, filter, key: before }, cursor) {
+  const wanted = filter.match ? PAGE_ENTRIES_MAX : Math.max(PAGE_ENTRIES, cursor ? 0 : (before?.entries?.length ?? 0));
+  const query = { key: name, db, ...filter, limit: Math.min(wanted, PAGE_ENTRIES_MAX), truncate: VALUE_BYTES_MAX };
+  let key = await get("key", { ...query, cursor });
+  for (let requests = 1; requests < REQUESTS_MAX && key.cursor && !key.entries.length; requests += 1) {
+    key = await get("key", { ...query, cursor: key.cursor });
+  }
+  return key;
+}
+
 async function load(cursor) {
+  // A new object, so that the answer to an earlier load is dropped.
+  opened = { ...opened };
   const asked = opened;
   const earlier = cursor && asked.key.entries;
   try {
-    const key = await get("key", { key: asked.name, db: asked.db, cursor, truncate: VALUE_BYTES_MAX });
+    const key = await read(asked, cursor);
     if (asked !== opened) return;
     if (earlier && key.type === asked.key.type) key.entries = [...earlier, ...key.entries];
     opened.key = { ...key, db: asked.db };
@@ -51,6 +60,7 @@ async function load(cursor) {
   } catch (error) {
     if (asked !== opened) return;
     if (error.code === "NO_SUCH_KEY") opened.onLoad(asked.name, null);
+    opened.filter = {}; // it may not fit the type that the key has now
     drawPane(refusal(error));
   }
 }
@@ -126,19 +136,25 @@ function stringView({ value, length, truncated }) {
   ];
 }
 
-const COLUMNS = {
-  field: ["Field", (entry) => shown(entry.field)],
-  index: ["Index", (entry) => entry.index],
-  member: ["Member", (entry) => shown(entry.member)],
-  id: ["ID", (entry) => mono(entry.id)],
-  score: ["Score", (entry) => mono(entry.score)],
-  value: ["Value", (entry) => [shown(entry.value), entry.truncated && h("span.tag", null, "too long to edit")], "wide"],
-  fields: [
-    "Fields",
-    (entry) => entry.fields.map(([field, value]) => h("div", null, h("b", null, shown(field)), " ", shown(value))),
-    "wide",
-  ],
-};
+// The way to an entry of a large collection: a search in a hash or set, the other end of the ordered types.
+function filterView(key) {
+  const { match, reverse = false } = opened.filter;
+  function apply(filter) {
+    opened.filter = filter;
+    load();
+  }
+  if (!["hash", "set"].includes(key.type)) {
+    return h(
+      "p.row.views",
+      null,
+      button("Last first", () => apply({ reverse: !reverse }), { "aria-pressed": String(reverse) }),
+    );
+  }
+  const label = `Find a ${TYPES[key.type].parts[0]}`;
+  const onchange = ({ target }) => apply({ match: target.value && `*${target.value.replace(/[\\*?[\]]/g, "\\$&")}*` });
+  const input = h("input", { ...VERBATIM, "aria-label": label, placeholder: label, enterkeyhint: "search", onchange });
+  return h("div.field", { hidden: !match && key.length <= PAGE_ENTRIES }, input);
+}
 
 function entriesView(key) {
   const type = TYPES[key.type];
@@ -149,7 +165,8 @@ function entriesView(key) {
     action("Remove", removeEntry, entry),
   ];
   return [
-    table([...type.parts.map((part) => COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
+    filterView(key),
+    table([...type.parts.map((part) => ENTRY_COLUMNS[part]), ["Change", actions, "actions"]], key.entries),
     h(
       "p.row",
       null,

@@ -4,10 +4,11 @@ import { refusal } from "./account.js";
 import { addressOf, currentAddress, go } from "./address.js";
 import { get } from "./api.js";
 import { inUrl, printable } from "./bytes.js";
+import { shown } from "./cells.js";
 import { button, byId, draw, h, table } from "./dom.js";
 import { addKey } from "./editing.js";
 import { count, duration, size } from "./format.js";
-import { closeKey, openKey, shown } from "./key.js";
+import { closeKey, openKey } from "./key.js";
 
 const PAGE_KEYS = 50;
 const REQUESTS_MAX = 10; // for one press: each examines up to 20,000 keys

@@ -1,19 +1,17 @@
 // The page Now: the verdict, alarms, nodes and events. The words come from the node, as for `redan ctl status`.
 
 import { copyable } from "./dialogs.js";
-import { byId, draw, h, mono, soft, table } from "./dom.js";
+import { byId, draw, h, mono, shortened, soft, table } from "./dom.js";
 import { clock, count, duration, since, size } from "./format.js";
 
-const EVENTS_SHOWN = 8;
-let showsAllEvents = false;
-
 export function drawNow(cluster) {
-  byId("name").textContent = cluster.cluster.name;
+  const { id, name } = cluster.cluster;
+  draw("name", name === id ? `Redan ${id.slice(0, 6)}` : name);
   drawVerdict(cluster.state, cluster.headline, [cluster.spare, cluster.speed], `seen by ${cluster.node}`);
   drawQuorum(cluster);
   draw("alarms", cluster.alarms.map(alarm), cluster.keys === 0 && cluster.state === "well" && firstStep(cluster));
   draw("members", table(MEMBER_COLUMNS, cluster.members));
-  drawEvents(cluster.events);
+  draw("events", shortened(h("ol", null, cluster.events.map(event)), cluster.events.length));
 }
 
 // The old figures stay on the page, in grey.
@@ -85,17 +83,6 @@ const MEMBER_COLUMNS = [
   ["Address", (member) => mono(member.address)],
 ];
 
-function drawEvents(events) {
-  function onclick() {
-    showsAllEvents = !showsAllEvents;
-    drawEvents(events);
-  }
-  const item = ({ time, text }) =>
-    h("li", null, h("time", { title: new Date(time * 1000).toISOString() }, clock(time)), h("span", null, text));
-  draw(
-    "events",
-    h("ol", null, (showsAllEvents ? events : events.slice(0, EVENTS_SHOWN)).map(item)),
-    events.length > EVENTS_SHOWN &&
-      h("button.quiet", { onclick }, showsAllEvents ? "Show fewer" : `Show all ${events.length}`),
-  );
+function event({ time, text }) {
+  return h("li", null, h("time", { title: new Date(time * 1000).toISOString() }, clock(time)), h("span", null, text));
 }

@@ -111,6 +111,27 @@ test("of equal elements, the chosen one is removed", async () => {
   assert.deepEqual(await command("LRANGE", "equal", 0, -1), ["a", "b"]);
 });
 
+test("entries far inside large collections are reached and edited", async () => {
+  const numbers = Array.from({ length: 6000 }, (_, number) => `[${number}]`);
+  await command("HSET", "large:hash", ...numbers);
+  await open("large:hash");
+  await page.getByLabel("Find a field").fill("[10]");
+  await page.keyboard.press("Enter");
+  await sees(page, /^1 of 3000/);
+  await press("Edit [10]");
+  await submit({ Value: "a long value ".repeat(30) });
+  await page.click("#key-pane summary");
+  await inspect(page, "found-field");
+
+  await command("RPUSH", "large:list", ...numbers);
+  await open("large:list");
+  await press("Last first");
+  await press("Remove element -1");
+  await submit({}, "Remove");
+  await closed();
+  assert.equal(await command("LINDEX", "large:list", -1), "[5998]");
+});
+
 test("saving keeps line ends, a BOM, binary bytes and the expiry", async () => {
   for (const [index, value] of ["\ufeffa\r\nb", "a\rb\r\nc\n", "\na\0", { base64: "/wAN" }].entries()) {
     await command("SET", `exact${index}`, value, "PXAT", 2 ** 45);

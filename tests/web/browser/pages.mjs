@@ -19,10 +19,10 @@ test("the keyboard moves the charts, and the focus survives a refresh", async ()
   await page.keyboard.press("Enter");
   await page.locator("main:focus").waitFor();
   await page.getByLabel("Look back").press("Home");
-  await sees(page, "no data", "#charts");
+  await sees(page, /\d:\d/, "#at-time");
   await page.waitForResponse("**/v1/cluster");
   await page.keyboard.press("End");
-  await sees(page, "of 64 MB");
+  await sees(page, "now", "#at-time");
 });
 
 test("keys are found by their prefix, page by page", async () => {
