@@ -1,6 +1,6 @@
 """A redis-server on a TCP port, `redan import` as a process, and all that a server holds as plain values.
 
-SOURCE_SERVER names another program to test with, such as a valkey-server.
+SOURCE_SERVER names another program to test with, such as a valkey-server. Redis 6 cannot load an export.
 """
 
 from __future__ import annotations
