@@ -15,7 +15,12 @@ export function shown(value) {
 function expandable(value) {
   const text = printable(value);
   if (text.length <= CELL_CHARACTERS_MAX) return shown(value);
-  return h("details", null, h("summary", null, shown(value)), h("pre", { tabindex: 0 }, isText(value) ? value : text));
+  return h(
+    "details",
+    null,
+    h("summary", null, shown(value), h("span.less", null, "Show less")),
+    h("pre", { tabindex: 0 }, isText(value) ? value : text),
+  );
 }
 
 export const ENTRY_COLUMNS = {
