@@ -14,6 +14,9 @@ SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
 TOOLS = chart-tools user-tools http2-tools console-tools s3-tools
 CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,interactions.py membership.py progress.py quorum.py raft.py raft_random.py thesis.py)
+SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/web/test_guards.py tests/replication/test_peer_tls.py \
+	tests/kvservice/api/test_users.py tests/kvservice/cli/test_connection.py \
+	$(patsubst %,tests/system/test_%.py,cluster_secret cluster_tls passwords protected_mode tls_addresses)
 # So many failovers of clusters of real processes, and kills of a node alone, the nightly run goes through.
 FAILOVERS ?= 200
 KILLS ?= 200
@@ -134,6 +137,11 @@ console-tools: install ## Put Chromium, Playwright, axe-core and schemathesis in
 s3-tools: install ## Put an S3 server into build/s3-tools, at a pinned version
 	@.ci/install_s3_tools
 
+.PHONY: test-security
+test-security: install user-tools ## TLS on every port, users and their rights, secrets; with stock clients and ours
+	@.ci/build_clients
+	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
+
 .PHONY: test-console
 test-console: install console-tools ## The HTTP API, and the console in headless Chromium; screenshots go to build/console
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/web $(PYTEST_ARGS)
@@ -170,7 +178,7 @@ pytest-python: install ## Without the compiled modules, the tests of what they d
 	REDAN_COMPILED=no $(BIN)/python -m pytest $(SIDE_BY_SIDE) $(TESTS_OF_BOTH)
 
 .PHONY: test-clients
-test-clients: install ## The clients in all languages, through the death of a leader; says which tools are missing
+test-clients: install user-tools ## The clients in all languages, through the death of a leader; says which tools are missing
 	JOBS=$(JOBS) .ci/test_clients $(PYTEST_ARGS)
 
 .PHONY: nightly
