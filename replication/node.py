@@ -440,6 +440,11 @@ class Node:
         self.raft.peer_unreachable(peer)
         self._advance()
 
+    def peer_busy(self, peer: str) -> None:
+        """Learn that a silent peer lives, and that something holds its event loop."""
+        self._catch_up()
+        self.raft.peer_busy(peer)
+
     def snapshot_received(self, sender: str, snapshot: InstallSnapshot) -> None:
         """Learn that a snapshot of the leader is complete and durable in the snapshot directory."""
         if self.is_stopped:

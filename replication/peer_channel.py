@@ -20,6 +20,8 @@ from replication.peer_pems import PeerTls, check_pems, read_pems
 from replication.peer_secret import ClusterSecret, Proof, unproven
 
 MEBIBYTE: Final = 1024 * 1024
+METADATA_BYTES_MAX: Final = 16 * 1024
+"""Of a call to the server; gRPC's default."""
 
 
 class PeerOptions(NamedTuple):
@@ -86,6 +88,9 @@ def server_arguments(options: PeerOptions) -> list[tuple[str, int]]:
     return [
         *_sizes_and_pings(options),
         ("grpc.so_reuseport", 0),
+        # Longer metadata is the ping of replication/busy_peers. gRPC would delay its refusal by up to a second.
+        ("grpc.absolute_max_metadata_size", METADATA_BYTES_MAX),
+        ("grpc.http.tarpit", 0),
         ("grpc.max_allowed_incoming_connections", options.connections_max),
         # Who connects and says nothing is cut off: others need the place.
         ("grpc.server_handshake_timeout_ms", int(options.keepalive_seconds * 1000)),

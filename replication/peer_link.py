@@ -93,6 +93,8 @@ class PeerLink:
         self.in_return = in_return
         """The peer is in no configuration, and dialed only because it speaks to this node."""
         self.is_open = False
+        self.channel: grpc.aio.Channel | None = None
+        """The connection of the stream, from the greeting until it is closed."""
         self.problem = ""
         """Why the last attempt failed or the last stream ended; empty while it is open."""
         self._identity = identity
@@ -254,6 +256,7 @@ class PeerLink:
             except (LinkBroken, grpc.aio.AioRpcError, OSError) as error:
                 self._on_lost(self, False)
                 raise LinkBroken(problem_of(error) or "no greeting within the time") from error
+            self.channel = channel
             self._opened(call, introduction)
             with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # `call` knows why
                 await self._write_until_broken(call)
@@ -262,6 +265,7 @@ class PeerLink:
                 raise LinkBroken(await _reason(call))
         finally:
             self.is_open = False
+            self.channel = None
             if channel is not None:
                 await channel.close()
 

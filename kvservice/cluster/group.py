@@ -44,6 +44,7 @@ from persistence.disk import Disk
 from persistence.errors import StorageError
 from persistence.snapshot import snapshot_path
 from persistence.wal import Wal
+from replication.busy_peers import BusyPeers
 from replication.core.membership import Configuration
 from replication.core.messages import InstallSnapshot
 from replication.errors import ReplicationError
@@ -112,6 +113,7 @@ class Group:
         self._is_replacing_snapshot = False
         self._loading = Loading()
         """What clients are told while a received snapshot is loaded."""
+        self._busy_peers = BusyPeers(self._spawn)
         self._movers = Movers(members, peers)
         self._removal = Removal(service, members, lambda: self._spawn(self._ask_whether_removed()))
         self._levels = Levels(service, self._level_said_by)
@@ -259,6 +261,8 @@ class Group:
             log.info(Event.LEADER_CHANGED, leader=seen[0] or "", term=seen[1])
             self._movers.look(node)
             self._levels.look(node)
+        for peer in node.raft.overdue_peers():
+            self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
         self._removal.passed(node, ticks)
         if self._is_quarantined and not node.raft.is_quarantined:
             self._is_quarantined = False

@@ -149,6 +149,7 @@ def append_reply(raft: Raft, sender: str, message: AppendReply) -> None:
     if progress is None:
         return
     progress.recent_active = True
+    progress.busy_ticks = 0
     if message.lost:
         peer_lost_entries(raft, sender, progress, message)
     elif sender in raft.lost_peers or message.index > raft.log.last_index:
@@ -199,6 +200,7 @@ def heartbeat_reply(raft: Raft, sender: str, message: HeartbeatReply) -> None:
     if progress is None:
         return
     progress.recent_active = True
+    progress.busy_ticks = 0
     progress.resume()
     if progress.is_nudge_due and progress.match < raft.log.last_index and progress.state is REPLICATE:
         progress.is_nudge_due = False

@@ -43,6 +43,7 @@ class Progress:
         "_inflight_bytes",
         "_inflight_bytes_max",
         "_inflight_messages_max",
+        "busy_ticks",
         "commit_sent",
         "is_awaited",
         "is_fetching",
@@ -81,6 +82,8 @@ class Progress:
         """Something was heard of the peer since the flag was last cleared (CheckQuorum)."""
         self.was_active = False
         """The flag as it was then."""
+        self.busy_ticks = 0
+        """Ticks since the peer's last message in which it counted as heard, because it was busy."""
         self.pending_snapshot = 0
         """In SNAPSHOT: the last index of the snapshot that is on its way; otherwise 0."""
         self.lost_seen = False

@@ -275,6 +275,29 @@ class Raft(RaftState):
         elif self.leader == peer and not self.settings.read_lease:
             follower.leader_lost(self)
 
+    def overdue_peers(self) -> list[str]:
+        """Return who has missed a heartbeat and is not given up yet: the leader, or the peers of a leader."""
+        if self.leader is None or 2 * self.election_elapsed <= 3 * self.settings.heartbeat_ticks:
+            return []
+        if self.role is not LEADER:
+            return [self.leader]
+        return [peer for peer, progress in self.progress.items() if progress.was_active and not progress.recent_active]
+
+    def peer_busy(self, peer: str) -> None:
+        """Learn that ``peer`` lives and cannot speak now. Its silence does not count, for ``busy_ticks_max`` at most.
+
+        Only timers wait: no read is confirmed, no lease renewed and no entry committed by this.
+        """
+        settings = self.settings
+        if self.role is LEADER:
+            progress = self.progress.get(peer)
+            if progress is not None and not progress.recent_active and progress.busy_ticks < settings.busy_ticks_max:
+                progress.busy_ticks += settings.election_ticks_min
+                progress.recent_active = True
+        elif self.leader == peer and self.busy_ticks < settings.busy_ticks_max:
+            self.busy_ticks += self.election_elapsed
+            self.election_elapsed = 0
+
     def fetched(self, peer: str, from_index: int, entries: list[Entry]) -> None:
         """Take entries read from disk for ``peer``; none at all if they cannot be read: it gets a snapshot instead."""
         sending.fetched(self, peer, from_index, entries)

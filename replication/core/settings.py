@@ -29,6 +29,9 @@ class Settings(NamedTuple):
     election_ticks_max: int = 60
     """Half as much again, where the paper has twice the minimum (section 9.3): if those who have lost a leader wake
     together and split their votes, that costs them no second timeout (``candidate``, case D)."""
+    busy_ticks_max: int = 1000
+    """How long a peer may be silent while it is known to be busy. Commands on a million elements take up to some
+    seconds; after ten the peer is taken to hang."""
     append_bytes_max: int = 1 << 20
     """A message with more than one entry stays under this, so that it holds up what is behind it only briefly."""
     inflight_messages_max: int = 256

@@ -41,6 +41,7 @@ class RaftState:
     __slots__ = (
         "acknowledged_leader",
         "acknowledged_round",
+        "busy_ticks",
         "chance",
         "configuration",
         "election_elapsed",
@@ -116,6 +117,8 @@ class RaftState:
 
     def _init_election(self) -> None:
         self.election_elapsed = 0
+        self.busy_ticks = 0
+        """Ticks since the leader's last message that did not count, because it was busy."""
         self.election_timeout = 0
         """In ticks, drawn anew whenever the timer restarts."""
         self.hurried_elections = 0

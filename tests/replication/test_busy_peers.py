@@ -1,0 +1,35 @@
+"""Only a busy peer passes for busy; tests/system/test_busy_nodes has those that are."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Coroutine
+from pathlib import Path
+from unittest.mock import Mock
+
+import grpc
+import pytest
+
+from replication import busy_peers
+from tests.harness.process import NodeProcess
+
+
+async def test_a_stopped_peer_and_a_dead_one_are_not_busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(busy_peers, "PROBE_SECONDS", 0.5)
+    probes: list[Coroutine[None, None, None]] = []
+    busy: list[str] = []
+    peers = busy_peers.BusyPeers(probes.append)
+    with NodeProcess(tmp_path) as node:
+        async with grpc.aio.insecure_channel("{}:{}".format(*node.addresses["peer"])) as channel:
+            await channel.channel_ready()
+            link = Mock(peer="n1", is_open=True, channel=channel)
+            node.pause()
+            os.waitid(os.P_PID, node.pid, os.WSTOPPED)  # noqa: ASYNC222 - nothing else runs on this loop
+            peers.probe(link, busy.append)
+            peers.probe(link, busy.append)
+            assert len(probes) == 1
+            await probes.pop()
+            node.kill()
+            peers.probe(link, busy.append)
+            await probes.pop()
+    assert busy == []

@@ -1,0 +1,50 @@
+"""One command that holds the event loop for longer than an election timeout deposes no leader."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.cluster_processes import ClusterProcesses
+
+pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
+
+# SORT is held up for the same time on every machine. A call through PyDLL keeps the interpreter lock, as a sort does.
+SLOW_SORT = """
+import ctypes
+from kvservice.commands import weights
+
+def slowly(texts, weights_of=weights.weights_of):
+    ctypes.PyDLL(None).sleep(4)
+    return weights_of(texts)
+
+weights.weights_of = slowly
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+    folder = tmp_path_factory.mktemp("busy")
+    (folder / "sitecustomize.py").write_text(SLOW_SORT)
+    tls = certificate(folder, "node", authority(folder, "ours"))
+    options = (f"--peer-tls-cert={tls.certificate}", f"--peer-tls-key={tls.key}", f"--peer-tls-ca={tls.authority}")
+    nodes = ClusterProcesses(folder, 3, "--election-timeout-ms", "1800", *options)
+    for node in nodes.nodes.values():
+        node.environment["PYTHONPATH"] = f"{folder}:{node.code}"
+    with nodes:
+        nodes.leader().client().rpush("list", 2, 1)
+        yield nodes
+
+
+@pytest.mark.parametrize(("line", "reply"), [("SORT_RO list", [b"1", b"2"]), ("SORT list STORE sorted", 2)])
+def test_a_long_command_deposes_no_leader(cluster: ClusterProcesses, line: str, reply: object) -> None:
+    leader = cluster.leader()
+    term = leader.status().term
+    leader.client().slowlog_reset()
+    assert cluster.followers()[0].client().execute_command(*line.split()) == reply
+    assert leader.client().set("after", "it")
+    cluster.until_all_applied()
+    assert cluster.leader().status().term == term
+    assert [entry for entry in leader.client().slowlog_get() if entry["command"] == line.encode()]
