@@ -17,7 +17,7 @@ from pydantic import ValidationError
 
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
-from kvservice.settings.written_text import BYTE_ORDER_MARK, bare, read_written
+from kvservice.settings.written_text import BYTE_ORDER_MARK, bare, read_lines, read_written
 
 CONFIG_VARIABLE: Final = "REDAN_CONFIG"
 # Read elsewhere, and by tests alone: kvservice.process.server kills itself at the named point.
@@ -88,8 +88,8 @@ def load_config(flags: Mapping[str, str], environ: Mapping[str, str], config_fil
     `flags` maps names with '_' for '-' and without the leading dashes to text.
     """
     problems: list[str] = []
-    if config_file is None and (named := _unmarked(environ).get(CONFIG_VARIABLE)):
-        config_file = Path(bare(named))
+    if config_file is None and (named := bare(_unmarked(environ).get(CONFIG_VARIABLE, ""))):
+        config_file = Path(named)
     return load_sources(flags, environ, _from_file(config_file, problems), problems)
 
 
@@ -155,7 +155,7 @@ def _from_file(path: Path | None, problems: list[str]) -> Iterator[Given]:
     if path is None:
         return
     try:
-        table = tomllib.loads(read_written(path, CONFIG_FILE_BYTES_MAX))
+        table = tomllib.loads("\n".join(read_lines(path, CONFIG_FILE_BYTES_MAX)).rstrip())
     except OSError as error:
         problems.append(f"{path}: cannot be read: {error.strerror}")
         return
@@ -212,6 +212,10 @@ def _explain(detail: Mapping[str, Any], chosen: Mapping[str, Given]) -> str:
     setting = SETTINGS[str(detail["loc"][0])]
     given = chosen[setting.field]
     shown = "the value" if setting.secret else repr(given.value)
+    if setting.secret and not isinstance(given.value, str):
+        return f"{given.where}: {shown} is refused: not a text; put it in quotes"
+    if setting.kind == "size" and detail["type"] == "value_error":
+        return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}, written as 64kb, 16mb, 1gb"
     if setting.kind in EXPLAINED_KINDS:
         return f"{given.where}: {shown} is refused: {reason}"
     return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}"
