@@ -10,6 +10,7 @@ from typing import Final
 from unittest import mock
 
 import pytest
+from packaging.specifiers import SpecifierSet
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 CLIENTS: Final = ("go", "node", "python")
@@ -48,3 +49,8 @@ def test_the_package_brings_what_the_program_reads_beside_its_code() -> None:
     files = [path for path in (ROOT / "kvservice").rglob("*") if path.is_file() and "__pycache__" not in path.parts]
     read = {path.suffix for path in files} - {".py", ".pxd", ".pxi", ".pyx", ".so"}
     assert {f"*{suffix}" for suffix in read} == set(settings["package-data"]["*"])
+
+
+def test_the_server_is_not_installed_where_garbage_collection_walks_all_keys() -> None:
+    served = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
+    assert list(served.filter(["3.11", "3.13.5", "3.14"])) == ["3.11", "3.13.5"]

@@ -86,6 +86,14 @@ async def test_a_command_that_does_not_exist_is_named(node: Node) -> None:
     assert failure.message.startswith("unknown command 'NOSUCH\ufffd'")
 
 
+@pytest.mark.parametrize("line", [b"REDAN.KEYSINSLOT 0 10", b"redan.keysinslot 99999 10"])
+async def test_a_command_of_nodes_does_not_exist_for_callers(node: Node, line: bytes) -> None:
+    _, client = node
+    failure = await failure_of(client.execute(*line.split()))
+    assert failure.code.name == "INVALID_ARGUMENT"
+    assert "unknown command" in failure.message
+
+
 async def test_a_wrong_number_of_arguments_is_refused(node: Node) -> None:
     _, client = node
     failure = await failure_of(client.execute(b"GET"))

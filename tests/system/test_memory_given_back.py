@@ -1,0 +1,24 @@
+"""A real node gives the memory of flushed values back to the system."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.harness.cluster_processes import ClusterProcesses
+
+VALUE_BYTES = 50_000
+"""Too short for pages of its own, which the allocator would give back by itself."""
+COUNT = 3000
+
+
+def test_flushall_shrinks_the_process(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, 1, "--fsync", "os") as cluster:
+        node = cluster["n1"]
+        client = node.client()
+        with client.pipeline(transaction=False) as pipeline:
+            for number in range(COUNT):
+                pipeline.setrange(f"key:{number}", VALUE_BYTES - 1, "x")
+            pipeline.execute()
+        full = node.resident_bytes
+        client.flushall()
+        cluster.until(lambda: node.resident_bytes < full - COUNT * VALUE_BYTES * 3 // 4, "memory to be given back")
