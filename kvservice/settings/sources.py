@@ -35,6 +35,8 @@ SECRET_FILE_BYTES_MAX: Final = 4096
 # Far above a file with every setting and its comments (ours has about 10 KiB, that of Redis 100).
 CONFIG_FILE_BYTES_MAX: Final = 1024 * 1024
 
+# How Python hands over bytes of flags and variables that it could not decode.
+_NOT_UTF8 = re.compile("[\udc80-\udcff]")
 # Kubernetes puts variables of this form into each pod for a Service named "redan…"; they are not meant for us.
 _SERVICE_LINK = re.compile(
     r"REDAN_([A-Z0-9_]+_)?(SERVICE_HOST|SERVICE_PORT(_[A-Z0-9_]+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)"
@@ -214,6 +216,8 @@ def _explain(detail: Mapping[str, Any], chosen: Mapping[str, Given]) -> str:
     shown = "the value" if setting.secret else repr(given.value)
     if setting.secret and not isinstance(given.value, str):
         return f"{given.where}: {shown} is refused: not a text; put it in quotes"
+    if isinstance(given.value, str) and _NOT_UTF8.search(given.value):
+        return f"{given.where}: {shown} is refused: it is not UTF-8; save the file that sets it as UTF-8"
     if setting.kind == "size" and detail["type"] == "value_error":
         return f"{given.where}: {shown} is refused; {setting.field} takes {setting.allowed}, written as 64kb, 16mb, 1gb"
     if setting.kind in EXPLAINED_KINDS:

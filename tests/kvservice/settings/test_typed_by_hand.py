@@ -24,3 +24,9 @@ def test_a_refusal_names_the_cause(tmp_path: Path, text: bytes, cause: str) -> N
 
 def test_an_empty_variable_of_a_windows_file_names_no_config_file() -> None:
     assert load_config({}, {"REDAN_CONFIG": "\r"}).places == {}
+
+
+def test_a_variable_in_another_encoding_is_refused_for_that() -> None:
+    password = "sécret".encode("cp1252").decode(errors="surrogateescape")
+    with pytest.raises(ConfigError, match="the value is refused: it is not UTF-8"):
+        load_config({}, {"REDAN_REQUIREPASS": password})
