@@ -30,6 +30,8 @@ def pems(tmp_path_factory: pytest.TempPathFactory) -> dict[str, PeerTls]:
         "n1": certificate(directory, "n1", ours),
         "n2": certificate(directory, "n2", ours),
         "stranger": certificate(directory, "stranger", theirs),
+        "expired": certificate(directory, "expired", ours, days=-1),
+        "forged": certificate(directory, "forged", authority(directory / "forged", "ours")),
     }
 
 
@@ -54,15 +56,14 @@ async def test_certificates_that_windows_has_saved_serve_as_well(tmp_path: Path,
         await n1.has_opened(n2)
 
 
-@pytest.mark.parametrize("who", ["without TLS", "of another authority", "without a certificate"])
+@pytest.mark.parametrize("who", ["without TLS", "stranger", "expired", "forged", "without a certificate"])
 async def test_nobody_else_is_answered(tmp_path: Path, pems: dict[str, PeerTls], who: str) -> None:
     async with PeerNode("n1", tmp_path / "1", tls=pems["n1"]) as n1:
-        ours, stranger = pems["n1"], pems["stranger"]
-        trusted = ours.authority.read_bytes()
+        trusted = pems["n1"].authority.read_bytes()
         if who == "without TLS":
             channel = grpc.aio.insecure_channel(n1.address)
-        elif who == "of another authority":
-            pair = stranger.key.read_bytes(), stranger.certificate.read_bytes()
+        elif who in pems:
+            pair = pems[who].key.read_bytes(), pems[who].certificate.read_bytes()
             channel = grpc.aio.secure_channel(n1.address, grpc.ssl_channel_credentials(trusted, *pair))
         else:
             channel = grpc.aio.secure_channel(n1.address, grpc.ssl_channel_credentials(trusted))

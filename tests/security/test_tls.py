@@ -18,6 +18,7 @@ from kvservice.security.client_tls import end_of
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from replication.peer_pems import PeerTls
 from tests.harness.certificates import OPENSSL
+from tests.harness.cluster_processes import ClusterProcesses, Writer
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S, NodeProcess
 from tests.security.doors import (
@@ -181,6 +182,24 @@ def test_certificates_are_replaced_under_load_and_no_command_fails(tmp_path, fil
         finally:
             done.set()
         assert [load.result() for load in loads] == [{True}] * 4
+
+
+def test_a_running_cluster_moves_to_tls_node_by_node_and_loses_no_write(tmp_path, files):
+    options = tls_options(files.node, "yes")
+    variables = {
+        f"REDAN_{flag[2:].upper().replace('-', '_')}": value
+        for flag, value in zip(options[::2], options[1::2], strict=True)
+    }
+    with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster) as writer:
+        for node in cluster.running():
+            assert node.stop() == 0
+            writer.wait_for(20)
+            node.environment = variables
+            node.start()
+        written = writer.stop()
+        for node in cluster.running():
+            with redis_client(node.addresses["resp_tls"], files.ours, files.right) as client:
+                assert client.exists(*written) == len(written)
 
 
 def test_an_authority_that_is_taken_out_lets_nobody_in_not_even_by_an_old_session(tmp_path, files):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shlex
 import shutil
@@ -68,3 +69,19 @@ def test_the_calls_that_the_page_of_grpc_shows_go_in_a_shell(tmp_path: Path) -> 
     assert set_["applied"]
     assert f'`"value": "{get["value"]}"`' in page
     assert scan["entries"] == [{"key": "Y2l0eQ==", "value": get["value"]}]
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+def test_the_readme_takes_a_key_through_http_a_backup_and_an_rdb_file(tmp_path: Path) -> None:
+    script = README.read_text(encoding="utf-8").partition("## Console, HTTP")[2].split("```")[1]
+    with NodeProcess(tmp_path) as node:
+        environment = {
+            "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+            "REDANCTL_ENDPOINT": "{}:{}".format(*node.addresses["grpc"]),
+        }
+        script = script.replace("7402", str(node.addresses["admin"][1]))
+        ended = subprocess.run(["bash", "-ec", script], cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert ended.returncode == 0, ended.stderr
+    assert b"Riga" in (tmp_path / "dump.rdb").read_bytes()
+    with NodeProcess(tmp_path, "--data-dir", str(tmp_path / "restored")) as restored, restored.client() as client:
+        assert client.get("city") == b"Riga"
