@@ -40,7 +40,7 @@ def example_environment() -> str:
         for setting in settings:
             lines += [*_comment(setting), f"#{setting.variable}={setting.format(setting.default)}"]
             if setting.secret:
-                lines.append(f"#{setting.variable}_FILE=  # a file that holds it")
+                lines += ["# Or a file that holds it:", f"#{setting.variable}_FILE="]
             lines.append("")
     return "\n".join(lines).rstrip("\n") + "\n"
 
