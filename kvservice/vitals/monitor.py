@@ -34,7 +34,6 @@ from kvservice.vitals.answers import (
     KeySurvey,
     MemberState,
     SnapshotList,
-    SnapshotRow,
 )
 from kvservice.vitals.events import Events
 from kvservice.vitals.facts import Facts, MemberFacts
@@ -131,14 +130,6 @@ class Vitals:
     async def snapshots(self) -> SnapshotList:
         """Return the snapshots of all members."""
         return await self._inspection.snapshots()
-
-    async def take_snapshot(self) -> SnapshotRow:
-        """Write a snapshot on this node. Raises RedanError."""
-        await self._node.take_snapshot()
-        taken = self._node.snapshots
-        return SnapshotRow(
-            self._members.name, taken.last_saved_s, taken.taken_index, taken.last_bytes, round(taken.last_seconds, 3)
-        )
 
     def _state_of(self, member: MemberFacts, facts: Facts, is_tls: bool) -> MemberState:
         name, report, group = member.name, member.report, self._node.group
