@@ -188,7 +188,7 @@ export class Connections {
     if (this.#isClosed) throw new RequestError('the client is closed', 'CANCELLED');
     let node = this.#nodes.get(address);
     if (node === undefined) {
-      const { credentials, options } = this.#transport;
+      const { credentials, options } = this.#transport(address);
       const kv = new KVService(address, credentials, { ...CHANNEL_OPTIONS, ...options });
       const cluster = new ClusterService(address, credentials, { channelOverride: kv.getChannel() });
       node = { kv, cluster };

@@ -1,7 +1,8 @@
 // TLS for the connections of a client. The certificate of a node is always verified.
 
 import { type ChannelCredentials, type ChannelOptions, credentials } from '@grpc/grpc-js';
-import { createSecureContext, type SecureContextOptions } from 'node:tls';
+import { isIP } from 'node:net';
+import { checkServerIdentity, createSecureContext, type SecureContextOptions } from 'node:tls';
 
 /** As `tls.connect` takes them: `ca`, `cert` and `key` are the content of PEM files. */
 export interface TlsOptions extends SecureContextOptions {
@@ -9,14 +10,12 @@ export interface TlsOptions extends SecureContextOptions {
   servername?: string | undefined;
 }
 
-export interface Transport {
-  credentials: ChannelCredentials;
-  options: ChannelOptions;
-}
+/** Returns what the channel to an address is made with. */
+export type Transport = (address: string) => { credentials: ChannelCredentials; options: ChannelOptions };
 
-/** Return what channels are made with; throw for certificates that cannot be used. */
+/** Return plain text or TLS; throw for certificates that cannot be used. */
 export function transportOf(tls: TlsOptions | boolean = false): Transport {
-  if (!tls) return { credentials: credentials.createInsecure(), options: {} };
+  if (!tls) return () => ({ credentials: credentials.createInsecure(), options: {} });
   const { servername, ...context }: TlsOptions = tls === true ? {} : tls;
   // Node accepts both mistakes, and every handshake then fails with a message that points elsewhere.
   if (context.ca !== undefined && !String(context.ca).includes('CERTIFICATE-----')) {
@@ -25,8 +24,15 @@ export function transportOf(tls: TlsOptions | boolean = false): Transport {
   if ((context.cert === undefined) !== (context.key === undefined)) {
     throw new RangeError('tls.cert and tls.key are given together, or not at all');
   }
-  return {
-    credentials: credentials.createFromSecureContext(createSecureContext(context)),
-    options: servername ? { 'grpc.ssl_target_name_override': servername } : {},
+  const secureContext = createSecureContext(context);
+  return (address) => {
+    const name = servername || address.slice(0, address.lastIndexOf(':')).replace(/^\[|\]$/g, '');
+    return {
+      credentials: credentials.createFromSecureContext(secureContext, {
+        checkServerIdentity: (_sent, certificate) => checkServerIdentity(name, certificate),
+      }),
+      // grpc-js always sends a server name, and RFC 6066 forbids an IP address there. Node warns of one.
+      options: { 'grpc.ssl_target_name_override': isIP(name) ? 'ip.invalid' : name },
+    };
   };
 }

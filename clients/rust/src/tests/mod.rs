@@ -3,4 +3,6 @@
 mod pipelines;
 mod retries;
 mod stand_in;
+#[cfg(feature = "tls")]
+mod tls;
 mod watches_and_leases;

@@ -215,11 +215,11 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
     StatusResponse status;
     try {
       status = Waiting.on(caller.statusOf(address, caller.settings.attemptTimeout().toNanos() / 3));
-    } catch (RequestException refused) {
-      if (refused.code() == Status.Code.PERMISSION_DENIED) {
+    } catch (RuntimeException failure) {
+      if (Caller.errorOf(failure).code() == Status.Code.PERMISSION_DENIED) {
         return; // a user who has no right to ask may still watch
       }
-      throw refused;
+      throw failure;
     }
     if (status.getLeader().isEmpty()) {
       throw new NotAppliedException(
