@@ -15,8 +15,8 @@ from kvservice.api.convert import size_of
 from kvservice.api.status import InvalidField
 from kvservice.api.txn import PARTS_MAX
 from kvservice.commands.txn import ABSENT, EQUAL, PRESENT, Comparison, has_digest
-from kvservice.errors import RequestError, ScriptMissing, ScriptStopped
-from kvservice.protocol.reply import Reply
+from kvservice.errors import RedanError, RequestError, ScriptMissing, ScriptStopped
+from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.web.call import Call
 from kvservice.web.errors import HttpError, failure_of, status_of
@@ -84,10 +84,7 @@ async def run_command(call: Call, body: CommandRequest) -> CommandResult:
     try:
         reply = await call.run(*args)
     except RequestError as error:
-        if call.service.table.row_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
-            # As in Redis, a script that fails keeps what it has written before.
-            raise HttpError(status_of(error), failure_of(error).error.code, error.text, "unknown") from None
-        raise
+        raise _error_of(call, args, error) from None
     return CommandResult(await _converted(call, reply))
 
 
@@ -101,7 +98,18 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
     comparisons = [_comparison(call, one, f"compare[{position}]") for position, one in enumerate(body.compare)]
     success, failure = _branch(call, body.commands, "commands"), _branch(call, body.otherwise, "otherwise")
     has_held, replies = await call.transact(comparisons, success, failure)
+    replies = [
+        ErrorReply(_error_of(call, args, reply.cause)) if isinstance(reply, ErrorReply) else reply
+        for args, reply in zip(success if has_held else failure, replies, strict=True)
+    ]
     return TransactionResult(has_held, await _converted(call, replies))
+
+
+def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
+    """Return what to tell of a command's error. As in Redis, a script that fails keeps what it has written before."""
+    if call.service.table.row_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
+        return HttpError(status_of(error), failure_of(error).error.code, error.text, "unknown")
+    return error
 
 
 def _check_count(commands: list[Command]) -> None:

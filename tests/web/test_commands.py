@@ -67,6 +67,9 @@ def test_a_script_that_fails_after_a_write_is_not_called_void(http, resp):
     answer = command(http, "EVAL", "redis.call('SET', 'k', 1) return redis.error_reply('MINE \\255')", 0)
     assert refusal(answer, applied="unknown") == (400, "MINE")
     assert resp.get("k") == b"1"
+    commands = [["EVAL", "redis.call('SET', 'k', 'x') error('late')", 0], ["INCR", "k"]]
+    replies = http.post("/v1/transaction", json={"commands": commands}).json()["replies"]
+    assert [reply["error"]["applied"] for reply in replies] == ["unknown", "no"]
 
 
 @pytest.mark.parametrize("error", [CommitTimeout(), LeadershipLost()])
