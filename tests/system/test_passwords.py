@@ -16,8 +16,10 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-un
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc  # type: ignore[import-untyped]
 
 from kvservice.observability.log_limit import LINES_MAX
+from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
+from redan.migration.v1 import migration_pb2
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
@@ -91,9 +93,9 @@ def test_without_a_password_auth_says_so_as_redis_does(tmp_path: Path) -> None:
 
 
 def calls() -> Iterator[tuple[str, Message]]:
-    """Yield the path of every call of the two services, and a request of it."""
-    for module, service in ((kv_pb2, "KVService"), (cluster_pb2, "ClusterService")):
-        described = module.DESCRIPTOR.services_by_name[service]
+    """Yield the path of every call of every service, and a request of it."""
+    for module in (kv_pb2, cluster_pb2, backup_pb2, migration_pb2):
+        [described] = module.DESCRIPTOR.services_by_name.values()
         for method in described.methods:
             request: Message = getattr(module, method.input_type.name)()
             yield f"/{described.full_name}/{method.name}", request
@@ -115,17 +117,18 @@ def test_no_call_of_a_grpc_client_goes_without_the_password(
 ) -> None:
     host, port = node.addresses["grpc"]
     with grpc.insecure_channel(f"{host}:{port}") as channel:
-        paths = []
+        # All begin at once, because each refusal comes up to two seconds late.
+        begun = {}
         for path, request in calls():
             # Every kind of call can be made as a stream of one request.
             method: grpc.StreamStreamMultiCallable[bytes, bytes] = channel.stream_stream(path)
-            call = method(iter([request.SerializeToString()]), metadata=metadata, timeout=TIMEOUT_S)
+            begun[path] = method(iter([request.SerializeToString()]), metadata=metadata, timeout=TIMEOUT_S)
+        for path, call in begun.items():
             with pytest.raises(grpc.RpcError) as refused:
                 next(call)
             failure: grpc.Call = refused.value  # type: ignore[assignment]
             assert (path, failure.code(), failure.details()) == (path, grpc.StatusCode.UNAUTHENTICATED, text)
-            paths.append(path)
-    assert len(paths) >= 15
+    assert len(begun) >= 15
 
 
 def test_the_right_token_lets_a_grpc_client_in(node: NodeProcess) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import AsyncMock
 
 import grpc
 import pytest
@@ -131,3 +132,12 @@ async def test_who_calls_is_known_by_the_metadata(node: Node) -> None:
     assert await told(client, "Get", get, basic("ann")) == "OK"
     await add(running, b"ann", b"off", b">pw")
     assert await told(client, "Get", get, basic("ann")) == "WRONG_PASSWORD"
+
+
+async def test_wrong_passwords_are_counted_once_and_told_later_each_time(node: Node, monkeypatch) -> None:
+    running, client = node
+    monkeypatch.setattr("kvservice.api.calls.sleep", sleep := AsyncMock())
+    for _ in range(5):
+        assert await told(client, "Get", kv_pb2.GetRequest(key=b"k"), basic("nobody")) == "WRONG_PASSWORD"
+    assert [call.args for call in sleep.await_args_list] == [(0.1,), (0.2,)]
+    assert running.service.this_node.rights.log.counts == {"auth": 5}
