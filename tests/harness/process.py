@@ -132,9 +132,10 @@ class NodeProcess:
         return self._process.wait(TIMEOUT_S)
 
     def pause(self) -> None:
-        """Stop the process without ending it (SIGSTOP)."""
+        """Stop the process without ending it (SIGSTOP), and wait until all its threads stand still."""
         assert self._process is not None
         self._process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
     def resume(self) -> None:
         """Let a paused process go on."""

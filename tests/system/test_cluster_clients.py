@@ -145,35 +145,37 @@ def test_a_write_with_a_request_id_runs_once_on_whatever_node_it_comes_again(clu
     assert survivors[0].client().get("n") == b"2"
 
 
-def test_a_write_whose_answer_died_with_the_leader_is_counted_once(cluster: ClusterProcesses) -> None:
-    client: Any = cluster.leader().client()
-    assert client.set("n", 0)
-    leader, (one, other) = cluster.leader(), cluster.followers()
-    sent = int(raft_of(leader)["raft_last_index"])
-    with grpc.insecure_channel(leader.grpc_endpoint) as channel:
-        call: Any = channel.unary_unary(
-            "/redan.kv.v1.KVService/Increment",
-            request_serializer=kv_pb2.IncrementRequest.SerializeToString,
-            response_deserializer=kv_pb2.IncrementResponse.FromString,
-        )
-        # Nobody acknowledges what the leader sends, so it answers nothing; what it sent waits at the others.
-        one.pause()
-        other.pause()
-        answer = call.future(kv_pb2.IncrementRequest(key=b"n", request_id="only"), timeout=TIMEOUT_S)
-        cluster.until(lambda: int(raft_of(leader)["raft_last_index"]) > sent, "the leader to send the write")
-        leader.kill()
-        with pytest.raises(grpc.RpcError) as failed:
-            answer.result()
-        assert failed.value.code() == grpc.StatusCode.UNAVAILABLE, "the connection broke"
-    one.resume()
-    other.resume()
-    cluster.until(lambda: one.client().get("n") is not None, "another leader")
-    assert one.client().get("n") == b"1", "the write outlived the leader that had not answered it"
-    assert increment(one, b"n", "only") == 1
-    assert increment(other, b"n", "only") == 1
-    leader.start()
-    assert increment(leader, b"n", "only") == 1
-    assert leader.client().get("n") == b"1"
+def has_on_disk(node: ClusterNode, text: str) -> bool:
+    return any(text.encode() in segment.read_bytes() for segment in (node.data_dir / "wal").glob("*.wal"))
+
+
+def test_a_write_whose_answer_died_with_the_leader_is_counted_once(tmp_path: Path) -> None:
+    """Two of four nodes have the write, so it is not answered. The next leader needs the vote of one that has it."""
+    request_id = "the only increment"
+    # The leader must not give up for want of a majority before the write has reached it.
+    with ClusterProcesses(tmp_path, 4, "--election-timeout-ms", "5000") as cluster:
+        store(cluster.leader().client(), "n", "0")
+        cluster.until_all_applied()
+        leader, (holder, *stopped) = cluster.leader(), cluster.followers()
+        with grpc.insecure_channel(leader.grpc_endpoint) as channel:
+            kv: Any = kv_pb2_grpc.KVServiceStub(channel)
+            assert kv.Get(kv_pb2.GetRequest(key=b"n"), timeout=TIMEOUT_S).value == b"0"
+            for node in stopped:
+                node.pause()
+            answer = kv.Increment.future(kv_pb2.IncrementRequest(key=b"n", request_id=request_id), timeout=TIMEOUT_S)
+            cluster.until(lambda: has_on_disk(holder, request_id), "a follower to have the write")
+            leader.kill()
+            with pytest.raises(grpc.RpcError) as failed:
+                answer.result()
+            assert failed.value.code() == grpc.StatusCode.UNAVAILABLE, "the connection broke"
+        for node in stopped:
+            node.resume()
+        cluster.until(lambda: holder.client().get("n") is not None, "another leader")
+        assert holder.client().get("n") == b"1", "the write outlived the leader that had not answered it"
+        assert [increment(node, b"n", request_id) for node in (holder, *stopped)] == [1, 1, 1]
+        leader.start()
+        assert increment(leader, b"n", request_id) == 1
+        assert leader.client().get("n") == b"1"
 
 
 async def test_a_stream_through_a_follower_outlives_the_leader_and_nothing_is_counted_twice(
