@@ -23,6 +23,7 @@ MODULES = (
     "kvservice.commands.lzf_compiled",
     "kvservice.commands.rdb_compiled",
     "kvservice.gateway.front",
+    "kvservice.keyspace.database_compiled",
     "kvservice.keyspace.plain",
     "kvservice.keyspace.row_table",
     "kvservice.protocol.bulk_strings",
@@ -30,9 +31,9 @@ MODULES = (
     "kvservice.structures.packed",
     "kvservice.types.geo.grid_compiled",
     "kvservice.types.hyperloglog.registers_compiled",
-    "kvservice.types.lists.ends_compiled",
     "kvservice.types.streams.adding_compiled",
     "kvservice.types.strings.bits_compiled",
+    "kvservice.types.usual_compiled",
     "persistence.durable",
 )
 

@@ -1,19 +1,15 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """The usual way to a collection and back, without Python's calls in between: half of what a short command takes.
 
-Usual are keys of a database itself, and not of a fork of it, in whose slot nothing has a deadline, while nobody walks
-over the keys, watches them or waits for one. All else is left to the twin, collections.py.
+keyspace/database_compiled says which cases are usual. All else is left to the twin, collections.py.
 
 Guarantees: the same collections, errors and accounts as the twin.
 """
 
-from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_GetItemWithError
 from cpython.object cimport PyObject
-from kvservice.keyspace.plain cimport slot_at
+from kvservice.keyspace.database_compiled cimport Found, find, is_unheard
 
 from kvservice.errors import WrongType
-from kvservice.keyspace.database import Database
 
 cdef object _read, _found, _opened, _closed
 
@@ -26,14 +22,28 @@ def take_twins(read, found, opened, closed):
 
 cdef int look(object db, bytes key, PyObject **value) except -1:
     """Look for what is stored at a key; UNUSUAL leaves that to the twin."""
-    cdef unsigned slot
-    if type(db) is not Database:
+    cdef Found found
+    if not find(db, key, &found):
         return UNUSUAL
-    slot = slot_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-    if (<list>db.expires)[slot] is not None:
-        return UNUSUAL
-    value[0] = PyDict_GetItemWithError((<list>db.values)[slot], key)
-    return MISSING if value[0] == NULL else FOUND
+    value[0] = found.value
+    return MISSING if found.value == NULL else FOUND
+
+
+cdef object changeable(object db, bytes key, object wanted):
+    """Return the collection at a key if it is of the wanted type and its change is a usual case; else None."""
+    cdef PyObject *value = NULL
+    if look(db, key, &value) == FOUND and type(<object>value) is wanted and is_unheard(db, key):
+        return <object>value
+    return None
+
+
+cdef int account(object db, bytes key, object value, object cost_before, Py_ssize_t changes) except -1:
+    """Account for a collection of ``changeable`` that has changed and is not empty."""
+    db.changes += changes
+    db.bytes_used += value.cost - cost_before
+    if db.waits is not None:
+        db.waits.filled(db.index, key)
+    return 0
 
 
 def read(ctx, bytes key, wanted):
@@ -69,7 +79,7 @@ def opened(ctx, bytes key, wanted):
     cdef PyObject *value = NULL
     cdef object db = ctx.db
     cdef int state = look(db, key, &value)
-    if state == UNUSUAL or db.saver is not None:
+    if state == UNUSUAL or not is_unheard(db, key):
         return _opened(ctx, key, wanted)
     if state == MISSING:
         return wanted()
@@ -80,14 +90,8 @@ def opened(ctx, bytes key, wanted):
 
 def closed(ctx, bytes key, value, cost_before, changes=1):
     """Account for a collection of ``opened`` that has changed."""
-    cdef PyObject *stored = NULL
     cdef object db = ctx.db
-    # Who watches keys is told by a saver.
-    if (
-        look(db, key, &stored) != FOUND or stored != <PyObject *>value or not len(value)
-        or db.saver is not None or db.waits is not None
-    ):
+    if len(value) and changeable(db, key, type(value)) is value:
+        account(db, key, value, cost_before, changes)
+    else:
         _closed(ctx, key, value, cost_before, changes)
-        return
-    db.changes += changes
-    db.bytes_used += value.cost - cost_before

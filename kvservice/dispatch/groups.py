@@ -18,7 +18,7 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
 
-NAMES: Final = (b"GET", b"SET", b"MGET")
+NAMES: Final = (b"GET", b"SET", b"MGET", b"PING")
 """What runs without a call of the command's own function."""
 NAME_BYTES_MAX: Final = 16
 
@@ -41,7 +41,7 @@ class GroupRunner:
         self._count_failures = count_failures
         by_name = machine.table.by_name
         self.rows = [by_name[name] for name in NAMES if name in by_name]
-        """What the front may gather; GET, SET and MGET come first."""
+        """What the front may gather, or answer; those of ``NAMES`` come first."""
         self.rows += [row for row in machine.table.rows if _may_be_gathered(row) and row not in self.rows]
 
     def apply(self, group: Group) -> list[Session]:
@@ -101,7 +101,7 @@ def _may_be_gathered(row: Command) -> bool:
         # Without BLOCK, for which the front looks, it is as short as others. XREAD may answer more than fits there.
         return True
     keys = row.keys
-    is_keyed = keys.first == 1 and keys.step == 1 and keys.last in (1, -1) and row.find_keys is None
+    is_keyed = keys.first == 1 and keys.last in (1, -1) and row.find_keys is None
     return is_keyed and row.is_plain and row.needs_leader and len(row.name) <= NAME_BYTES_MAX
 
 

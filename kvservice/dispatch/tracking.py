@@ -18,6 +18,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.subscriptions import CHANNEL
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply import PushReply, Reply
@@ -45,6 +46,7 @@ class Tracking:
         self._readers: dict[bytes, dict[Session, None]] = {}
         """Who has read a key, of whatever database."""
         self._prefixes: dict[bytes, dict[Session, None]] = {}
+        self.interest = Interest((self._readers,))
         self._changed: list[tuple[bytes, Session | None]] = []
         """Keys that clients in broadcast mode are still to hear of, and who changed them."""
         self._news: dict[tuple[Session, bytes | None], None] = {}
@@ -70,7 +72,9 @@ class Tracking:
         if not self.sessions:
             self._readers.clear()
         session.look_at_state()
-        # Commands tell what they do to keys only while somebody wants to know.
+        self.interest = Interest((self._readers,), tuple(self._prefixes))
+        # Commands tell what they do to keys only while somebody wants to know. Off and on takes over the interest.
+        self._service.machine.follow(self, is_on=False)
         self._service.machine.follow(self, is_on=bool(self.sessions))
         self._service.runner.needs_author = bool(self.sessions)
 
@@ -124,8 +128,9 @@ class Tracking:
         for session in self.sessions:
             self._tell(session, None)
         waiting = {session for session in self.sessions if self._may_get_older_answer(session)}
-        readers, self._readers = self._readers, {}
-        for key in readers if waiting else ():
+        readers = self._readers.copy() if waiting else {}
+        self._readers.clear()
+        for key in readers:
             if kept := {session: None for session in readers[key] if session in waiting}:
                 self._readers[key] = kept
 
@@ -133,7 +138,7 @@ class Tracking:
         """Do nothing, as Redis does: the clients chose the databases."""
 
     def save_before(self, slot: int) -> None:
-        """Do nothing: who has a saver leaves the fast ways, which tell nobody which key they change."""
+        """Do nothing; see KeyWatches."""
 
     def _tell_readers(self, key: bytes) -> None:
         readers = self._readers.pop(key)

@@ -8,9 +8,12 @@ is what it is for any protocol of asyncio.
 
 Ways of a client's commands, as one chunk has them:
 
+    PING               answered at once, unless the client waits for other replies
     reads alone        answered at once, gathered for a round, or behind the client's own writes
     writes among them  gathered for the log, with the reads between them
     anything else      to the Connection: from the first other command on, or whole if a write stands before that
+
+A command of a limited user is plain only if its keys have the user's prefixes (node_commands/acl_prefixes).
 
 Guarantees: the replies of a client leave in the order of its commands, whichever way these went; no client has more
 than a slice of a turn; a client that does not read is not read from.
@@ -24,17 +27,25 @@ from libc.stdint cimport uint32_t
 from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memmove
 
+from kvservice.keyspace.database_compiled cimport has_prefix
 from kvservice.keyspace.plain cimport Plain
 from kvservice.keyspace.row_table cimport (
     CUT,
+    GET,
     OTHER,
+    PING_ROW,
+    SET,
     Bounds,
     Buffer,
     Command,
+    Keys,
     RowTable,
     Tally,
+    begin_keys,
     cut,
+    next_key,
     note,
+    ping_size,
     put,
     taken,
 )
@@ -89,6 +100,7 @@ cdef class Transport:
     cdef Buffer _out
     cdef size_t _out_bytes_max
     cdef int _protocol
+    cdef list _prefixes  # by number of the row; None for a user who may do everything
     cdef int _waiting
     cdef int _lent
     cdef long long _turn
@@ -251,7 +263,7 @@ cdef class Group:
                     if plain.calls is not None:
                         plain.calls.session = transport._session
                     out = &front._unheard if transport._is_closed else &transport._out
-                    stopped = front._run(self._commands.content, at, end, out, transport._protocol, False)
+                    stopped = front._run(self._commands.content, at, end, out, transport._protocol, False, None)
                     front._unheard.size = 0
                     front._mark(transport)
                 if stopped < end:
@@ -307,6 +319,7 @@ cdef class Front:
     cdef object _report
     cdef object _count
     cdef object _wake
+    cdef object _prefixes_of
     cdef Plain _plain
     cdef Bounds _bounds
     cdef set _transports
@@ -323,6 +336,7 @@ cdef class Front:
     cdef bint _is_flush_due
     cdef int _read_way
     cdef bint _may_write
+    cdef public bint answers_pings
     cdef object _now_s
     cdef long long _wall_clock_ms
     cdef Py_ssize_t _served
@@ -335,15 +349,17 @@ cdef class Front:
     cdef Py_ssize_t _bytes_read
     cdef Py_ssize_t _bytes_written
 
-    def __cinit__(self, call_soon, report, count, wake):
+    def __cinit__(self, call_soon, report, count, wake, prefixes_of):
         # call_soon: of the event loop. report(session, error): tells of a defect; the client is cut off. count: takes
         # the counts, before a Connection may be asked for them. wake: asks for a turn that no socket asks for.
+        # prefixes_of(session): returns what its user may do, or None for everything.
         self._call_soon = call_soon
         self._report = report
         self._count = count
         self._wake = wake
+        self._prefixes_of = prefixes_of
         self._plain = Plain.__new__(Plain)
-        self._last_names = (b"GET", b"SET", b"MGET")
+        self._last_names = (b"GET", b"SET", b"MGET", b"PING")
         self._transports = set()
         self._dirty = []
         self._resumed = []
@@ -519,13 +535,17 @@ cdef class Front:
         cdef Py_ssize_t reads = 0, writes = 0, stopped
         cdef int last_row = 0
         cdef Group group
+        if self.answers_pings and not transport._waiting and ping_size(at, end):
+            at += self._answer_pings(transport, at, end)
+            if at == end:
+                return 0
         kind = cut(at, end, &self._bounds, &command)
         if kind == OTHER or (transport._is_other and not self._is_plain(transport)):
             return self._hand_over(transport, at, end)
         if kind != CUT and not command.is_write and not transport._waiting and self._read_way == _AT_ONCE:
             if self._plain.calls is not None:
                 self._plain.calls.session = transport._session
-            stopped = self._run(at, 0, end - at, &transport._out, transport._protocol, True)
+            stopped = self._run(at, 0, end - at, &transport._out, transport._protocol, True, transport._prefixes)
             if stopped:
                 self._mark(transport)
                 at += stopped
@@ -542,6 +562,8 @@ cdef class Front:
                 return self._hand_over(transport, at, end)
             if kind == CUT:
                 break
+            if transport._prefixes is not None and not self._is_allowed(transport._prefixes, &command):
+                return self._hand_over(transport, at, end)
             writes += command.is_write
             reads += not command.is_write
             last_row = command.row
@@ -568,6 +590,36 @@ cdef class Front:
             put(&transport._unread, place, end - place)
         return 0
 
+    cdef Py_ssize_t _answer_pings(self, Transport transport, const char* at, const char* end) except -1:
+        """Answer the PINGs that bytes begin with, if the client may have that; return their length."""
+        cdef Py_ssize_t length = 0, size
+        if transport._is_other and not self._is_plain(transport):
+            return 0
+        if transport._prefixes is not None and not transport._prefixes[PING_ROW]:
+            return 0
+        size = ping_size(at, end)
+        while size:
+            put(&transport._out, "+PONG\r\n", 7)
+            self._bytes_written += 7
+            note(&self._run_here, PING_ROW)
+            length += size
+            size = ping_size(at + length, end)
+        self._mark(transport)
+        self._note_read(transport, length, PING_ROW)
+        return length
+
+    cdef bint _is_allowed(self, list prefixes, const Command* command) noexcept:
+        """Tell whether all keys of a command have one of the prefixes of its row."""
+        cdef tuple of_row = <tuple>prefixes[command.row]
+        cdef Keys keys
+        if command.kind == GET or command.kind == SET:
+            return has_prefix(of_row, command.key, command.key_size)
+        begin_keys(&keys, command, self._bounds.rows)
+        while next_key(&keys):
+            if not has_prefix(of_row, keys.key, keys.key_size):
+                return False
+        return True
+
     cdef Group _group(self, Group group):
         if group is None:
             group = Group.__new__(Group)
@@ -583,9 +635,19 @@ cdef class Front:
         return 0
 
     cdef Py_ssize_t _run(
-        self, const char* text, Py_ssize_t start, Py_ssize_t end, Buffer* out, int protocol, bint are_reads
+        self,
+        const char* text,
+        Py_ssize_t start,
+        Py_ssize_t end,
+        Buffer* out,
+        int protocol,
+        bint are_reads,
+        list prefixes,
     ) except -1:
-        """Run the plain commands, or only the reads, between two places; return where the first other one begins."""
+        """Run the plain commands, or only the reads, between two places; return where the first other one begins.
+
+        ``prefixes`` is None where the commands need no look at their user's rights, or have had it.
+        """
         cdef Command commands[GROUP]
         cdef const char* place = text + start
         cdef int count, done, at
@@ -596,6 +658,8 @@ cdef class Front:
                 if cut(place, text + end, &self._bounds, &commands[count]) <= CUT:
                     break
                 if are_reads and commands[count].is_write:
+                    break
+                if prefixes is not None and not self._is_allowed(prefixes, &commands[count]):
                     break
                 place = commands[count].end
                 count += 1
@@ -621,6 +685,7 @@ cdef class Front:
         if not protocol:
             return False
         transport._protocol = protocol
+        transport._prefixes = self._prefixes_of(transport._session)
         transport._is_other = transport._is_answered_there = False
         return True
 
@@ -632,7 +697,7 @@ cdef class Front:
         # What the Connection does may run commands: the accounts have to be there, and the lists to be taken anew.
         db, now_ms, stamp_ms = self._plain._db, self._plain._now_ms, self._plain._stamp_ms
         self._finish_plain()
-        if self._hits or self._misses:
+        if self._hits or self._misses or self._run_here.kinds:
             self._count()
         try:
             transport._session.data_received(text)

@@ -1,7 +1,7 @@
 """What the compiled front needs of the node: turns of the event loop, and whom its groups go to.
 
 Guarantees: plain commands pass every check that others do, for many clients at a time: loading, pauses, memory,
-leadership, the bytes that wait for the disk.
+leadership, the bytes that wait for the disk, the rights of users.
 Leaves to the caller: accepting connections (gateway/listener).
 """
 
@@ -11,9 +11,12 @@ import asyncio
 import socket
 from time import perf_counter_ns
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 from kvservice.dispatch.service import Service
 from kvservice.gateway.connection import Connection
+from kvservice.node_commands.acl_prefixes import NO_KEY, Prefixes, prefixes_by_row
+from kvservice.node_commands.acl_rules import User
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.session import Session
 from persistence.compiled import load
@@ -38,7 +41,9 @@ class Gate:
         self._service = service
         self._limits = limits
         self._loop = loop
-        self._front: Any = _front.Front(loop.call_soon, self._report, self._count, self._turn_soon)
+        self._front: Any = _front.Front(loop.call_soon, self._report, self._count, self._turn_soon, self._prefixes_of)
+        self._prefixes: WeakKeyDictionary[User, list[Prefixes]] = WeakKeyDictionary()
+        """Of limited users. A user whose rules have changed is another object."""
         self._is_turn_due = False
         self._started_ns = 0
         groups, machine = service.runner.groups, service.machine
@@ -83,6 +88,7 @@ class Gate:
         begun_ns = self._started_ns = perf_counter_ns()
         while served and self._started_ns - begun_ns < TURNS_NS_MAX:
             at_once, in_rounds, may_write = service.may_serve_plain()
+            front.answers_pings = at_once or not service.looks_at_each
             # Commands that run by their own functions are gathered too once every member can read all of them.
             if self._has_rows != (machine.level == NEWEST_LEVEL):
                 self._has_rows = not self._has_rows
@@ -121,6 +127,18 @@ class Gate:
         if counts:
             spent_ns = perf_counter_ns() - self._started_ns
             self._service.runner.groups.count(counts, spent_ns, spent_ns // 1000)
+
+    def _prefixes_of(self, session: Session) -> list[Prefixes] | None:
+        """Return for each row of the front which keys a client may name; None if it may do everything."""
+        if session.forbids is None:
+            return None
+        rows = self._service.runner.groups.rows
+        user = self._service.this_node.rights.find(session.user)
+        if user is None:
+            return [NO_KEY] * len(rows)
+        if user not in self._prefixes:
+            self._prefixes[user] = prefixes_by_row(user, rows)
+        return self._prefixes[user]
 
     def _read_again(self, session: Session, text: bytes) -> None:
         assert isinstance(session, Connection)

@@ -5,7 +5,8 @@ Leaves to the caller: taking away who listens no more (keyspace/machine, keyspac
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Collection
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -18,8 +19,19 @@ class SlotSaver(Protocol):
         """Save a slot's image now unless it is saved already."""
 
 
+class Interest(NamedTuple):
+    """The keys, of whatever database, whose changes somebody has to be told. Compiled code tells of no others."""
+
+    keys: tuple[Collection[bytes], ...]
+    """Dicts that their owner keeps up to date."""
+    prefixes: tuple[bytes, ...] = ()
+
+
 class KeyWatches(SlotSaver, Protocol):
-    """Those who watch keys (keyspace/watches, dispatch/tracking)."""
+    """Those who watch keys (keyspace/watches, dispatch/tracking). Their ``save_before`` does nothing."""
+
+    interest: Interest
+    """Whoever replaces it lets the machine join its watchers anew."""
 
     def changed(self, index: int, key: bytes) -> None:
         """Learn that a key of the database ``index`` is there and changes, or comes to be."""
@@ -67,11 +79,13 @@ class Watchers:
 
     def __init__(self, *watchers: KeyWatches) -> None:
         self._watchers = watchers
+        self.interest = Interest(
+            tuple(keys for each in watchers for keys in each.interest.keys),
+            tuple(prefix for each in watchers for prefix in each.interest.prefixes),
+        )
 
     def save_before(self, slot: int) -> None:
-        """Tell each."""
-        for watcher in self._watchers:
-            watcher.save_before(slot)
+        """Do nothing, as each of them does."""
 
     def changed(self, index: int, key: bytes) -> None:
         """Tell each."""

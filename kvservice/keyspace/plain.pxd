@@ -4,15 +4,14 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint32_t
 from kvservice.keyspace.row_table cimport Buffer, Command, RowTable
 
-cdef unsigned slot_at(const char* key, Py_ssize_t size) noexcept nogil
-cdef bint spells_integer(const char* text, Py_ssize_t size, long long* value) noexcept nogil
-
 
 cdef class Plain:
     cdef object _db
     cdef list _values
     cdef list _expires
-    cdef object _saver
+    cdef object _saver  # None also while only those who watch stand in its place
+    cdef object _interest
+    cdef object _news
     cdef long long _now_ms
     cdef long long _stamp_ms
     cdef Py_ssize_t _sparse_max
@@ -20,7 +19,6 @@ cdef class Plain:
     cdef Py_ssize_t _keys_added
     cdef Py_ssize_t _bytes_added
     cdef Py_ssize_t _deadlines_dropped
-    cdef object _expiry
     cdef Py_ssize_t hits
     cdef Py_ssize_t misses
     cdef object _access
@@ -38,6 +36,7 @@ cdef class Plain:
     cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
     cdef void _ask_for_tables(self, const unsigned* slots, Py_ssize_t count) noexcept
     cdef int _take_lists(self) except -1
+    cdef bint _is_watched(self, object key) except -1
     cdef int _forget(self, unsigned slot, object key) except -1
     cdef bint _delete(self, unsigned slot, object key) except -1
     cdef int _follow_use(self, long long wall_clock_ms) except -1
@@ -46,4 +45,5 @@ cdef class Plain:
     cdef bint _mget(self, const Command* command, Buffer* out, int protocol) except -1
     cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1
     cdef int _set(self, unsigned slot, object key, object value) except -1
+    cdef void _touch_all(self, const Command* command) noexcept
     cdef void _touch(self, const char* key, Py_ssize_t size) noexcept

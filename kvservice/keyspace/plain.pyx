@@ -14,15 +14,22 @@ caller is told where it stopped, or `Database.set` is called (the first key of a
 Leaves to the caller: reads whose deadline has passed on the wall clock alone, and all that is not plain.
 """
 
-from cpython.bytearray cimport PyByteArray_CheckExact, PyByteArray_GET_SIZE
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Contains, PyDict_DelItem, PyDict_GetItemWithError, PyDict_SetItem, PyDict_Size
 from cpython.list cimport PyList_GET_ITEM
 from cpython.long cimport PyLong_AsLongLong, PyLong_CheckExact
 from cpython.object cimport PyObject
-from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
-from libc.string cimport memchr, memcpy
-from kvservice.keyspace import database, expiry
+from libc.stdint cimport uint32_t, uint64_t
+from libc.string cimport memcpy
+from kvservice.keyspace import database
+from kvservice.keyspace.database_compiled cimport (
+    crc32_at,
+    is_of_interest,
+    slot_at,
+    spells_integer,
+    string_cost,
+    unschedule,
+)
 from kvservice.keyspace.row_table cimport (
     CALL,
     GET,
@@ -31,7 +38,10 @@ from kvservice.keyspace.row_table cimport (
     Bounds,
     Buffer,
     Command,
+    Keys,
+    begin_keys,
     cut,
+    next_key,
     put,
     put_bulk,
     put_null,
@@ -60,79 +70,10 @@ cdef enum:
 cdef size_t OUT_BYTES_MAX = 1024 * 1024
 """More replies than this are left to the twin, which keeps values and not their copies."""
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
-cdef int FAR_BITS = expiry.FAR_BITS
-cdef uint32_t PIECES = expiry.PIECES
 cdef Py_ssize_t DEADLINE_BYTES = database.DEADLINE_BYTES
-
-cdef uint16_t[256] _crc16
-cdef uint32_t[256] _crc32
-
-
-cdef void _make_tables() noexcept:
-    cdef int byte, bit
-    cdef uint16_t short_crc
-    cdef uint32_t crc
-    for byte in range(256):
-        short_crc = <uint16_t>(byte << 8)
-        crc = byte
-        for bit in range(8):
-            short_crc = <uint16_t>((short_crc << 1) ^ 0x1021 if short_crc & 0x8000 else short_crc << 1)
-            crc = (crc >> 1) ^ 0xEDB88320 if crc & 1 else crc >> 1
-        _crc16[byte] = short_crc
-        _crc32[byte] = crc
-
-
-_make_tables()
-
-
-cdef unsigned slot_at(const char* key, Py_ssize_t size) noexcept nogil:
-    """Do what keyspace/slots.slot_of does."""
-    cdef const char* opening = <const char*>memchr(key, c"{", size)
-    cdef const char* closing
-    if opening != NULL:
-        closing = <const char*>memchr(opening + 1, c"}", key + size - opening - 1)
-        if closing != NULL and closing > opening + 1:
-            key = opening + 1
-            size = closing - key
-    cdef uint16_t crc = 0
-    cdef Py_ssize_t at
-    for at in range(size):
-        crc = <uint16_t>((crc << 8) ^ _crc16[<uint8_t>(crc >> 8) ^ <uint8_t>key[at]])
-    return crc & 16383
-
-
-cdef uint32_t crc32_at(const char* key, Py_ssize_t size) noexcept nogil:
-    """Return the CRC-32 of a key."""
-    cdef uint32_t crc = 0xFFFFFFFF
-    cdef Py_ssize_t at
-    for at in range(size):
-        crc = (crc >> 8) ^ _crc32[(crc ^ <uint8_t>key[at]) & 0xFF]
-    return ~crc
 
 
 # -- values --------------------------------------------------------------------------------------------------------
-
-
-cdef bint spells_integer(const char* text, Py_ssize_t size, long long* value) noexcept nogil:
-    """Tell whether a text is a canonical 64-bit integer, as keyspace/values.compact does."""
-    cdef Py_ssize_t at
-    cdef uint64_t magnitude = 0, digit, most
-    if size == 0 or size > 20:
-        return False
-    cdef bint is_negative = text[0] == c"-"
-    cdef Py_ssize_t first = 1 if is_negative else 0
-    if first == size or size - first > 19 or (text[first] == c"0" and size > 1):
-        return False
-    for at in range(first, size):
-        if not c"0" <= text[at] <= c"9":
-            return False
-        digit = text[at] - c"0"
-        magnitude = 10 * magnitude + digit
-    most = <uint64_t>INT64_MAX + (1 if is_negative else 0)
-    if magnitude > most:
-        return False
-    value[0] = <long long>(0 - magnitude) if is_negative else <long long>magnitude
-    return True
 
 
 cdef object _value_of(const char* text, Py_ssize_t size):
@@ -141,17 +82,6 @@ cdef object _value_of(const char* text, Py_ssize_t size):
     if spells_integer(text, size, &number):
         return number
     return PyBytes_FromStringAndSize(text, size)
-
-
-cdef inline Py_ssize_t _cost_of(PyObject* value) noexcept:
-    """Do what keyspace/values.cost_of does for strings; -1 for other kinds."""
-    if PyBytes_CheckExact(<object>value):
-        return (PyBytes_GET_SIZE(<object>value) + 48) & -16
-    if PyLong_CheckExact(<object>value):
-        return 32
-    if PyByteArray_CheckExact(<object>value):
-        return 64 + ((PyByteArray_GET_SIZE(<object>value) + 16) & -16)
-    return -1
 
 
 cdef int _put_integer(Buffer* out, long long value) except -1:
@@ -188,10 +118,8 @@ cdef class Plain:
     cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1:
         self._db = db
         self._sparse_max = database.SPARSE_MAX
-        self._expiry = db.expiry
         self._now_ms = now_ms
         self._stamp_ms = stamp_ms
-        self._saver = db.saver
         self.hits = self.misses = self._changes = self._keys_added = self._bytes_added = 0
         self._deadlines_dropped = 0
         self._access = db.access if wall_clock_ms != NO_USE else None
@@ -209,34 +137,34 @@ cdef class Plain:
                 redan_prefetch(table + 64 * line)
 
     cdef int _take_lists(self) except -1:
-        self._values = self._db.values
-        self._expires = self._db.expires
-        if self._db.order is not None:
+        """Take what a call of Python may have replaced."""
+        db = self._db
+        self._values = db.values
+        self._expires = db.expires
+        self._saver = db.saver
+        self._interest = self._news = None
+        if self._saver is not None and db.watches is not None:
+            self._interest = db.watches.interest
+            self._news = db.news
+            if self._saver is db.watches:
+                self._saver = None
+        if db.order is not None:
             # Keys that come and go are left to `Database`, as they are where slots are full.
             self._sparse_max = 0
         return 0
 
+    cdef bint _is_watched(self, object key) except -1:
+        return self._interest is not None and is_of_interest(self._interest, key)
+
     cdef int _forget(self, unsigned slot, object key) except -1:
         """Do what Database.drop_deadline does for a key that has one."""
         cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
-        cdef PyObject* deadline = dict_item(deadlines, <PyObject*>key)
-        cdef long long deadline_ms = PyLong_AsLongLong(<object>deadline)
-        cdef dict bucket
-        cdef object pieces
-        rim = self._expiry.near if deadline_ms >> FAR_BITS <= <long long>self._expiry.turned else self._expiry.far
-        number = deadline_ms >> <int>rim.bits
-        bucket = rim.buckets.get(number)
-        if bucket is not None and key not in bucket:
-            pieces = rim.crowded.get(number)
-            bucket = None if pieces is None else pieces.get(crc32_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) % PIECES)
-        # The last key of a dict takes the dict along, and one that moves between the rims is rare.
-        if bucket is None or PyDict_Size(bucket) == 1 or PyDict_Size(<object>deadlines) == 1 or key not in bucket:
+        if PyDict_Size(<object>deadlines) == 1:
             self._db.drop_deadline(slot, key)
             return 0
         if self._saver is not None:
             self._saver.save_before(slot)
-        PyDict_DelItem(bucket, key)
-        PyDict_DelItem(<object>deadlines, key)
+        unschedule(self._db.expiry, key, (<dict>deadlines).pop(key))
         self._deadlines_dropped += 1
         return 0
 
@@ -249,10 +177,10 @@ cdef class Plain:
         cdef Py_ssize_t cost
         if value == NULL:
             return False
-        cost = _cost_of(value)
+        cost = string_cost(value)
         if deadlines != <PyObject*>None:
             deadline = dict_item(deadlines, <PyObject*>key)
-        if self._saver is not None and self._db.watches is not None:
+        if self._news is not None or self._is_watched(key):
             return self._db.delete(key)
         if cost < 0 or PyDict_Size(<object>keys) >= self._sparse_max or (
             deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._stamp_ms
@@ -298,7 +226,7 @@ cdef class Plain:
         if self._access is not None:
             self._cells = None
             self._access = None
-        self._db = self._saver = self._values = self._expires = self._expiry = None
+        self._db = self._saver = self._interest = self._news = self._values = self._expires = None
         return 0
 
     cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1:
@@ -306,6 +234,7 @@ cdef class Plain:
         cdef unsigned[GROUP] slots
         cdef int at = 0, first, done
         cdef const char* table
+        cdef bint is_done = True
         for at in range(count):
             if commands[at].kind != MGET:
                 slots[at] = slot_at(commands[at].key, commands[at].key_size)
@@ -334,14 +263,14 @@ cdef class Plain:
                     return at
                 at += 1
             elif commands[at].kind == CALL:
-                if self._access is not None:
-                    self._touch(commands[at].key, commands[at].key_size)
-                is_done = self.calls.call(&commands[at], self._db, out, protocol)
-                # The call may put other lists and dicts in the place of those at hand.
+                while is_done and at < count and commands[at].kind == CALL and out.size <= OUT_BYTES_MAX:
+                    if self._access is not None:
+                        self._touch_all(&commands[at])
+                    is_done = self.calls.call(&commands[at], self._db, out, protocol)
+                    at += is_done
                 self._take_lists()
                 if not is_done:
                     return at
-                at += 1
             else:
                 first = at
                 while at < count and commands[at].kind == GET:
@@ -427,34 +356,46 @@ cdef class Plain:
         cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
         cdef PyObject* old = NULL
         cdef Py_ssize_t size = PyDict_Size(<object>keys), cost_before = 0
-        cdef bint is_usual = self._saver is None or self._db.watches is None
+        cdef bint has_deadline = deadlines != <PyObject*>None and PyDict_Contains(<object>deadlines, key)
+        # A key that has expired is news of its own.
+        cdef bint is_usual = not (self._is_watched(key) or (has_deadline and self._news is not None))
         if is_usual:
-            if deadlines != <PyObject*>None and PyDict_Contains(<object>deadlines, key):
+            if has_deadline:
                 self._forget(slot, key)
             old = dict_item(keys, <PyObject*>key)
             if old == NULL:
                 is_usual = 0 < size < self._sparse_max
             else:
-                cost_before = _cost_of(old)
+                cost_before = string_cost(old)
                 is_usual = cost_before >= 0
         if is_usual:
             if self._saver is not None:
                 self._saver.save_before(slot)
+            if self._news is not None:
+                self._news.changing(self._db, key)
+                if old == NULL:
+                    self._news.came(self._db, key)
             if old == NULL:
                 self._keys_added += 1
                 self._bytes_added += (PyBytes_GET_SIZE(key) + 48) & -16
-            self._bytes_added += _cost_of(<PyObject*>value) - cost_before
+            self._bytes_added += string_cost(<PyObject*>value) - cost_before
             PyDict_SetItem(<object>keys, key, value)
             self._changes += 1
         else:
-            # The call may put other lists and dicts in the place of those at hand.
             self._db.set(key, value)
-            if self._db.news is not None:
-                self._db.news.happened(self._db, b"$", b"set", key)
             self._take_lists()
+        if self._news is not None:
+            self._news.happened(self._db, b"$", b"set", key)
         if self._access is not None:
             self._touch(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
         return 0
+
+    cdef void _touch_all(self, const Command* command) noexcept:
+        """Note the use of the keys of a command of the table of rows."""
+        cdef Keys keys
+        begin_keys(&keys, command, &self.calls.rows)
+        while next_key(&keys):
+            self._touch(keys.key, keys.key_size)
 
     cdef void _touch(self, const char* key, Py_ssize_t size) noexcept:
         """Note the use of a key as keyspace/access does."""

@@ -17,6 +17,7 @@ cdef enum:
     PLACES = 1024  # a power of two, for so many names
     NAME_MAX = 16
     ARGUMENTS_MAX = 64
+    PING_ROW = 3  # behind those of GET, SET and MGET
 
 
 cdef struct Row:
@@ -25,7 +26,7 @@ cdef struct Row:
     Py_ssize_t count_min  # of arguments, the name among them
     Py_ssize_t count_max
     bint is_write
-    bint names_keys  # all arguments are keys
+    Py_ssize_t key_step  # arguments from one key to the next; 0 if only the first argument is a key
     bint may_wait  # with BLOCK among its arguments, and not otherwise
     PyObject* name_object
     PyObject* run
@@ -61,6 +62,14 @@ cdef struct Command:
     const char* end
 
 
+cdef struct Keys:
+    const char* key  # the one that ``next_key`` has come to
+    Py_ssize_t key_size
+    const char* place
+    const char* end
+    Py_ssize_t step
+
+
 cdef struct Buffer:
     char* content
     size_t size
@@ -72,6 +81,9 @@ cdef int read_bulk(
     const char** place, const char* end, Py_ssize_t size_max, const char** text, Py_ssize_t* size
 ) noexcept nogil
 cdef int cut(const char* at, const char* end, const Bounds* bounds, Command* command) noexcept nogil
+cdef Py_ssize_t ping_size(const char* at, const char* end) noexcept nogil
+cdef void begin_keys(Keys* keys, const Command* command, const Rows* rows) noexcept nogil
+cdef bint next_key(Keys* keys) noexcept nogil
 cdef void note(Tally* tally, int row) noexcept nogil
 cdef list taken(Tally* tally)
 
@@ -129,4 +141,5 @@ cdef class RowTable:
     cdef long long _sum
     cdef list _answers
 
+    cdef int _put_reply(self, object reply, Buffer* out, int protocol) except -1
     cdef bint call(self, const Command* command, object db, Buffer* out, int protocol) except -1

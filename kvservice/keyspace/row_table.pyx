@@ -17,7 +17,7 @@ from libc.stdlib cimport realloc
 from libc.string cimport memcmp, memcpy
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import StampNeeded
-from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.protocol.encoding import encode_resp2, encode_resp3, format_double
 from kvservice.protocol.reply import OK
 
 cdef extern from *:
@@ -197,7 +197,7 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
     if found != 1:
         return found
     for _ in range(count - 2):
-        found = read_bulk(&place, end, bounds.key_bytes_max if row.names_keys else bounds.text_bytes_max, &text, &size)
+        found = read_bulk(&place, end, bounds.key_bytes_max if row.key_step else bounds.text_bytes_max, &text, &size)
         if found != 1:
             return found
         if row.may_wait and size == 5 and _is_block(text):
@@ -245,6 +245,37 @@ cdef int cut(const char* at, const char* end, const Bounds* bounds, Command* com
     return kind
 
 
+cdef Py_ssize_t ping_size(const char* at, const char* end) noexcept nogil:
+    """Return the length of the PING without an argument that begins at a place, inline or not; 0 if there is none."""
+    cdef Py_ssize_t head = 8 if end - at >= 14 and memcmp(at, "*1\r\n$4\r\n", 8) == 0 else 0
+    at += head
+    if end - at < 6 or at[4] != c"\r" or at[5] != c"\n":
+        return 0
+    if _is_letter(at[0], c"p") and _is_letter(at[1], c"i") and _is_letter(at[2], c"n") and _is_letter(at[3], c"g"):
+        return head + 6
+    return 0
+
+
+cdef void begin_keys(Keys* keys, const Command* command, const Rows* rows) noexcept nogil:
+    """Stand before the first key of an MGET, or of a command of the table."""
+    keys.place = command.key if command.kind == MGET else command.text
+    keys.end = command.end
+    keys.step = 1 if command.kind == MGET else rows.rows[command.row].key_step
+
+
+cdef bint next_key(Keys* keys) noexcept nogil:
+    """Go to the next key; return False if there is none."""
+    cdef const char* text
+    cdef Py_ssize_t size
+    if read_bulk(&keys.place, keys.end, ANY_SIZE, &keys.key, &keys.key_size) != 1:
+        return False
+    if not keys.step:
+        keys.place = keys.end
+    for _ in range(keys.step - 1):
+        read_bulk(&keys.place, keys.end, ANY_SIZE, &text, &size)
+    return True
+
+
 # -- commands that their own functions run -------------------------------------------------------------------------
 
 
@@ -272,8 +303,8 @@ cdef class RowTable:
     """The commands of one node that may run beside plain GETs, MGETs and SETs."""
 
     def __init__(self, machine, commands, note_slow):
-        # commands: rows of the command table; GET, SET and MGET come first. note_slow(row, args, microseconds, session)
-        # is told of each call that takes ``watched_ns`` or longer.
+        # commands: rows of the command table; GET, SET, MGET and PING come first. note_slow(row, args, microseconds,
+        # session) is told of each call that takes ``watched_ns`` or longer.
         cdef Row* row
         cdef unsigned place
         cdef bytes name
@@ -295,12 +326,15 @@ cdef class RowTable:
             row.count_min = command.arity_min
             row.count_max = min(command.arity_max, ARGUMENTS_MAX)
             row.is_write = command.is_write
-            row.names_keys = command.keys.last != 1
+            row.key_step = 0 if command.keys.last == 1 else max(1, command.keys.step)
             row.may_wait = command.blocking is not None
             run = command.run
             self._kept.append((name, run, command))
             row.name_object, row.run, row.command = <PyObject*>name, <PyObject*>run, <PyObject*>command
             self.rows.count += 1
+            if not command.needs_leader:
+                # PING is only counted here: it must never wait for a round.
+                continue
             place = _hash_of(row.name, row.name_size)
             while self.rows.places[place]:
                 place = (place + 1) & (PLACES - 1)
@@ -344,31 +378,54 @@ cdef class RowTable:
         if PyLong_CheckExact(reply):
             if row.is_write:
                 self._sum += <long long>reply
-            return _put_number(out, reply)
+            _put_number(out, c":", reply)
+            return True
         if row.is_write:
             if reply is not OK:
                 self._answers.append(reply)
         elif isinstance(reply, (list, dict)) and len(reply) > ELEMENTS_MAX:
             context.hits, context.misses = hits, misses
             return False
-        if PyBytes_CheckExact(reply):
-            put_bulk(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
-        elif reply is None:
-            put_null(out, protocol)
-        elif reply is OK:
-            put(out, "+OK\r\n", 5)
-        else:
-            encoded = self._encoders[protocol - 2]([reply])
-            put(out, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
+        self._put_reply(reply, out, protocol)
         return True
 
+    cdef int _put_reply(self, object reply, Buffer* out, int protocol) except -1:
+        """Append a reply; rare kinds are encoded by the twin."""
+        if PyBytes_CheckExact(reply):
+            return put_bulk(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
+        if reply is None:
+            return put_null(out, protocol)
+        if reply is OK:
+            return put(out, "+OK\r\n", 5)
+        if PyLong_CheckExact(reply):
+            return _put_number(out, c":", reply)
+        if type(reply) is float:
+            text = b"%d" % <long long><double>reply if _is_whole(reply) else format_double(reply)
+            if protocol == 2:
+                return put_bulk(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+            put(out, ",", 1)
+            put(out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+            return put(out, "\r\n", 2)
+        if type(reply) is list:
+            _put_number(out, c"*", len(<list>reply))
+            for element in <list>reply:
+                self._put_reply(element, out, protocol)
+            return 0
+        encoded = self._encoders[protocol - 2]([reply])
+        return put(out, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
 
-cdef bint _put_number(Buffer* out, long long value) except -1:
-    """Append an integer reply."""
+
+cdef inline bint _is_whole(double number) noexcept:
+    """Tell whether a number is printed as an integer. Zero is left out, because it may have a sign."""
+    return -1e15 < number < 1e15 and number != 0 and number == <double><long long>number
+
+
+cdef int _put_number(Buffer* out, char mark, long long value) except -1:
+    """Append a line of a mark and a number: an integer, or the head of an array."""
     cdef char* start = reserve(out, 32)
     cdef char* at = start + 1
     cdef uint64_t magnitude = <uint64_t>value
-    start[0] = c":"
+    start[0] = mark
     if value < 0:
         at[0] = c"-"
         at += 1
@@ -376,4 +433,4 @@ cdef bint _put_number(Buffer* out, long long value) except -1:
     at += write_digits(magnitude, at)
     memcpy(at, "\r\n", 2)
     out.size += at + 2 - start
-    return True
+    return 0

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 import google_crc32c
 
 from kvservice.errors import Overloaded
+from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.state_tables import Form, Record, register
 
 if TYPE_CHECKING:
@@ -53,8 +54,9 @@ class WatchTable:
 
     def __init__(self) -> None:
         self._watches: dict[bytes, Watch] = {}
-        self._names: dict[Place, list[bytes]] = {}
-        """Whole watches by key."""
+        self._names: dict[bytes, list[tuple[int, bytes]]] = {}
+        """Whole watches by key: the database and the name of each."""
+        self.interest = Interest((self._names,))
         self.bytes_used = 0
         self.on_use: Callable[[], None] = lambda: None
         """Told when ``is_needed`` has changed."""
@@ -68,7 +70,7 @@ class WatchTable:
         return bool(self._names)
 
     def save_before(self, slot: int) -> None:
-        """Do nothing: who has a saver leaves the fast ways, which tell nobody which key they change."""
+        """Do nothing: watches stand in the place of a saver only so that databases look for listeners once."""
 
     # -- watching -----------------------------------------------------------------------------------------------------
 
@@ -85,7 +87,7 @@ class WatchTable:
             place = (db.index, key)
             if not watch.is_broken and place not in watch.keys:
                 watch.keys[place] = db.get(key) is not None
-                self._names.setdefault(place, []).append(name)
+                self._names.setdefault(key, []).append((db.index, name))
                 self.bytes_used += KEY_BYTES + len(key)
         if not was_needed:
             self.on_use()
@@ -131,22 +133,22 @@ class WatchTable:
             self.on_use()
 
     def _drop_keys(self, name: bytes, watch: Watch) -> None:
-        for place in watch.keys:
-            names = self._names[place]
-            names.remove(name)
+        for index, key in watch.keys:
+            names = self._names[key]
+            names.remove((index, name))
             if not names:
-                del self._names[place]
-            self.bytes_used -= KEY_BYTES + len(place[1])
+                del self._names[key]
+            self.bytes_used -= KEY_BYTES + len(key)
         watch.keys = {}
 
     # -- what databases tell ------------------------------------------------------------------------------------------
 
     def changed(self, index: int, key: bytes) -> None:
         """Break the watches of a key that is there and changes, or comes to be."""
-        names = self._names.get((index, key))
+        names = self._names.get(key)
         if names is None:
             return
-        for name in list(names):
+        for name in [name for its_index, name in names if its_index == index]:
             watch = self._watches[name]
             watch.is_broken = True
             self._drop_keys(name, watch)
@@ -158,15 +160,16 @@ class WatchTable:
 
     def emptied(self, db: Database) -> None:
         """Break the watches of all keys that a database has."""
-        for index, key in list(self._names):
-            if index == db.index and db.get(key) is not None:
-                self.changed(index, key)
+        for key in list(self._names):
+            if db.get(key) is not None:
+                self.changed(db.index, key)
 
     def swapped(self, left: Database, right: Database) -> None:
         """Break the watches of keys that one of two databases has, whose keys are about to be exchanged."""
-        for index, key in list(self._names):
-            if index in (left.index, right.index) and not (left.get(key) is None and right.get(key) is None):
-                self.changed(index, key)
+        for key in list(self._names):
+            if not (left.get(key) is None and right.get(key) is None):
+                self.changed(left.index, key)
+                self.changed(right.index, key)
 
     # -- as a part of the state ---------------------------------------------------------------------------------------
 
@@ -195,7 +198,7 @@ class WatchTable:
             match each:
                 case [int(index), bytes(key), bool(was_there)]:
                     watch.keys[index, key] = was_there
-                    self._names.setdefault((index, key), []).append(name)
+                    self._names.setdefault(key, []).append((index, name))
                     self.bytes_used += KEY_BYTES + len(key)
                 case _:
                     raise ValueError("no watched key")
@@ -203,6 +206,7 @@ class WatchTable:
     def take(self, other: WatchTable) -> None:
         """Hold what another table holds."""
         self._watches, self._names, self.bytes_used = other._watches, other._names, other.bytes_used
+        self.interest = other.interest
         self.on_use()
 
 

@@ -45,6 +45,7 @@ from kvservice.types.sets import combined, sets
 from kvservice.types.sorted_sets import combining, members, popping, sampling, selecting
 from kvservice.types.streams import entries, groups, information, pending, ranges, reading, reading_groups
 from kvservice.types.strings import bitfield, bits, counters, lcs, strings
+from kvservice.types.usual import with_usual_cases
 from kvservice.types.waiting import lists as waiting_lists
 from kvservice.types.waiting import sorted_sets as waiting_sorted_sets
 
@@ -88,7 +89,7 @@ FAMILIES: Final = (
     server_rows,
 )
 
-TABLE: Final = CommandTable(row for family in FAMILIES for row in family.ROWS)
+TABLE: Final = CommandTable(with_usual_cases(row) for family in FAMILIES for row in family.ROWS)
 for each in TABLE.rows:
     watch(each)
 TABLE.add_internal(once.rows(TABLE.find_any))

@@ -69,6 +69,8 @@ class Session:
         self.is_plain = True
         """Whether its commands need no look at the session: it is authenticated, in no transaction, no feed limits what
         it may ask, and its reads do not ask for less than those of others, and its user may do everything."""
+        self.is_plain_but_for_rights = True
+        """The same without the last: the compiled front looks at rights itself."""
         self.names_heard: dict[bytes, None] = {}
         """What it subscribes to, each name with the letter of its kind in front (keyspace/subscriptions)."""
         self.shards_heard = 0
@@ -143,8 +145,9 @@ class Session:
         """Find out what the session may do now, behind a change of its subscriptions or its protocol."""
         self.is_confined = self.protocol == 2 and bool(self.names_heard)
         is_limited = self.is_confined or self.is_monitor or self.tracking is not None
-        is_usual = self._is_authenticated and self._transaction is None and self.forbids is None
-        self.is_plain = is_usual and not (is_limited or self.is_stale)
+        is_usual = self._is_authenticated and self._transaction is None
+        self.is_plain_but_for_rights = is_usual and not (is_limited or self.is_stale)
+        self.is_plain = self.is_plain_but_for_rights and self.forbids is None
 
     def rights_changed(self) -> None:
         """Learn that others have changed what the session may do."""

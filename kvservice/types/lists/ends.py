@@ -9,7 +9,7 @@ Reference: the Redis command pages of the list group.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from kvservice.commands.collections import closed, found, opened, read, tell
 from kvservice.commands.list_forms import after_shrinking, before_growth
@@ -22,7 +22,6 @@ from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import NO_KEYS, ONE_KEY, TWO_KEYS, Args
 from kvservice.structures import List
-from persistence.compiled import load
 
 NO_KEY_COUNT: Final = "numkeys should be greater than 0"
 NO_COUNT: Final = "count should be greater than 0"
@@ -136,11 +135,6 @@ def lpop(ctx: Context, args: Args) -> Reply:
 def rpop(ctx: Context, args: Args) -> Reply:
     """Take away the last text of a list, or as many as asked for; answer them, the last one first."""
     return _pop(ctx, args, "rpop", left=False)
-
-
-if not TYPE_CHECKING and (compiled := load("kvservice.types.lists.ends_compiled")):
-    compiled.take_twins(lpush, rpush, lpop, rpop)
-    lpush, rpush, lpop, rpop = compiled.lpush, compiled.rpush, compiled.lpop, compiled.rpop
 
 
 class ManyPop(NamedTuple):

@@ -11,7 +11,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
-from kvservice.keyspace.plain cimport spells_integer
+from kvservice.keyspace.database_compiled cimport spells_integer
 
 cdef extern from *:
     """

@@ -62,6 +62,11 @@ def some_command(chance: random.Random, prefix: bytes, plain_share: float) -> li
             [b"LPOP", key()],
             [b"LRANGE", key(), b"0", b"-1"],
             [b"EXISTS", key(), key()],
+            [b"MSET", key(), chance.choice(TEXTS), key(), b"1"],
+            [b"MSET", key(), b"1", key()],
+            [b"ZADD", key(), chance.choice([b"-0", b"0", b"-7", b"1.5", b"1e15", b"1e300", b"inf"]), key()],
+            [b"ZPOPMIN", key()],
+            [b"ZMSCORE", key(), key(), key()],
         ]
     )
 

@@ -73,6 +73,7 @@ class Bench:
             lambda _session, error: self.errors.append(error),
             lambda: None,
             lambda: self.wakes.append(True),
+            lambda _session: None,
         )
         self.front.limit(1000, 1000)
         self.db = Database(0, Clock())
@@ -207,3 +208,19 @@ def test_a_client_that_is_held_back_goes_on_when_its_group_is_unfolded(bench: Be
     client.protocol = 0
     bench.turn(front_module.NO)
     assert client.handed_over == encode_command([b"GET", b"b"])
+
+
+def test_pings_are_answered_without_a_leader_but_never_before_earlier_replies(bench: Bench) -> None:
+    bench.front.answers_pings = True
+    client = Client(bench)
+    client.socket.sendall(b"PING\r\n*1\r\n$4\r\nping\r\n")
+    bench.turn(front_module.NO, may_write=False)
+    assert client.socket.recv(100) == b"+PONG\r\n" * 2
+    assert bench.front.counts()[0] == [(3, 2)]
+    client.ask(b"SET", b"k", b"v")
+    writes, _, _, _ = bench.turn(front_module.AT_ONCE)
+    client.ask(b"PING")
+    bench.turn(front_module.AT_ONCE)
+    assert client.handed_over == b"*1\r\n$4\r\nPING\r\n"
+    bench.run(writes)
+    assert client.socket.recv(100) == b"+OK\r\n"

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvservice.keyspace.database import Clock, Database
+from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.encoding import encode_commands
 from kvservice.types.strings.strings import get_each
@@ -120,6 +121,32 @@ def test_random_deletes_leave_the_state_the_accounts_and_the_deadlines_of_the_tw
             assert ours.saver.kept == twin.saver.kept
     assert has_same_values(ours, twin)
     assert sorted(ours.expiry.due(10**12, 10**6)) == sorted(twin.expiry.due(10**12, 10**6))
+
+
+class Watch:
+    """Notes of which keys it is told."""
+
+    def __init__(self) -> None:
+        self.interest = Interest(({b"{t}watched": None},), (b"{t}under:",))
+        self.told: set[bytes] = set()
+
+    def save_before(self, slot: int) -> None:
+        pass
+
+    def changed(self, _index: int, key: bytes) -> None:
+        self.told.add(key)
+
+
+def test_who_watches_some_keys_is_told_of_these_and_costs_the_others_no_call() -> None:
+    db = Database(0, Clock())
+    db.set(b"{t}first", b"v")
+    db.saver = db.watches = watch = Watch()
+    keys = [b"{t}watched", b"{t}watched too", b"{t}under:1", b"{t}under", b"{t}other"]
+    plain.set_all(db, [[b"SET", key, b"v"] for key in keys])
+    assert watch.told == {b"{t}watched", b"{t}under:1"}
+    watch.told.clear()
+    assert plain.delete_all(db, keys) == len(keys)
+    assert watch.told == {b"{t}watched", b"{t}under:1"}
 
 
 def test_random_gets_answer_as_the_twin_and_give_up_where_it_does() -> None:

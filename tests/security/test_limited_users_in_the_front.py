@@ -1,0 +1,90 @@
+"""The compiled front serves limited users by prefixes of keys. It lets nothing pass that their rules forbid."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+
+import pytest
+
+from kvservice.gateway.gate import is_built
+from kvservice.node_commands.acl_access import denial
+from kvservice.node_commands.acl_rules import User
+from kvservice.node_commands.registry import TABLE
+from kvservice.protocol.encoding import encode_command
+from tests.harness.local_server import LocalServer
+
+RULES = [
+    "~app:* +@all -@dangerous",
+    "%R~app:* %W~other:* +@all",
+    "~app:* ~other:1 +get +hset +mset -ping",
+    "~a?p:* ~app\\:* ~*:1 +@all",
+    "~* +@read",
+    "~app:* +@write (~other:* +@read)",
+    "resetkeys +@all",
+]
+KEYS = [b"app:1", b"app:2", b"app:", b"app", b"", b"other:1", b"other:2", b"xapp:1", b"app\\:1"]
+
+
+@pytest.fixture
+async def node(tmp_path):
+    running = LocalServer(tmp_path)
+    yield running
+    assert await running.stopped() == 0
+
+
+async def is_refused(reader: asyncio.StreamReader) -> bool:
+    """Read one reply."""
+    line = await reader.readline()
+    if line[:1] == b"$" and int(line[1:]) >= 0:
+        await reader.readexactly(int(line[1:]) + 2)
+    for _ in range(int(line[1:]) if line[:1] == b"*" else 0):
+        await is_refused(reader)
+    return line.startswith(b"-NOPERM")
+
+
+async def logged_in(node: LocalServer, rules: str):
+    reader, writer = await node.connect()
+    writer.write(encode_command(f"ACL SETUSER limited on nopass {rules}".encode().split()))
+    writer.write(encode_command([b"AUTH", b"limited", b"any"]))
+    assert await reader.readexactly(10) == b"+OK\r\n+OK\r\n"
+    return reader, writer
+
+
+def some_command(chance: random.Random, rows) -> list[bytes]:
+    """Return a command that the front knows. Every argument looks like a key, and mostly like one that is allowed."""
+    row = chance.choice(rows[:4] if chance.random() < 0.4 else rows)
+    count = min(row.arity_max, row.arity_min + chance.choice([0, 0, 1, 2, 4]))
+    return [row.name.encode(), *[chance.choice(KEYS[:2] if chance.random() < 0.7 else KEYS) for _ in range(count - 1)]]
+
+
+@pytest.mark.parametrize("rules", RULES)
+async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalServer, rules: str) -> None:
+    chance = random.Random(rules)
+    user = User.read(TABLE, rules.encode())
+    reader, writer = await logged_in(node, rules)
+    rows = node.server.service.runner.groups.rows
+    for _ in range(700):
+        commands = [some_command(chance, rows) for _ in range(chance.choice([1, 1, 4]))]
+        writer.write(b"".join(map(encode_command, commands)))
+        for command in commands:
+            is_denied = denial(user, TABLE, TABLE.row_for(command), command) is not None
+            assert await is_refused(reader) == is_denied, command
+    writer.close()
+
+
+@pytest.mark.skipif(not is_built(), reason="the compiled modules are not built or not wanted here")
+async def test_what_is_allowed_by_a_prefix_is_not_looked_at_in_python(node: LocalServer, monkeypatch) -> None:
+    reader, writer = await logged_in(node, RULES[0])
+    looked_at = []
+    monkeypatch.setattr(
+        "kvservice.node_commands.rights.denial", lambda *asked: looked_at.append(asked[3]) or denial(*asked)
+    )
+    lines = ["PING", "SET app:1 v", "GET app:1", "MSET app:1 v app:2 v", "MGET app:1 app:2", "HSET app:h f v", "GET k"]
+    refusals = []
+    for line in lines:
+        writer.write(encode_command(line.encode().split()))
+        refusals.append(await is_refused(reader))
+    assert refusals == [False] * 6 + [True]
+    assert looked_at == [[b"GET", b"k"]]
+    writer.close()
