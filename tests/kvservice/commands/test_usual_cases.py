@@ -19,7 +19,7 @@ usual = load("kvservice.types.usual_compiled")
 pytestmark = pytest.mark.skipif(usual is None, reason="the compiled modules are not built or not wanted here")
 
 TWINS = CommandTable(row for family in FAMILIES for row in family.ROWS)
-ODD = "0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".encode().split()
+ODD = b"0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".split()
 FORMS = {
     "string": [
         "SET text", "SET text EX time", "SET text px time", "SET text NX PX time", "SET text ex time nx",
