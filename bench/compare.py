@@ -1,8 +1,8 @@
 """Redan beside redis-server: everything that the targets speak of, in one run.
 
 Usage: python -m bench [--rounds N] [--seconds S] [--only SECTION …] [--quick]. A full run takes 10 to 15 minutes.
-Sections: throughput, limits (of memory), tls, commands, wakeups, feeds, transactions, flood, connections, million
-(memory, stall, start-up), grpc.
+Sections: throughput, limits (of memory; listeners), tls, commands, wakeups, feeds, transactions, flood, connections,
+million (memory, stall, start-up), grpc.
 
 Guarantees: the two servers alternate in every round, and who goes first alternates too; figures are medians of the
 rounds. The result goes to bench/results/compare.json (--quick: bench/results/quick/), sections that were not run stay
@@ -50,7 +50,7 @@ SECTIONS: Final = (
 )
 TITLES: Final = {
     "throughput": "50 clients, 100,000 random keys, values of 64 bytes",
-    "limits": "50 clients, with a limit of memory",
+    "limits": "50 clients, with a limit of memory or with listeners",
     "tls": "50 clients, TLS on both sides",
     "commands": "Other commands, 50 clients, values of 3 bytes",
     "wakeups": "A client that waits for a list, durable",

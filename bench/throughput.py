@@ -34,6 +34,8 @@ MEMORY_LIMITS: Final = {
     "maxmemory 512mb allkeys-lru": ("--maxmemory", "512mb", "--maxmemory-policy", "allkeys-lru"),
 }
 """Far above what the load stores: what is measured is the price of having a limit, and of noting the use of keys."""
+LISTENERS: Final = "beside WATCH, tracking and a subscriber"
+"""Three more clients listen to keys and a channel that the load leaves alone."""
 REQUESTS_A_CONNECTION_MIN: Final = 5
 MODES: Final[dict[Durability, str]] = {"always": "durable", "os": "not waiting for the disk", "interval": "interval"}
 
@@ -47,14 +49,14 @@ class Case:
     command: Command
     pipeline: int
     clients: int
-    limit: str = ""
-    """One of MEMORY_LIMITS; "" for none."""
+    condition: str = ""
+    """Under which it runs, in the section about limits: one of MEMORY_LIMITS, LISTENERS, or "no limit"."""
 
     @property
     def name(self) -> str:
         """Return the case as a table shows it."""
         load = f"{self.clients:,} connections" if self.clients > 50 else f"pipeline {self.pipeline}"
-        return f"{self.command.upper()}, {MODES[self.durability]}, {load}{self.limit and f', {self.limit}'}"
+        return f"{self.command.upper()}, {MODES[self.durability]}, {load}{self.condition and f', {self.condition}'}"
 
 
 @dataclass
@@ -90,11 +92,11 @@ def measure_throughput(plan: Plan, figures: Figures, say: Callable[[str], None])
 
 
 def measure_limits(plan: Plan, figures: Figures, say: Callable[[str], None]) -> None:
-    """Measure loads of 50 clients on servers that have a limit of memory."""
+    """Measure loads of 50 clients on servers that have a limit of memory, and beside clients that listen."""
     commands: tuple[Command, Command] = ("set", "get")
-    for limit in MEMORY_LIMITS:
-        cases = [Case("limits", "always", command, 16, 50, limit) for command in commands]
-        for round_number in range(plan.rounds):
+    for round_number in range(plan.rounds):
+        for condition in ("no limit", *MEMORY_LIMITS, LISTENERS):
+            cases = [Case("limits", "always", command, 16, 50, condition) for command in commands]
             _round(plan, cases, round_number, figures, say)
 
 
@@ -109,16 +111,27 @@ def _round(plan: Plan, cases: list[Case], round_number: int, figures: Figures, s
         servers: dict[Side, Server] = {}
         for side in in_turn(round_number):
             servers[side] = server = stack.enter_context(
-                make_server(side, cases[0].durability, MEMORY_LIMITS.get(cases[0].limit, ()))
+                make_server(side, cases[0].durability, MEMORY_LIMITS.get(cases[0].condition, ()))
             )
             server.start()
             with server.client() as client:
                 client.fill(plan.keys)
+            if cases[0].condition == LISTENERS:
+                _listen(server, stack)
         for case in cases:
             for side in in_turn(round_number):
                 load = _run(plan, case, servers[side], servers["redis"])
                 _record(case, side, load, figures)
                 say(f"round {round_number + 1}: {side:5} {case.name}: {load.rate:,.0f}/s, p99 {load.p99_ms:.2f} ms")
+
+
+def _listen(server: Server, stack: ExitStack) -> None:
+    """Connect three clients that stay until the round ends."""
+    for lines in ((b"WATCH watched",), (b"HELLO 3", b"CLIENT TRACKING ON", b"GET cached"), (b"SUBSCRIBE channel",)):
+        client = stack.enter_context(server.client())
+        for line in lines:
+            if isinstance(reply := client.call(*line.split()), Exception):
+                raise reply
 
 
 def _run(plan: Plan, case: Case, server: Server, redis: Server) -> Load:
@@ -139,7 +152,7 @@ def _run(plan: Plan, case: Case, server: Server, redis: Server) -> Load:
 
 
 def _record(case: Case, side: Side, load: Load, figures: Figures) -> None:
-    target = None if case.limit else RATE_TARGETS.get((case.durability, case.command, case.pipeline))
+    target = None if case.condition else RATE_TARGETS.get((case.durability, case.command, case.pipeline))
     if case.clients > 50:
         target = CONNECTIONS_TARGET
     p99_target = P99_TARGET if target is not None and case.pipeline > 1 and case.durability == "always" else None
