@@ -22,7 +22,7 @@ from kvservice.node_commands.acl_access import denial
 from kvservice.node_commands.acl_rules import CATEGORIES, User, digest_of, joined
 from kvservice.node_commands.ports import ServerCall, ServerHandler
 from kvservice.node_commands.rights import DEFAULT
-from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
 from kvservice.protocol.table import Args, Command, leaf
 
 LOOK_SECONDS: Final = 0.005
@@ -165,7 +165,7 @@ def getuser(call: ServerCall, args: Args) -> Reply:
         {b"commands": each.commands_text, b"keys": each.keys_text, b"channels": each.channels_text}
         for each in user.selectors
     ]
-    flags: Reply = SetReply([Status(flag) for flag in user.flags])
+    flags: Reply = SetReply(user.flags)
     return {b"flags": flags, b"passwords": [*user.passwords], **selectors[0], b"selectors": [*selectors[1:]]}
 
 
@@ -218,7 +218,7 @@ def dryrun(call: ServerCall, args: Args) -> Reply:
     if user is None:
         raise RequestError(f"User '{_shown(name)}' not found")
     row = call.node.table.named(command[0])
-    if row is None:
+    if row is None or (row.subcommands and len(command) > 1 and command[1].upper() not in row.subcommands):
         raise RequestError(f"Command '{_shown(command[0])}' not found")
     row = leaf(row, command)
     found = denial(user, call.node.table, row, command)

@@ -199,3 +199,11 @@ def test_every_command_needs_the_access_to_its_keys_that_it_needs_in_redis(ours:
         ]
     assert {each[0][0].upper(): each for each in answers if each[1] != each[2]} == {}
     assert {each[1] for each in answers} == {"yes", "key"}
+
+
+def test_a_user_and_a_dry_run_are_answered_in_the_bytes_of_redis_7_2(ours: Connection) -> None:
+    _, user, unknown = ours.send(
+        [line.split() for line in (b"ACL SETUSER shown on nopass", b"ACL GETUSER shown", b"ACL DRYRUN shown config no")]
+    )
+    assert user.startswith(b"*12\r\n$5\r\nflags\r\n*3\r\n$2\r\non\r\n$6\r\nnopass\r\n$16\r\nsanitize-payload\r\n")
+    assert unknown == b"-ERR Command 'config' not found\r\n"
