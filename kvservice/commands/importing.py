@@ -15,12 +15,12 @@ Leaves to the caller: sending the pieces of a key in order, each once.
 from __future__ import annotations
 
 from heapq import nsmallest
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from kvservice.commands.collections import closed, dropped, opened
 from kvservice.commands.dump import BAD_FORMAT
-from kvservice.commands.rdb_collections import CLASSES, HASHTABLE, LARGE, collection_of
-from kvservice.commands.rdb_file import Key, head_at, keys_in, string_bytes
+from kvservice.commands.rdb_collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
+from kvservice.commands.rdb_file import head_at, keys_in, string_bytes
 from kvservice.commands.rdb_streams import TYPES as STREAMS
 from kvservice.commands.rdb_streams import extend_stream
 from kvservice.commands.rdb_strings import BadPayload
@@ -56,7 +56,7 @@ EXISTS: Final = "the key exists already (--replace overwrites it)"
 DAMAGED: Final = "its value is damaged or empty"
 GONE: Final = "the key was evicted or changed while it was imported"
 
-_plain: Final = load("kvservice.keyspace.plain")
+_compiled: Final[Any] = load("kvservice.commands.rdb_compiled")
 
 
 def held(deadline_ms: int) -> int:
@@ -102,7 +102,24 @@ class _Import:
             return True
         return False
 
-    def store(self, key: bytes, value: Value, deadline_ms: int | None) -> None:
+    def add_string(self, deadline_ms: int | None, key: bytes, text: bytes) -> None:
+        if self.is_live(deadline_ms) and self.admits(key):
+            self._store(key, compact(text), deadline_ms)
+
+    def add_other(self, deadline_ms: int | None, key: bytes, body: bytes) -> None:
+        """Take a collection, or a string that is beyond the limits."""
+        if not (self.is_live(deadline_ms) and self.admits(key)):
+            return
+        if body[0] == STRING:
+            size = string_bytes(body, 1)
+            self.refuse(key, f"the string has {size} bytes, allowed are {self.value_bytes_max} (value-bytes-max)")
+            return
+        try:
+            self._store(key, collection_of(body, self._ctx.thresholds), deadline_ms)
+        except BadPayload:
+            self.refuse(key, DAMAGED)
+
+    def _store(self, key: bytes, value: Value, deadline_ms: int | None) -> None:
         self._ctx.db.set(key, value)
         self.complete(key, deadline_ms)
 
@@ -120,34 +137,26 @@ def import_keys(ctx: Context, args: Args) -> Reply:
         strings, others = keys_in(args[4], KEYS_MAX, run.key_bytes_max, run.value_bytes_max)
     except BadPayload:
         raise RequestError(BAD_FORMAT) from None
-    _store_strings(ctx, run, [key for key in strings if key[0] is None or run.is_live(key[0])])
-    limits = ctx.thresholds
-    for deadline_ms, key, body in others:
-        if not (run.is_live(deadline_ms) and run.admits(key)):
-            continue
-        if body[0] == STRING:
-            size = string_bytes(body, 1)
-            run.refuse(key, f"the string has {size} bytes, allowed are {run.value_bytes_max} (value-bytes-max)")
-            continue
-        try:
-            run.store(key, collection_of(body, limits), deadline_ms)
-        except BadPayload:
-            run.refuse(key, DAMAGED)
+    storing = _storing(ctx, run)
+    for keys, add in ((strings, run.add_string), (others, run.add_other)):
+        if storing is not None:
+            storing.store(keys, keys is strings, add)
+        else:
+            for key in keys:
+                add(*key)
     return run.reply
 
 
-def _store_strings(ctx: Context, run: _Import, strings: list[Key]) -> None:
-    """Store live strings; hot. The loop of SET takes them together, unless somebody listens to events."""
-    if not run.flags & REPLACE and (_plain is None or _plain.has_any(ctx.db, strings)):
-        strings = [key for key in strings if run.admits(key[1])]
-    if ctx.on_event is not None:
-        for deadline_ms, key, text in strings:
-            run.store(key, compact(text), deadline_ms)
-        return
-    (Database.set_all if _plain is None else _plain.set_all)(ctx.db, cast("list[Args]", strings))
-    for deadline_ms, key, _text in strings:
-        if deadline_ms is not None:
-            run.complete(key, deadline_ms)
+def _storing(ctx: Context, run: _Import) -> Any | None:
+    """Return the compiled loop over keys; None if it is not there, or if somebody has to be told of each key."""
+    db, limits = ctx.db, ctx.thresholds
+    listeners = (ctx.on_event, db.watches, db.waits, db.news, db.order)
+    if _compiled is None or type(db) is not Database or any(listener is not None for listener in listeners):
+        return None
+    return _compiled.Storing(
+        db, limits, node_limits(limits.list_max_listpack_size), run.key_bytes_max, run.flags & REPLACE,
+        HOLD_MS if run.flags & HOLD else 0, HELD_SPAN_MS,
+    )  # fmt: skip
 
 
 def import_piece(ctx: Context, args: Args) -> Reply:

@@ -43,6 +43,7 @@ from kvservice.commands.rdb_values import (
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.keyspace.values import compact
 from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
+from persistence.compiled import load
 
 SMALL, LARGE = 0, 1
 """Forms of a list, hash or sorted set."""
@@ -59,6 +60,8 @@ LIST_PIECE: Final = 4000
 """The same for a list: as many small elements as a node has."""
 
 CLASSES: Final[dict[bytes, type[Collection]]] = {b"list": List, b"set": Set, b"hash": Hash, b"zset": SortedSet}
+
+_compiled: Final[Any] = load("kvservice.commands.rdb_compiled")
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------
@@ -141,6 +144,17 @@ def node_limits(node_size: int) -> tuple[int, int]:
 
 def collection_of(body: bytes, limits: Thresholds) -> Collection:
     """Return the collection that a body holds. Raise BadPayload."""
+    if _compiled is not None:
+        try:
+            value: Collection | None = _compiled.collection_of(body, limits, node_limits(limits.list_max_listpack_size))
+        except ValueError:
+            raise BadPayload from None
+        if value is not None:
+            return value
+    return _collection_in_python(body, limits)
+
+
+def _collection_in_python(body: bytes, limits: Thresholds) -> Collection:
     if body[:1] and body[0] in STREAMS:
         return stream_of(body)
     reader = reader_of(body)

@@ -1,13 +1,41 @@
 """The compiled twins of the loops in kvservice/commands/rdb_strings.py, rdb_file.py and listpack.py.
 
+Those of rdb_collections.py and importing.py are in files of their own that are compiled with this one.
+
 Whoever reads gets ValueError where their twins raise BadPayload.
 """
 
+cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.float cimport PyFloat_FromString
+from cpython.list cimport PyList_GET_ITEM
+from cpython.object cimport PyObject
+from libc.math cimport signbit
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
+from kvservice.keyspace.plain cimport slot_at
 
+from zlib import crc32
+
+from kvservice import structures
 from kvservice.commands.lzf import compress, expanded
+from kvservice.keyspace import database, expiry
+
+cdef object Hash = structures.Hash, List = structures.List, Set = structures.Set, SortedSet = structures.SortedSet
+cdef object EMPTY_SLOT = database.EMPTY_SLOT, NO_VALUES = database.NO_VALUES, NO_DEADLINES = database.NO_DEADLINES
+cdef object PIECES = expiry.PIECES
+
+cdef enum:  # types of values, and of the nodes of a list, as in rdb_values.py
+    SET = 2
+    HASH = 4
+    SORTED_SET = 5
+    SET_INTSET = 11
+    HASH_LISTPACK = 16
+    SORTED_SET_LISTPACK = 17
+    QUICKLIST = 18
+    SET_LISTPACK = 20
+    PLAIN_NODE = 1
+    PACKED_NODE = 2
 
 cdef enum:
     COMPRESSED_BYTES_MIN = 21
@@ -122,6 +150,8 @@ def encoded_scored(list pairs) -> bytes:
     return encoded[: to - start]
 
 
+@cython.final
+@cython.freelist(4)
 cdef class _Reader:
     """A place in a payload."""
 
@@ -129,12 +159,7 @@ cdef class _Reader:
     cdef Py_ssize_t at, end
     cdef Py_ssize_t saved  # by compression, in the strings that were skipped
 
-    def __cinit__(self, bytes body, Py_ssize_t at):
-        self.start = <const uint8_t*>PyBytes_AS_STRING(body)
-        self.at = at
-        self.end = PyBytes_GET_SIZE(body)
-
-    cdef const uint8_t* take(self, uint64_t size) except NULL:
+    cdef inline const uint8_t* take(self, uint64_t size) except NULL:
         """Return where the next bytes are, and pass over them."""
         if size > <uint64_t>(self.end - self.at):
             raise ValueError("it ends too early")
@@ -185,17 +210,40 @@ cdef class _Reader:
             return expanded(PyBytes_FromStringAndSize(<const char*>source, <Py_ssize_t>packed_size), size)
         raise ValueError("no string")
 
+    cdef list listpack(self):
+        """Return the elements of a string that is a listpack."""
+        cdef uint64_t size
+        cdef const uint8_t* source
+        if self.at < self.end and self.start[self.at] >= 0xC0:
+            return texts_of_listpack(self.string())
+        size = self.length()
+        source = self.take(size)
+        return _texts_of_listpack(_reader_at(source, <Py_ssize_t>size))
+
+
+cdef inline _Reader _reader_at(const uint8_t* start, Py_ssize_t size):
+    cdef _Reader reader = _Reader.__new__(_Reader)
+    reader.start, reader.end = start, size
+    return reader
+
+
+cdef inline _Reader _reader_of(bytes body, Py_ssize_t at):
+    """Return a reader of bytes that the caller keeps alive."""
+    cdef _Reader reader = _reader_at(<const uint8_t*>PyBytes_AS_STRING(body), PyBytes_GET_SIZE(body))
+    reader.at = at
+    return reader
+
 
 def strings_at(bytes body, Py_ssize_t position, Py_ssize_t count) -> tuple[list[bytes], int]:
     """Return so many strings from a position on, and where they end."""
-    cdef _Reader reader = _Reader(body, position)
+    cdef _Reader reader = _reader_of(body, position)
     cdef list texts = [reader.string() for _ in range(count)]
     return texts, reader.at
 
 
 def scored_at(bytes body, Py_ssize_t position, Py_ssize_t count) -> tuple[list[tuple[bytes, float]], int]:
     """Return so many strings, each with the score behind it, from a position on, and where they end."""
-    cdef _Reader reader = _Reader(body, position)
+    cdef _Reader reader = _reader_of(body, position)
     cdef list pairs = []
     cdef double score
     cdef bytes text
@@ -274,7 +322,7 @@ cdef int _skip_key(_Reader reader, _Key* key) except -1:
 
 def skip_keys(bytes content, Py_ssize_t at, Py_ssize_t bytes_max, Py_ssize_t count_max) -> tuple[int, int, int]:
     """Return how many whole keys stand at a position within the limits, their expanded size, and where they end."""
-    cdef _Reader reader = _Reader(content, at)
+    cdef _Reader reader = _reader_of(content, at)
     cdef _Key key
     cdef Py_ssize_t count = 0, size = 0, start = at
     reader.end = min(reader.end, at + bytes_max)
@@ -294,7 +342,7 @@ def read_keys(
     uint64_t value_bytes_max,
 ) -> int:
     """Add keys to the two lists as rdb_file.keys_in does; return where the first one left out begins."""
-    cdef _Reader reader = _Reader(records, at)
+    cdef _Reader reader = _reader_of(records, at)
     cdef _Key key
     cdef Py_ssize_t end
     cdef bytes name, body
@@ -389,9 +437,11 @@ cdef uint8_t* _write_entry(uint8_t* to, bytes text) noexcept:
     return to + size + behind
 
 
-def listpack_from(list texts, Py_ssize_t first, Py_ssize_t bytes_max, Py_ssize_t count_max) -> tuple[bytes, int]:
-    """Return a listpack of as many elements as Redis puts in a node of a list, and where the next one begins."""
-    cdef Py_ssize_t size = HEADER_BYTES + 1, end = first, at
+cdef Py_ssize_t _node_end(
+    list texts, Py_ssize_t first, Py_ssize_t bytes_max, Py_ssize_t count_max, Py_ssize_t* node_bytes
+) except -1:
+    """Return where the next node of a list begins, and note how many bytes this one has."""
+    cdef Py_ssize_t size = HEADER_BYTES + 1, end = first
     cdef bytes text
     while end < len(texts):
         text = texts[end]
@@ -399,6 +449,15 @@ def listpack_from(list texts, Py_ssize_t first, Py_ssize_t bytes_max, Py_ssize_t
             break
         size += _width_of_entry(text)
         end += 1
+    node_bytes[0] = size
+    return end
+
+
+def listpack_from(list texts, Py_ssize_t first, Py_ssize_t bytes_max, Py_ssize_t count_max) -> tuple[bytes, int]:
+    """Return a listpack of as many elements as Redis puts in a node of a list, and where the next one begins."""
+    cdef Py_ssize_t size = 0, at
+    cdef Py_ssize_t end = _node_end(texts, first, bytes_max, count_max, &size)
+    cdef bytes text
     cdef bytes packed = PyBytes_FromStringAndSize(NULL, size)
     cdef uint8_t* to = <uint8_t*>PyBytes_AS_STRING(packed)
     cdef uint32_t size_32 = <uint32_t>size
@@ -413,9 +472,12 @@ def listpack_from(list texts, Py_ssize_t first, Py_ssize_t bytes_max, Py_ssize_t
     return packed, end
 
 
-def texts_of_listpack(bytes packed) -> list[bytes]:
+cpdef list texts_of_listpack(bytes packed):
     """Return the elements of a listpack."""
-    cdef _Reader reader = _Reader(packed, 0)
+    return _texts_of_listpack(_reader_of(packed, 0))
+
+
+cdef list _texts_of_listpack(_Reader reader):
     cdef const uint8_t* head = reader.take(HEADER_BYTES + 1)
     cdef uint32_t size = head[0] | head[1] << 8 | head[2] << 16 | <uint32_t>head[3] << 24
     cdef Py_ssize_t count = head[4] | head[5] << 8, start
@@ -466,3 +528,7 @@ cdef bytes _element(_Reader reader):
         raise ValueError("no element")
     source = reader.take(size)
     return PyBytes_FromStringAndSize(<const char*>source, <Py_ssize_t>size)
+
+
+include "rdb_collections.pxi"
+include "rdb_storing.pxi"

@@ -23,7 +23,7 @@ SLOT_SIZES, FUNCTIONS, MODULE_STATE, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF4, 0
 DEADLINE_MS, DEADLINE_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
 
 Key = tuple[int | None, bytes, bytes]
-"""Deadline in ms, name and value. Name and value stand where SET has them, so the loops of SET take these too."""
+"""Deadline in ms, name and value."""
 Skip = Callable[[bytes, int], int]
 """Takes bytes and the position where something begins; returns where it ends."""
 

@@ -19,10 +19,12 @@ from kvservice.commands.rdb_strings import BadPayload, byte_at, encoded_length, 
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
 
-BATCH_BYTES: Final = 128 * 1024
-"""Counted without compression: so many compressed bytes can hold five million elements of a list."""
-BATCH_KEYS: Final = 2000
-"""A node stores so many strings in 3 ms, and so many small hashes in 30 ms."""
+BATCH_BYTES: Final = 256 * 1024
+"""Counted without compression: so many compressed bytes can hold ten million elements of a list."""
+BATCH_KEYS: Final = 4000
+"""A node stores so many strings in some 3 ms, and so many small hashes in some 6 ms."""
+PIECE_BYTES: Final = 128 * 1024
+"""A piece is smaller than a batch, because a large collection has more elements in as many bytes."""
 
 HEADER_BYTES: Final = 9
 HEADER: Final = re.compile(rb"(REDIS|VALKEY)(\d+)")
@@ -192,7 +194,7 @@ class RdbReader:
         for _ in range(self._length()):
             element = self._take(rdb.ELEMENTS[kind])
             element_bytes = rdb.expanded_bytes(kind, element)
-            if elements and size + element_bytes > BATCH_BYTES:
+            if elements and size + element_bytes > PIECE_BYTES:
                 yield Piece(self._database, key, _record(head, elements), is_first, is_last=False)
                 elements, size, is_first = [], 0, False
             elements.append(element)

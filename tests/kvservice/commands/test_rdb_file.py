@@ -65,7 +65,7 @@ def saved(oracle: Oracle) -> bytes:
 
 
 def test_every_key_of_redis_is_found_with_its_payload(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvservice.migration.rdb_reader.BATCH_BYTES", 1 << 30)
+    monkeypatch.setattr("kvservice.migration.rdb_reader.PIECE_BYTES", 1 << 30)
     chance = random.Random(1)
     with Oracle() as oracle:
         oracle.send([[b"FUNCTION", b"LOAD", SOURCE], *(line.encode().split() for line in STREAM)])

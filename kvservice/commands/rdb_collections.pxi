@@ -1,0 +1,205 @@
+# Lists, sets, hashes and sorted sets from their bodies, as rdb_collections.collection_of reads them. Part of
+# rdb_compiled.pyx. Streams, the formats before Redis 7.0 and rare scores are left to the twin.
+
+cdef enum:
+    PIECE = 500  # members that exist as Python objects at one time
+    SMALL = 0
+    LARGE = 1
+    INTSET = 0
+    LISTPACK = 1
+    HASHTABLE = 2
+    INTSET_HEADER_BYTES = 8
+
+
+cdef struct _Limits:
+    int64_t hash_entries, hash_bytes, zset_entries, zset_bytes, intset_entries, set_entries, set_bytes
+    Py_ssize_t node_bytes, node_entries
+
+
+cdef _Limits _limits_of(object thresholds, tuple node_limits) except *:
+    return _Limits(
+        thresholds.hash_max_listpack_entries, thresholds.hash_max_listpack_value,
+        thresholds.zset_max_listpack_entries, thresholds.zset_max_listpack_value,
+        thresholds.set_max_intset_entries, thresholds.set_max_listpack_entries, thresholds.set_max_listpack_value,
+        node_limits[0], node_limits[1],
+    )
+
+
+def collection_of(bytes body, thresholds, tuple node_limits):
+    """Return the collection that a body holds, or None if the twin has to read it."""
+    cdef _Limits limits = _limits_of(thresholds, node_limits)
+    return _collection(body, &limits)
+
+
+cdef object _collection(bytes body, const _Limits* limits):
+    cdef _Reader reader = _reader_of(body, 0)
+    cdef uint8_t kind = reader.take(1)[0]
+    if kind == HASH_LISTPACK:
+        return _packed_hash(reader.listpack(), limits)
+    if kind == SORTED_SET_LISTPACK:
+        return _packed_sorted_set(reader.listpack(), limits)
+    if kind == SET_LISTPACK:
+        return _packed_set(reader.listpack(), LISTPACK, limits.set_entries)
+    if kind == SET_INTSET:
+        return _packed_set(_texts_of_intset(reader.string()), INTSET, limits.intset_entries)
+    if kind == QUICKLIST:
+        return _quicklist(reader, limits)
+    if kind == SET:
+        return _set(reader, limits)
+    if kind == HASH:
+        return _hash(reader, limits)
+    if kind == SORTED_SET:
+        return _sorted_set(reader, limits)
+    return None
+
+
+cdef object _finished(object value, Py_ssize_t count, int form):
+    if not count or len(value) != count:
+        raise ValueError("nothing, or a member twice")
+    if form:
+        value.form = form
+    return value
+
+
+cdef Py_ssize_t _count(_Reader reader) except -1:
+    cdef uint64_t count = reader.length()
+    if count > <uint64_t>(reader.end - reader.at):
+        raise ValueError("more elements than bytes")
+    return <Py_ssize_t>count
+
+
+cdef list _strings(_Reader reader, Py_ssize_t count, Py_ssize_t* longest):
+    cdef list texts = []
+    cdef bytes text
+    for _ in range(count):
+        text = reader.string()
+        longest[0] = max(longest[0], PyBytes_GET_SIZE(text))
+        texts.append(text)
+    return texts
+
+
+cdef object _packed_hash(list texts, const _Limits* limits):
+    cdef Py_ssize_t count = len(texts) // 2
+    if len(texts) % 2:
+        raise ValueError("a field without a value")
+    value = Hash()
+    value.put_all(texts, 0)
+    return _finished(value, count, LARGE if count > limits.hash_entries else SMALL)
+
+
+cdef object _hash(_Reader reader, const _Limits* limits):
+    cdef Py_ssize_t count = _count(reader), longest = 0, first
+    value = Hash()
+    for first in range(0, count, PIECE):
+        value.put_all(_strings(reader, 2 * min(<Py_ssize_t>PIECE, count - first), &longest), 0)
+    return _finished(value, count, LARGE if count > limits.hash_entries or longest > limits.hash_bytes else SMALL)
+
+
+cdef object _packed_set(list texts, int form, int64_t entries_max):
+    value = Set()
+    value.extend(texts)
+    return _finished(value, len(texts), HASHTABLE if len(texts) > entries_max else form)
+
+
+cdef list _texts_of_intset(bytes packed):
+    cdef const uint8_t* source = <const uint8_t*>PyBytes_AS_STRING(packed)
+    cdef uint32_t width = 0, count = 0
+    cdef int64_t number, before = 0
+    cdef list texts = []
+    if len(packed) >= INTSET_HEADER_BYTES:
+        memcpy(&width, source, 4)
+        memcpy(&count, source + 4, 4)
+    if width not in (2, 4, 8) or <uint64_t>len(packed) != INTSET_HEADER_BYTES + <uint64_t>width * count:
+        raise ValueError("no intset")
+    source += INTSET_HEADER_BYTES
+    for _ in range(count):
+        number = -1 if source[width - 1] & 0x80 else 0
+        memcpy(&number, source, width)
+        if texts and number <= before:
+            raise ValueError("numbers out of order")
+        texts.append(_shown(number))
+        before = number
+        source += width
+    return texts
+
+
+cdef object _set(_Reader reader, const _Limits* limits):
+    cdef Py_ssize_t count = _count(reader), longest = 0, first
+    cdef bint fits_intset = count <= limits.intset_entries, are_numbers = fits_intset
+    cdef int64_t number
+    cdef list texts
+    cdef bytes text
+    value = Set()
+    for first in range(0, count, PIECE):
+        texts = _strings(reader, min(<Py_ssize_t>PIECE, count - first), &longest)
+        value.extend(texts)
+        for text in texts:
+            are_numbers = are_numbers and _integer(<const uint8_t*>PyBytes_AS_STRING(text), len(text), &number)
+    if are_numbers:
+        return _finished(value, count, INTSET)
+    if fits_intset and count <= limits.set_entries and longest <= limits.set_bytes:
+        return _finished(value, count, LISTPACK)
+    return _finished(value, count, HASHTABLE)
+
+
+cdef object _score_of(bytes text):
+    """Return the score that a text spells; None for an infinity, -0, and a text with other letters."""
+    cdef char letter
+    cdef int64_t number = 0
+    cdef double score
+    if _integer(<const uint8_t*>PyBytes_AS_STRING(text), len(text), &number):
+        return <double>number
+    for letter in text:
+        if letter not in b"0123456789+-.eE":
+            return None
+    # Of texts with these letters, float takes the same as the twin's pattern.
+    score = PyFloat_FromString(text)
+    return None if score == 0 and signbit(score) else score
+
+
+cdef object _packed_sorted_set(list texts, const _Limits* limits):
+    cdef Py_ssize_t count = len(texts) // 2, at
+    cdef list scores = [_score_of(texts[2 * at + 1]) for at in range(count)]
+    if len(texts) % 2:
+        raise ValueError("a member without a score")
+    for score in scores:
+        if score is None:
+            return None
+    value = SortedSet()
+    value.put_all(texts, 0, scores)
+    return _finished(value, count, LARGE if count > limits.zset_entries else SMALL)
+
+
+cdef object _sorted_set(_Reader reader, const _Limits* limits):
+    cdef Py_ssize_t count = _count(reader), longest = 0
+    cdef double score
+    cdef bytes member
+    value = SortedSet()
+    put = value.put
+    for _ in range(count):
+        member = reader.string()
+        longest = max(longest, PyBytes_GET_SIZE(member))
+        memcpy(&score, reader.take(SCORE_BYTES), SCORE_BYTES)
+        if score != score:
+            raise ValueError("not a number")
+        if score == 0 and signbit(score) and count <= limits.zset_entries:
+            return None
+        put(member, score)
+    return _finished(value, count, LARGE if count > limits.zset_entries or longest > limits.zset_bytes else SMALL)
+
+
+cdef object _quicklist(_Reader reader, const _Limits* limits):
+    cdef Py_ssize_t nodes = _count(reader), count = 0, size = 0
+    cdef uint64_t kind
+    cdef list texts = []
+    value = List()
+    for _ in range(nodes):
+        kind = reader.length()
+        if kind not in (PLAIN_NODE, PACKED_NODE):
+            raise ValueError("no node")
+        texts = [reader.string()] if kind == PLAIN_NODE else reader.listpack()
+        value.extend(texts)
+        count += len(texts)
+    if nodes == 1 and _node_end(texts, 0, limits.node_bytes, limits.node_entries, &size) == count:
+        return _finished(value, count, SMALL if size <= limits.node_bytes else LARGE)
+    return _finished(value, count, LARGE)
