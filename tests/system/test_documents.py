@@ -12,7 +12,10 @@ import sys
 from pathlib import Path
 
 import pytest
+import redis
+from redis.exceptions import NoPermissionError
 
+from tests.harness.certificates import authority, certificate
 from tests.harness.process import ROOT, TIMEOUT_S, NodeProcess
 
 README = ROOT / "README.md"
@@ -21,6 +24,11 @@ CONVERSATION = re.compile(r"^\$ redis-cli (.+)\n(.+)$", re.MULTILINE)
 BUF_CURL = re.compile(r"^\$ buf (curl .+)$", re.MULTILINE)
 SHOWN_ADDRESS = "127.0.0.1:7400"
 WITHOUT_REDIS_CLI = re.compile(r"`\.venv/bin/redan (ctl [^`]+)`")
+
+
+def needs(*programs: str) -> pytest.MarkDecorator:
+    missing = [program for program in programs if shutil.which(program) is None]
+    return pytest.mark.skipif(bool(missing), reason=f"not installed: {', '.join(missing)}")
 
 
 def output_of(*command: str) -> str:
@@ -71,7 +79,7 @@ def test_the_calls_that_the_page_of_grpc_shows_go_in_a_shell(tmp_path: Path) -> 
     assert scan["entries"] == [{"key": "Y2l0eQ==", "value": get["value"]}]
 
 
-@pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
+@needs("curl")
 def test_the_readme_takes_a_key_through_http_a_backup_and_an_rdb_file(tmp_path: Path) -> None:
     script = README.read_text(encoding="utf-8").partition("## Console, HTTP")[2].split("```")[1]
     with NodeProcess(tmp_path) as node:
@@ -85,3 +93,72 @@ def test_the_readme_takes_a_key_through_http_a_backup_and_an_rdb_file(tmp_path: 
     assert b"Riga" in (tmp_path / "dump.rdb").read_bytes()
     with NodeProcess(tmp_path, "--data-dir", str(tmp_path / "restored")) as restored, restored.client() as client:
         assert client.get("city") == b"Riga"
+
+
+def blocks_of_security() -> list[str]:
+    """Return the command that makes a user, the file of users, and the commands of TLS."""
+    blocks = (ROOT / "docs" / "security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]
+    assert len(blocks) == 3, "a new block of the page needs a test"
+    return [block.strip() for block in blocks]
+
+
+def typed(line: str, folder: Path, **variables: str) -> str:
+    """Return what a line prints in a shell."""
+    environment = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", **variables}
+    ended = subprocess.run(
+        ["bash", "-c", line], cwd=folder, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    return ended.stdout.strip()
+
+
+def assert_shop_keeps_to_its_keys(node: NodeProcess, folder: Path, password: str) -> None:
+    with redis.Redis(port=node.addresses["resp"][1], username="shop", password=password) as shop:
+        assert shop.set("shop:1", "sold")
+        for command in (("GET", "other"), ("FLUSHALL",)):
+            with pytest.raises(NoPermissionError):
+                shop.execute_command(*command)
+    (folder / "of-shop").write_text(password + "\n")
+    endpoint = "{}:{}".format(*node.addresses["grpc"])
+    assert "sold" in typed(
+        "redan ctl get shop:1 --user shop --password-file of-shop", folder, REDANCTL_ENDPOINT=endpoint
+    )
+
+
+@needs("redis-cli")
+def test_the_page_of_security_sets_a_password_and_makes_a_user(tmp_path: Path) -> None:
+    line = blocks_of_security()[0]
+    (tmp_path / "password").write_text("of-default\n")
+    with NodeProcess(tmp_path, "--requirepass-file", str(tmp_path / "password")) as node:
+        with node.client() as stranger, pytest.raises(redis.AuthenticationError):
+            stranger.ping()
+        line = line.replace("redis-cli", f"redis-cli -p {node.addresses['resp'][1]}")
+        assert typed(line, tmp_path, REDISCLI_AUTH="of-default") == "OK"
+        assert_shop_keeps_to_its_keys(node, tmp_path, "a-long-password")
+
+
+def test_the_file_of_users_on_the_page_of_security_lets_in_only_them(tmp_path: Path) -> None:
+    (tmp_path / "users.acl").write_text(blocks_of_security()[1])
+    with NodeProcess(tmp_path, "--aclfile", str(tmp_path / "users.acl")) as node:
+        with node.client() as stranger, pytest.raises(redis.AuthenticationError):
+            stranger.ping()
+        with redis.Redis(port=node.addresses["resp"][1], username="admin", password="a-long-password") as admin:
+            assert admin.flushall()
+        assert_shop_keeps_to_its_keys(node, tmp_path, "another-long-password")
+
+
+@needs("redis-cli", "curl", "openssl")
+def test_the_page_of_security_turns_on_tls_for_every_kind_of_client(tmp_path: Path) -> None:
+    serve, *clients = blocks_of_security()[2].splitlines()
+    certificate(tmp_path, "node", authority(tmp_path, "ca"))
+    (tmp_path / "ca.pem").rename(tmp_path / "ca.crt")
+    planes = {port: f"{plane}_tls" for plane, port in re.findall(r"--(\w+)-tls-addr \S+:(\d+)", serve)}
+    ports = re.compile("|".join(planes))
+    program, command, *options = shlex.split(ports.sub("0", serve))
+    assert (program, command) == ("redan", "serve")
+    options = [str(tmp_path / word) if (tmp_path / word).is_file() else word for word in options]
+    with NodeProcess(tmp_path, *options) as node:
+        pong, status, readiness = (
+            typed(ports.sub(lambda port: str(node.addresses[planes[port[0]]][1]), line), tmp_path) for line in clients
+        )
+    assert (pong, "leader" in status, json.loads(readiness)["ready"]) == ("PONG", True, True)
