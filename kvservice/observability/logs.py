@@ -59,6 +59,10 @@ class Event(StrEnum):
         "A subscriber left more unread than `client-output-buffer-limit` allows, and was closed.",
     )
     SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
+    VALUE_LIMIT_NOT_CARRIED = (
+        "value_limit_not_carried",
+        "`value_bytes_max` is above 32 MiB, and a cluster of several voters refuses longer commands all the same.",
+    )
     CERTIFICATE_TAKEN = "certificate_taken", "The files of the certificate for clients were replaced, and are in use."
     USERS_LOADED = "users_loaded", "The users of `aclfile` are those of the cluster now."
     USERS_NOT_LOADED = "users_not_loaded", "A file of users cannot be read or used. The users stay as they were."

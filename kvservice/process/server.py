@@ -49,6 +49,7 @@ from kvservice.process.defects import watch_loop
 from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.planes import Planes
 from kvservice.process.user_files import UserFiles
+from kvservice.process.value_limit import ValueLimit
 from kvservice.protocol.table import Command
 from kvservice.security.client_tls import client_tls
 from kvservice.settings.config import Config
@@ -230,10 +231,13 @@ class Server:
     def _ready(self) -> None:
         self.service.refusal = self.group.refusal
         limit = MemoryLimit(self.service)
+        value_limit = ValueLimit(self.config, self.service)
+        value_limit.look()
         snapshots = self.group.snapshots
         self.housekeeping.each_tick += [
             snapshots.start_if_due,
             limit.tick,
+            value_limit.look,
             self._begin_reaping,
             self._announce,
             self.service.watching.tidy,
