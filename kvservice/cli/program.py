@@ -9,7 +9,6 @@ Leaves to the caller: kvservice.__main__ sends `redan serve` elsewhere, to spare
 import os
 import sys
 from collections.abc import Sequence
-from importlib.metadata import version as distribution_version
 from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Literal
@@ -27,9 +26,7 @@ from kvservice.cli.settings import (
     EXIT_FAILURE,
     EXIT_USAGE,
     config_print_command,
-    config_print_parser,
     serve_command,
-    serve_parser,
 )
 from kvservice.cli.txn import app as ctl_app
 from kvservice.settings.printable import printable
@@ -61,6 +58,8 @@ DataDirectory = Annotated[Path, typer.Argument(metavar="DIR", help="Data directo
 def run_command(arguments: Sequence[str]) -> int:
     """Run one command line without the program's name; return its exit code."""
     if COMPLETE_VARIABLE in os.environ:
+        from kvservice.cli.settings_parser import config_print_parser, serve_parser
+
         app.command("serve")(stand_in(serve_parser()))
         config_app.command("print")(stand_in(config_print_parser()))
     try:
@@ -165,6 +164,8 @@ def config_example(
 @app.command(epilog=examples("redan version"))
 def version() -> None:
     """Print the version."""
+    from importlib.metadata import version as distribution_version
+
     print(f"redan {distribution_version('redan')}")
 
 

@@ -1,86 +1,36 @@
 """The commands that take every setting as a flag: `redan serve` and `redan config print`.
 
-Guarantees: there is one flag for each setting, and its help is the setting's own documentation, so that
-    `redan serve --help` is the reference; usage and settings that are refused end with exit code 2 and one line each.
+Guarantees: usage and settings that are refused end with exit code 2 and one line each. The settings, and pydantic with
+    them, are imported only when one of the two commands runs: all others import this module for its exit codes.
 Leaves to the caller: all other commands (kvservice.cli.program). They import typer, which a server does not need:
     this module stands apart so that neither its start nor its memory pays for it.
 """
 
-import argparse
 import os
 import sys
-from collections.abc import Mapping, Sequence
-from pathlib import Path
-from typing import Final, NoReturn
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
 
 from kvservice.api.grpc_poller import keep_quiet, prefer_poller
 from kvservice.cli.complaint import complain
-from kvservice.settings.config import SECTIONS, SETTINGS
-from kvservice.settings.rows import Setting
-from kvservice.settings.sources import CONFIG_VARIABLE, NAMES, ConfigError, Loaded, load_config, unknown_name
-from kvservice.settings.written_text import bare
 
 EXIT_CLEAN: Final = 0
 EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_DATA_DIRECTORY: Final = 3
 
-COMMON_SETTINGS: Final = (
-    *("data_dir", "resp_addr", "grpc_addr", "admin_addr", "requirepass"),
-    *("maxmemory", "maxmemory_policy", "name", "peer_addr", "initial_cluster"),
-)
-"""The settings with which the help begins."""
-_SERVE: Final = """\
-Serve one node of a cluster until SIGTERM or SIGINT.
-
-Examples:
-  redan serve --data-dir ./data --maxmemory 1gb
-  redan serve --resp-addr 0.0.0.0:6379 --requirepass-file ./password
-  redan serve /etc/redis/redis.conf
-"""
-_CONFIG_PRINT: Final = """\
-Show the settings that `redan serve` would use with the same arguments.
-
-Examples:
-  redan config print --origin
-  redan config print /etc/redis/redis.conf
-"""
-
-_METAVARS: Final[Mapping[str, str]] = {
-    "size": "SIZE",
-    "whole": "N",
-    "switch": "yes|no",
-    "listening": "HOST:PORT,…",
-    "optional listening": "HOST:PORT,…",
-    "optional address": "HOST:PORT",
-    "host names": "NAME,…",
-    "label": "TEXT",
-    "addresses": "HOST:PORT,…",
-    "file": "FILE",
-    "permissions": "MODE",
-    "members": "NAME=HOST:PORT,…",
-    "name": "NAME",
-    "directory": "DIR",
-    "secret": "TEXT",
-}
-
-
-class _SettingsParser(argparse.ArgumentParser):
-    """A parser that reports misuse as the loader does, instead of printing its usage of forty lines."""
-
-    def error(self, message: str) -> NoReturn:
-        raise ConfigError([message])
-
 
 def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     """Run `redan serve`; return the exit code."""
+    from kvservice.cli.settings_parser import parse, serve_parser
     from kvservice.security.certificates import check_certificates  # with OpenSSL, which no other command needs
+    from kvservice.settings.sources import ConfigError
 
     try:
-        loaded, _ = _parse(serve_parser(), arguments, environ)
+        loaded, _ = parse(serve_parser(), arguments, environ)
         check_certificates(loaded)
     except ConfigError as error:
-        return report(error)
+        return _report(error.problems)
     prefer_poller(os.environ)
     keep_quiet(os.environ)
     from kvservice.observability.log_stream import free_standard_error
@@ -93,10 +43,13 @@ def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
 
 def config_print_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     """Run `redan config print`; return the exit code."""
+    from kvservice.cli.settings_parser import config_print_parser, parse
+    from kvservice.settings.sources import ConfigError
+
     try:
-        loaded, chosen = _parse(config_print_parser(), arguments, environ)
+        loaded, chosen = parse(config_print_parser(), arguments, environ)
     except ConfigError as error:
-        return report(error)
+        return _report(error.problems)
     from kvservice.settings.examples import print_json, print_toml
 
     write = print_json if chosen.output == "json" else print_toml
@@ -104,99 +57,8 @@ def config_print_command(arguments: Sequence[str], environ: Mapping[str, str]) -
     return EXIT_CLEAN
 
 
-def report(error: ConfigError) -> int:
+def _report(problems: Iterable[str]) -> int:
     """Print each problem on a line of its own; return the exit code for usage."""
-    for problem in error.problems:
+    for problem in problems:
         complain(problem)
     return EXIT_USAGE
-
-
-def serve_parser() -> argparse.ArgumentParser:
-    """Return the parser of `redan serve`."""
-    return _parser("redan serve", _SERVE)
-
-
-def config_print_parser() -> argparse.ArgumentParser:
-    """Return the parser of `redan config print`."""
-    parser = _parser("redan config print", _CONFIG_PRINT)
-    parser.add_argument("--origin", action="store_true", default=False, help="also say where each value came from")
-    parser.add_argument("-o", "--output", choices=("toml", "json"), default="toml", help="form (default: toml)")
-    return parser
-
-
-def _parser(program: str, description: str) -> argparse.ArgumentParser:
-    parser = _SettingsParser(
-        prog=program,
-        usage=f"{program} [FILE] [--SETTING VALUE]...",
-        description=description,
-        epilog="Precedence: flag, then REDAN_… variable, then file, then default.\nSizes take kb, mb, gb.",
-        formatter_class=argparse.RawDescriptionHelpFormatter,
-        allow_abbrev=False,
-        argument_default=argparse.SUPPRESS,
-        add_help=False,
-    )
-    common = parser.add_argument_group("The ten settings that most nodes need")
-    for field in COMMON_SETTINGS:
-        _add_flags(common, SETTINGS[field])
-    files = parser.add_argument_group("Files of settings, and help")
-    files.add_argument("file", nargs="?", default=None, metavar="FILE", help="a redis.conf, or a file named *.toml")
-    files.add_argument("--config", metavar="FILE", help=f"TOML file of settings (also: {CONFIG_VARIABLE})")
-    files.add_argument("-h", "--help", action="help", help="show this and exit")
-    for section, title in SECTIONS.items():
-        group = parser.add_argument_group(title)
-        for setting in SETTINGS.values():
-            if setting.section == section and setting.field not in COMMON_SETTINGS:
-                _add_flags(group, setting)
-    return parser
-
-
-def _add_flags(group: argparse._ArgumentGroup, setting: Setting) -> None:
-    names = (setting.flag, *(f"--{alias}" for alias in setting.aliases))
-    metavar = "|".join(setting.choices) if setting.choices and len(setting.choices) < 4 else _METAVARS.get(setting.kind)
-    default = "" if setting.secret else f" [default: {setting.format(setting.default) or 'empty'}]"
-    text = f"{setting.doc} Takes {setting.allowed}.{default}".replace("%", "%%")
-    group.add_argument(*names, dest=setting.field, metavar=metavar or "WORD", help=text)
-    if setting.secret:
-        file_flag = f"{setting.flag}-file"
-        group.add_argument(
-            file_flag, metavar="FILE", help=f"A file that holds it; unlike {setting.flag}, not seen by ps."
-        )
-
-
-def _parse(
-    parser: argparse.ArgumentParser, arguments: Sequence[str], environ: Mapping[str, str]
-) -> tuple[Loaded, argparse.Namespace]:
-    """Split the arguments and load the settings; raise ConfigError for either."""
-    chosen, rest = parser.parse_known_args(arguments)
-    flags = {name: value for name, value in vars(chosen).items() if name in NAMES}
-    problems: list[str] = []
-    known = [option for action in parser._actions for option in action.option_strings if option.startswith("--")]
-    for argument in rest:
-        if argument.startswith("-"):
-            flag = argument.partition("=")[0]
-            problems.append(unknown_name(flag, flag, known))
-        elif not problems:  # what follows an unknown flag is most likely its value
-            problems.append(f"unexpected argument '{argument}'")
-    if problems:
-        raise ConfigError(problems)
-    if chosen.file is None:
-        return load_config(flags, environ, Path(bare(chosen.config)) if "config" in chosen else None), chosen
-    if "config" in chosen:
-        raise ConfigError([f"unexpected argument '{chosen.file}': --config names the file of settings already"])
-    return _load_file(Path(bare(chosen.file)), flags, environ), chosen
-
-
-def _load_file(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> Loaded:
-    """Load the settings with the file that was given without a flag."""
-    if not path.suffix and not os.path.exists(path):
-        raise ConfigError([f"unexpected argument '{path}'"])
-    if environ.get(CONFIG_VARIABLE):
-        complain(f"{path} is read instead of the file that {CONFIG_VARIABLE} names")
-    if path.suffix.lower() == ".toml":
-        return load_config(flags, environ, path)
-    from kvservice.cli.redis_conf import load_redis_conf
-
-    loaded, notes = load_redis_conf(path, flags, environ)
-    for note in notes:
-        complain(note)
-    return loaded

@@ -20,8 +20,8 @@ _COMMENT_COLUMNS: Final = 100
 
 _ENVIRONMENT_HEAD: Final = f"""\
 # Settings of a Redan node as environment variables, with their defaults.
-# For `docker compose`, an EnvironmentFile of systemd, or a shell: set -a; . ./.env; set +a
-# Precedence: flag of `redan serve`, then variable, then TOML file ({CONFIG_VARIABLE} names it), then default.
+# Use: redan serve .env. `docker compose` and an EnvironmentFile of systemd take the file too.
+# Precedence: flag of `redan serve`, then variable, then file (an argument, or {CONFIG_VARIABLE}), then default.
 # Written by `redan config example --format env`.
 """
 _TOML_HEAD: Final = """\

@@ -1,14 +1,14 @@
-"""Where the values of settings come from: flags, environment, a TOML file, defaults; the first that has one wins.
+"""Where the values of settings come from: flags, environment, a file, defaults; the first that has one wins.
 
 Guarantees: a name that is no setting is refused, never passed over, with the nearest name that is one; a value that is
     refused is named with its source and what is allowed; all problems are told at once. A secret is never shown.
-    Blanks and line ends around a value are no part of it, wherever it comes from.
+    Blanks and line ends around a value are no part of it, wherever it comes from. Nor are quotes around it,
+    unless it is a secret. Paths are read by settings/written_paths.
 Leaves to the caller: splitting a command line into flags (kvservice.cli.settings) and printing `ConfigError.problems`.
-Order: flag, then REDAN_… variable, then TOML file (`--config` or REDAN_CONFIG), then default.
+Order: flag, then REDAN_… variable, then TOML file or file of variables (`--config` or REDAN_CONFIG), then default.
 """
 
 import re
-import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -16,8 +16,13 @@ from typing import Any, Final, NamedTuple
 from pydantic import ValidationError
 
 from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.env_file import is_env_file, read_variables
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
-from kvservice.settings.written_text import BYTE_ORDER_MARK, bare, read_lines, read_written
+from kvservice.settings.toml_file import read_table
+from kvservice.settings.written_paths import path_of
+from kvservice.settings.written_text import BYTE_ORDER_MARK, bare, read_written, unquoted
+from kvservice.settings.written_text import CONFIG_FILE_BYTES_MAX as CONFIG_FILE_BYTES_MAX
+from kvservice.settings.written_text import SECRET_FILE_BYTES_MAX as SECRET_FILE_BYTES_MAX
 
 CONFIG_VARIABLE: Final = "REDAN_CONFIG"
 # Read elsewhere, and by tests alone: kvservice.process.server kills itself at the named point.
@@ -30,13 +35,11 @@ EXPLAINED_KINDS: Final = frozenset(
     {"listening", "optional listening", "optional address", "addresses", "host names", "members"}
     | {"name", "label", "directory", "file", "permissions"}
 )
-# A file that holds a password needs no more.
-SECRET_FILE_BYTES_MAX: Final = 4096
-# Far above a file with every setting and its comments (ours has about 10 KiB, that of Redis 100).
-CONFIG_FILE_BYTES_MAX: Final = 1024 * 1024
 
 # How Python hands over bytes of flags and variables that it could not decode.
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")
+# A shell takes a file whose lines end with CR alone for one line, so the first variable gets all the others.
+_SWALLOWED_LINE = re.compile(r"\r(#|(export )?[A-Z][A-Z0-9_]*=)")
 # Kubernetes puts variables of this form into each pod for a Service named "redan…"; they are not meant for us.
 _SERVICE_LINK = re.compile(
     r"REDAN_([A-Z0-9_]+_)?(SERVICE_HOST|SERVICE_PORT(_[A-Z0-9_]+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)"
@@ -68,6 +71,8 @@ class Loaded(NamedTuple):
     origins: Mapping[str, str]
     places: Mapping[str, str]
     """Without those that have their default."""
+    notes: tuple[str, ...]
+    """Values that are used although they look like a mistake."""
 
 
 def _names() -> Mapping[str, tuple[Setting, bool]]:
@@ -90,9 +95,17 @@ def load_config(flags: Mapping[str, str], environ: Mapping[str, str], config_fil
     `flags` maps names with '_' for '-' and without the leading dashes to text.
     """
     problems: list[str] = []
-    if config_file is None and (named := bare(_unmarked(environ).get(CONFIG_VARIABLE, ""))):
-        config_file = Path(named)
+    if config_file is None and unquoted(bare(named := _unmarked(environ).get(CONFIG_VARIABLE, ""))):
+        config_file = file_of_settings(CONFIG_VARIABLE, named)
     return load_sources(flags, environ, _from_file(config_file, problems), problems)
+
+
+def file_of_settings(where: str, written: str) -> Path:
+    """Return the path of the file that a flag or a variable names. Raise ConfigError."""
+    try:
+        return Path(path_of(written)[0])
+    except ValueError as error:
+        raise ConfigError([f"{where}: {written!r} is refused: {error}"]) from None
 
 
 def load_sources(
@@ -100,18 +113,29 @@ def load_sources(
 ) -> Loaded:
     """Build the config with the values of a file in any format; `problems` has those of the file, and is added to."""
     chosen: dict[str, Given] = {}
-    for source in (_from_flags(flags), _from_environment(_unmarked(environ)), from_file):
+    notes: list[str] = []
+    for source in (_from_flags(flags), _from_environment(_unmarked(environ), problems), from_file):
         for field, given in _resolve(source, problems).items():
             chosen.setdefault(field, given)
-    values = {field: given.value for field, given in chosen.items()}
+    values: dict[str, object] = {}
+    for field, given in chosen.items():
+        try:
+            values[field], note = _meaning(SETTINGS[field], given)
+        except ValueError as error:
+            problems.append(f"{given.where}: {error}")
+        else:
+            notes += [f"{given.where}: {note}"] if note else []
+    is_complete = len(values) == len(chosen)
     try:
         config = Config.model_validate(values)
     except ValidationError as refused:
-        problems.extend(_explain(detail, chosen) for detail in refused.errors(include_url=False))
+        # A value that is missing because it was refused would not fit together with the others either.
+        details = [detail for detail in refused.errors(include_url=False) if detail["loc"] or is_complete]
+        problems.extend(_explain(detail, chosen) for detail in details)
     if problems:
         raise ConfigError(problems)
     origins = {field: chosen[field].origin if field in chosen else "default" for field in SETTINGS}
-    return Loaded(config, origins, {field: given.where for field, given in chosen.items()})
+    return Loaded(config, origins, {field: given.where for field, given in chosen.items()}, tuple(notes))
 
 
 def unknown_name(where: str, name: str, known: Iterable[str]) -> str:
@@ -141,7 +165,7 @@ def _from_flags(flags: Mapping[str, str]) -> Iterator[Given]:
         yield Given(name, value, flag_of(name), f"flag {flag_of(name)}", flag_of)
 
 
-def _from_environment(environ: Mapping[str, str]) -> Iterator[Given]:
+def _from_environment(environ: Mapping[str, str], problems: list[str]) -> Iterator[Given]:
     for variable, value in environ.items():
         if not variable.startswith(ENVIRONMENT_PREFIX) or variable in NO_SETTINGS:
             continue
@@ -150,6 +174,12 @@ def _from_environment(environ: Mapping[str, str]) -> Iterator[Given]:
             name = name.lower()
         elif _SERVICE_LINK.fullmatch(variable):
             continue
+        if _SWALLOWED_LINE.search(value):
+            problems.append(
+                f"{variable}: it holds further lines of a file whose lines end with CR alone, which a shell cannot "
+                "read; `redan serve .env` can"
+            )
+            continue
         yield Given(name, value, variable, f"environment {variable}", _variable_of)
 
 
@@ -157,16 +187,29 @@ def _from_file(path: Path | None, problems: list[str]) -> Iterator[Given]:
     if path is None:
         return
     try:
-        table = tomllib.loads("\n".join(read_lines(path, CONFIG_FILE_BYTES_MAX)).rstrip())
+        yield from _from_env_file(path, problems) if is_env_file(path) else _from_toml_file(path)
     except OSError as error:
         problems.append(f"{path}: cannot be read: {error.strerror}")
-        return
-    except ValueError as error:  # not UTF-8, not TOML, too long
+    except ValueError as error:  # not UTF-8, not of this format, too long
         hint = f"; a redis.conf is given as `redan serve {path}`" if path.suffix == ".conf" else ""
-        problems.append(f"{path}: not a TOML file of settings: {error}{hint}")
-        return
-    for name, value in table.items():
+        kind = "file of variables" if is_env_file(path) else "TOML file of settings"
+        problems.append(f"{path}: not a {kind}: {error}{hint}")
+
+
+def _from_toml_file(path: Path) -> Iterator[Given]:
+    for name, value in read_table(path).items():
         yield Given(name.replace("-", "_"), value, f"{path}: {name}", f"file {path}", str)
+
+
+def _from_env_file(path: Path, problems: list[str]) -> Iterator[Given]:
+    variables = read_variables(path)
+    for name in variables:
+        if name in NO_SETTINGS:
+            problems.append(f"{path}: {name}: it is read before this file; set it in the environment")
+        elif not name.startswith(ENVIRONMENT_PREFIX):
+            problems.append(f"{path}: {name}: no such setting; did you mean {name.upper()}?")
+    for given in _from_environment(variables, problems):
+        yield given._replace(where=f"{path}: {given.where}", origin=f"file {path}")
 
 
 def _resolve(source: Iterable[Given], problems: list[str]) -> dict[str, Given]:
@@ -181,8 +224,6 @@ def _resolve(source: Iterable[Given], problems: list[str]) -> dict[str, Given]:
         if setting.field in found:
             problems.append(f"{given.where}: {setting.field} is set already by {found[setting.field].where}")
             continue
-        if isinstance(given.value, str):
-            given = given._replace(value=bare(given.value))
         if is_file:
             secret = _read_secret(given, problems)
             if secret is None:
@@ -192,17 +233,34 @@ def _resolve(source: Iterable[Given], problems: list[str]) -> dict[str, Given]:
     return found
 
 
+def _meaning(setting: Setting, given: Given) -> tuple[object, str]:
+    """Return a value without what stands around it, and a note if it looks like a mistake. Raise ValueError."""
+    if not isinstance(given.value, str):
+        return given.value, ""
+    if setting.kind in ("directory", "file"):
+        try:
+            return path_of(given.value)
+        except ValueError as error:
+            raise ValueError(f"{given.value!r} is refused: {error}") from None
+    text = bare(given.value)
+    if not setting.secret:
+        return unquoted(text), ""
+    return text, "" if unquoted(text) == text else "the quotes around the value are a part of the secret"
+
+
 def _read_secret(given: Given, problems: list[str]) -> str | None:
     """Read a secret from the file that was named."""
+    path = str(given.value)
     try:
-        secret = read_written(str(given.value), SECRET_FILE_BYTES_MAX)
+        path = path_of(path)[0]
+        secret = read_written(path, SECRET_FILE_BYTES_MAX)
         if not secret:
             raise ValueError("it is empty")
         return secret
     except OSError as error:
-        problems.append(f"{given.where}: {given.value} cannot be read: {error.strerror}")
+        problems.append(f"{given.where}: {path} cannot be read: {error.strerror}")
     except ValueError as error:
-        problems.append(f"{given.where}: {given.value} does not hold a secret: {error}")
+        problems.append(f"{given.where}: {path} does not hold a secret: {error}")
     return None
 
 
@@ -213,7 +271,7 @@ def _explain(detail: Mapping[str, Any], chosen: Mapping[str, Given]) -> str:
         return f"settings do not fit together: {reason}"
     setting = SETTINGS[str(detail["loc"][0])]
     given = chosen[setting.field]
-    shown = "the value" if setting.secret else repr(given.value)
+    shown = "the value" if setting.secret else repr(bare(given.value) if isinstance(given.value, str) else given.value)
     if setting.secret and not isinstance(given.value, str):
         return f"{given.where}: {shown} is refused: not a text; put it in quotes"
     if isinstance(given.value, str) and _NOT_UTF8.search(given.value):

@@ -12,6 +12,11 @@ from os import PathLike
 from typing import Final
 
 BYTE_ORDER_MARK: Final = "\ufeff"
+# A file that holds a password needs no more.
+SECRET_FILE_BYTES_MAX: Final = 4096
+# Far above a file with every setting and its comments (ours has about 10 KiB, that of Redis 100).
+CONFIG_FILE_BYTES_MAX: Final = 1024 * 1024
+_QUOTES: Final = ('""', "''", "\u201c\u201d", "\u2018\u2019", "\u201e\u201c")
 _MARKS: Final = (
     (codecs.BOM_UTF32_LE, "UTF-32"),  # before the mark of UTF-16, with which it begins
     (codecs.BOM_UTF32_BE, "UTF-32"),
@@ -42,6 +47,11 @@ def _read(path: str | PathLike[str], bytes_max: int) -> str:
 def bare(text: str) -> str:
     """Return text without what stands around it unseen."""
     return text.removeprefix(BYTE_ORDER_MARK).strip()
+
+
+def unquoted(text: str) -> str:
+    """Return text without the pair of quotes that `docker run --env-file` or `set` of Windows leaves around it."""
+    return text[1:-1] if len(text) > 1 and text[0] + text[-1] in _QUOTES else text
 
 
 def _decoded(raw: bytes) -> str:

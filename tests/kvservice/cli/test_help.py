@@ -14,7 +14,7 @@ import pytest
 from typer.main import get_command
 
 from kvservice.cli.program import app, run_command
-from kvservice.cli.settings import COMMON_SETTINGS, config_print_parser, serve_parser
+from kvservice.cli.settings_parser import COMMON_SETTINGS, config_print_parser, serve_parser
 from kvservice.settings.config import SETTINGS
 from tests.helm.charts import program
 

@@ -1,10 +1,12 @@
 """Settings as people type them work, or are refused with the cause."""
 
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from kvservice.settings.sources import ConfigError, load_config
+from kvservice.cli.settings import config_print_command
+from kvservice.settings.sources import ConfigError, Loaded, load_config
 
 
 @pytest.mark.parametrize(
@@ -30,3 +32,140 @@ def test_a_variable_in_another_encoding_is_refused_for_that() -> None:
     password = "sécret".encode("cp1252").decode(errors="surrogateescape")
     with pytest.raises(ConfigError, match="the value is refused: it is not UTF-8"):
         load_config({}, {"REDAN_REQUIREPASS": password})
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The home directory of a user who works in an empty folder."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "home").mkdir()
+    return tmp_path / "home"
+
+
+def from_file(name: str, text: str) -> Loaded:
+    Path(name).write_bytes(text.encode())
+    return load_config({}, {}, Path(name))
+
+
+@pytest.mark.parametrize("written", ["~/data", '"~/data"', "'~/data'\r", "\u201c~/data\u201d"])
+def test_a_tilde_and_quotes_in_a_path_mean_what_they_mean_in_a_shell(home: Path, written: str) -> None:
+    (home / "data").write_text("secret")
+    (home / "data.toml").write_text("databases = 3")
+    variables = dict.fromkeys(("REDAN_DATA_DIR", "REDAN_ACLFILE", "REDAN_REQUIREPASS_FILE"), written)
+    loaded = load_config({}, variables | {"REDAN_CONFIG": written.replace("data", "data.toml")})
+    config = loaded.config
+    assert (config.data_dir, config.aclfile) == (home / "data", home / "data")
+    assert (config.requirepass, config.databases, loaded.notes) == ("secret", 3, ())
+
+
+@pytest.mark.parametrize("written", ["~/data", '"data"', "data\r", "C:\temp\new", "$HOME/data"])
+def test_a_data_directory_under_a_literal_name_is_found_and_named(home: Path, written: str) -> None:
+    Path(written).mkdir(parents=True)
+    loaded = load_config({}, {"REDAN_DATA_DIR": written})
+    assert loaded.config.data_dir == Path(written)
+    [note] = loaded.notes
+    assert note.startswith(f"REDAN_DATA_DIR: {written!r} exists")
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        (r'data_dir = "C:\temp\new"', "control character; between double quotes, TOML makes"),
+        (r'data_dir = "\temp"', "control character; between double quotes, TOML makes"),
+        (r'data_dir = "C:\data"', r"between double quotes \ begins an escape"),
+        (r'data_dir = "C:\Users\ann"', r"between double quotes \ begins an escape"),
+        (r"data_dir = 'C:\temp\new'", "a path of Windows"),
+        ('tls_cert = "$HOME/node.crt"\ntls_key = "node.key"', "variables are not replaced"),
+        ('data_dir = "~nobody-of-this-name/data"', "home directory is not known"),
+        ("data_dir = '\"data'", "a quote that is not closed"),
+        ('data_dir\u00a0= "data"', "no-break space (U+00A0)"),
+        ('data_dir =\u00a0"data"', "no-break space (U+00A0)"),
+        ('\u200bdata_dir = "data"', "zero width space (U+200B)"),
+        ("requirepass = \u201csecret\u201d", "typographic quote"),
+        ('requirepass = "secret\u201d', "typographic quote"),
+        ("requirepass = 'secret\u2019\ndatabases = 3", "typographic quote"),
+    ],
+)
+def test_a_mistake_that_an_editor_does_not_show_is_named(home: Path, line: str, cause: str) -> None:
+    with pytest.raises(ConfigError) as refusal:
+        from_file("redan.toml", line)
+    [problem] = refusal.value.problems
+    assert cause in problem
+    assert "secret" not in problem
+
+
+def test_quotes_are_taken_off_every_value_but_a_secret() -> None:
+    loaded = load_config({}, {"REDAN_MAXMEMORY": '"1kb"', "REDAN_ACLFILE": '""', "REDAN_REQUIREPASS": '"word"'})
+    assert (loaded.config.maxmemory, loaded.config.aclfile, loaded.config.requirepass) == (1024, None, '"word"')
+    assert loaded.notes == ("REDAN_REQUIREPASS: the quotes around the value are a part of the secret",)
+
+
+VARIABLES = """\
+REDAN_REQUIREPASS='pa$$ #word' # the first line
+# A comment
+export REDAN_DATA_DIR="~/my data"
+COMPOSE_PROJECT_NAME=$USER
+REDAN_MAXMEMORY = 1kb # little
+REDAN_CLUSTER_NAME=shop#1
+REDAN_CLUSTER_SECRET= # none
+"""
+
+
+@pytest.mark.parametrize("mark", ["", "\ufeff"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
+def test_a_file_of_variables_is_the_same_from_every_editor(home: Path, mark: str, line_end: str) -> None:
+    config = from_file(".env", mark + VARIABLES.replace("\n", line_end)).config
+    assert (config.requirepass, config.data_dir) == ("pa$$ #word", home / "my data")
+    assert (config.maxmemory, config.cluster_name, config.cluster_secret) == (1024, "shop#1", "")
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("REDAN_REQUIREPASS=secret$1", "line 1: the value of REDAN_REQUIREPASS has $"),
+        ('REDAN_REQUIREPASS="secret', "line 1: the value of REDAN_REQUIREPASS has $"),
+        ("\nREDAN_REQUIREPASS secret", "line 2 is not NAME=value"),
+        ("REDAN_REQUIREPAS=secret", "did you mean REDAN_REQUIREPASS?"),
+        ("redan_requirepass=secret", "did you mean REDAN_REQUIREPASS?"),
+        ("REDAN_COMPILED=no", "set it in the environment"),
+    ],
+)
+def test_a_line_of_variables_that_is_not_clear_is_refused(home: Path, line: str, cause: str) -> None:
+    with pytest.raises(ConfigError) as refusal:
+        from_file("redan.env", line)
+    assert cause in str(refusal.value)
+    assert "secret" not in str(refusal.value)
+
+
+def printed_after_sourcing(text: str) -> int:
+    """Run `redan config print` with the variables that bash makes of a file."""
+    Path(".env").write_bytes(text.encode())
+    shell = subprocess.run(["bash", "-c", "set -a; . ./.env; env -0"], env={}, capture_output=True, check=True)
+    variables = dict(each.split("=", 1) for each in shell.stdout.decode().split("\0") if each)
+    return config_print_command([], variables)
+
+
+@pytest.mark.parametrize(
+    ("text", "code", "said"),
+    [
+        ("\ufeffREDAN_REQUIREPASS=secret\nREDAN_NAME=a\n", 0, "not in effect: REDAN_REQUIREPASS. A shell cannot"),
+        ("# Ours\rREDAN_REQUIREPASS=secret\r", 0, "not in effect: REDAN_REQUIREPASS. A shell cannot"),
+        ("REDAN_REQUIREPASS=secret\rREDAN_NAME=a\r", 2, "REDAN_REQUIREPASS: it holds further lines"),
+    ],
+)
+def test_what_a_shell_loses_of_a_file_is_named(
+    home: Path, capsys: pytest.CaptureFixture[str], text: str, code: int, said: str
+) -> None:
+    assert printed_after_sourcing(text) == code
+    complaint = capsys.readouterr().err
+    assert said in complaint
+    assert "secret" not in complaint
+    assert config_print_command([".env"], {}) == 0
+    printed = capsys.readouterr()
+    assert ('requirepass = "[hidden]"' in printed.out, printed.err) == (True, "")
+
+
+def test_nothing_is_said_of_a_file_that_a_shell_has_read_whole(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert printed_after_sourcing("\ufeff# Ours\r\nREDAN_REQUIREPASS=secret\r\n") == 0
+    assert capsys.readouterr().err == ""

@@ -1,0 +1,171 @@
+"""The flags of `redan serve` and `redan config print`, and the file that they name.
+
+Guarantees: there is one flag for each setting, and its help is the setting's own documentation, so that
+    `redan serve --help` is the reference.
+Leaves to the caller: reporting a ConfigError, and the exit code (kvservice.cli.settings).
+"""
+
+import argparse
+import os
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final, NoReturn
+
+from kvservice.cli.complaint import complain
+from kvservice.settings.config import SECTIONS, SETTINGS
+from kvservice.settings.env_file import is_env_file, note_on_lost_variables
+from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
+from kvservice.settings.sources import (
+    CONFIG_VARIABLE,
+    NAMES,
+    ConfigError,
+    Loaded,
+    file_of_settings,
+    load_config,
+    unknown_name,
+)
+
+COMMON_SETTINGS: Final = (
+    *("data_dir", "resp_addr", "grpc_addr", "admin_addr", "requirepass"),
+    *("maxmemory", "maxmemory_policy", "name", "peer_addr", "initial_cluster"),
+)
+"""The settings with which the help begins."""
+_SERVE: Final = """\
+Serve one node of a cluster until SIGTERM or SIGINT.
+
+Examples:
+  redan serve --data-dir ./data --maxmemory 1gb
+  redan serve --resp-addr 0.0.0.0:6379 --requirepass-file ./password
+  redan serve .env
+  redan serve /etc/redis/redis.conf
+"""
+_CONFIG_PRINT: Final = """\
+Show the settings that `redan serve` would use with the same arguments.
+
+Examples:
+  redan config print --origin
+  redan config print /etc/redis/redis.conf
+"""
+
+_METAVARS: Final[Mapping[str, str]] = {
+    "size": "SIZE",
+    "whole": "N",
+    "switch": "yes|no",
+    "listening": "HOST:PORT,…",
+    "optional listening": "HOST:PORT,…",
+    "optional address": "HOST:PORT",
+    "host names": "NAME,…",
+    "label": "TEXT",
+    "addresses": "HOST:PORT,…",
+    "file": "FILE",
+    "permissions": "MODE",
+    "members": "NAME=HOST:PORT,…",
+    "name": "NAME",
+    "directory": "DIR",
+    "secret": "TEXT",
+}
+
+
+class _SettingsParser(argparse.ArgumentParser):
+    """A parser that reports misuse as the loader does, instead of printing its usage of forty lines."""
+
+    def error(self, message: str) -> NoReturn:
+        raise ConfigError([message])
+
+
+def serve_parser() -> argparse.ArgumentParser:
+    """Return the parser of `redan serve`."""
+    return _parser("redan serve", _SERVE)
+
+
+def config_print_parser() -> argparse.ArgumentParser:
+    """Return the parser of `redan config print`."""
+    parser = _parser("redan config print", _CONFIG_PRINT)
+    parser.add_argument("--origin", action="store_true", default=False, help="also say where each value came from")
+    parser.add_argument("-o", "--output", choices=("toml", "json"), default="toml", help="form (default: toml)")
+    return parser
+
+
+def _parser(program: str, description: str) -> argparse.ArgumentParser:
+    parser = _SettingsParser(
+        prog=program,
+        usage=f"{program} [FILE] [--SETTING VALUE]...",
+        description=description,
+        epilog="Precedence: flag, then REDAN_… variable, then file, then default.\nSizes take kb, mb, gb.",
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+        argument_default=argparse.SUPPRESS,
+        add_help=False,
+    )
+    common = parser.add_argument_group("The ten settings that most nodes need")
+    for field in COMMON_SETTINGS:
+        _add_flags(common, SETTINGS[field])
+    files = parser.add_argument_group("Files of settings, and help")
+    files.add_argument("file", nargs="?", default=None, metavar="FILE", help="a redis.conf, a *.toml, or a .env")
+    files.add_argument("--config", metavar="FILE", help=f"TOML file of settings, or a .env (also: {CONFIG_VARIABLE})")
+    files.add_argument("-h", "--help", action="help", help="show this and exit")
+    for section, title in SECTIONS.items():
+        group = parser.add_argument_group(title)
+        for setting in SETTINGS.values():
+            if setting.section == section and setting.field not in COMMON_SETTINGS:
+                _add_flags(group, setting)
+    return parser
+
+
+def _add_flags(group: argparse._ArgumentGroup, setting: Setting) -> None:
+    names = (setting.flag, *(f"--{alias}" for alias in setting.aliases))
+    metavar = "|".join(setting.choices) if setting.choices and len(setting.choices) < 4 else _METAVARS.get(setting.kind)
+    default = "" if setting.secret else f" [default: {setting.format(setting.default) or 'empty'}]"
+    text = f"{setting.doc} Takes {setting.allowed}.{default}".replace("%", "%%")
+    group.add_argument(*names, dest=setting.field, metavar=metavar or "WORD", help=text)
+    if setting.secret:
+        file_flag = f"{setting.flag}-file"
+        group.add_argument(
+            file_flag, metavar="FILE", help=f"A file that holds it; unlike {setting.flag}, not seen by ps."
+        )
+
+
+def parse(
+    parser: argparse.ArgumentParser, arguments: Sequence[str], environ: Mapping[str, str]
+) -> tuple[Loaded, argparse.Namespace]:
+    """Split the arguments, load the settings and print the notes on them. Raise ConfigError."""
+    chosen, rest = parser.parse_known_args(arguments)
+    flags = {name: value for name, value in vars(chosen).items() if name in NAMES}
+    problems: list[str] = []
+    known = [option for action in parser._actions for option in action.option_strings if option.startswith("--")]
+    for argument in rest:
+        if argument.startswith("-"):
+            flag = argument.partition("=")[0]
+            problems.append(unknown_name(flag, flag, known))
+        elif not problems:  # what follows an unknown flag is most likely its value
+            problems.append(f"unexpected argument '{argument}'")
+    if problems:
+        raise ConfigError(problems)
+    if chosen.file is None:
+        path = file_of_settings("--config", chosen.config) if "config" in chosen else None
+        loaded = load_config(flags, environ, path)
+    elif "config" in chosen:
+        raise ConfigError([f"unexpected argument '{chosen.file}': --config names the file of settings already"])
+    else:
+        loaded = _load_file(file_of_settings("FILE", chosen.file), flags, environ)
+    # A variable is not missed if its setting has a value from anywhere.
+    given = [ENVIRONMENT_PREFIX + name.upper() for name, (row, _) in NAMES.items() if row.field in loaded.places]
+    for note in filter(None, (*loaded.notes, note_on_lost_variables({*environ, *given}))):
+        complain(note)
+    return loaded, chosen
+
+
+def _load_file(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> Loaded:
+    """Load the settings with the file that was given without a flag."""
+    if not (path.suffix or is_env_file(path) or os.path.exists(path)):
+        raise ConfigError([f"unexpected argument '{path}'"])
+    if environ.get(CONFIG_VARIABLE):
+        complain(f"{path} is read instead of the file that {CONFIG_VARIABLE} names")
+    if path.suffix.lower() == ".toml" or is_env_file(path):
+        return load_config(flags, environ, path)
+    from kvservice.cli.redis_conf import load_redis_conf
+
+    loaded, notes = load_redis_conf(path, flags, environ)
+    for note in notes:
+        complain(note)
+    return loaded
