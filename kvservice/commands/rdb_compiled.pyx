@@ -13,17 +13,14 @@ from cpython.object cimport PyObject
 from libc.math cimport signbit
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
-from kvservice.keyspace.plain cimport slot_at
-
-from zlib import crc32
+from kvservice.keyspace.database_compiled cimport Found, set_deadline, slot_at, string_cost
 
 from kvservice import structures
 from kvservice.commands.lzf import compress, expanded
-from kvservice.keyspace import database, expiry
+from kvservice.keyspace import database
 
 cdef object Hash = structures.Hash, List = structures.List, Set = structures.Set, SortedSet = structures.SortedSet
 cdef object EMPTY_SLOT = database.EMPTY_SLOT, NO_VALUES = database.NO_VALUES, NO_DEADLINES = database.NO_DEADLINES
-cdef object PIECES = expiry.PIECES
 
 cdef enum:  # types of values, and of the nodes of a list, as in rdb_values.py
     SET = 2

@@ -20,37 +20,32 @@ cdef extern from *:
 cdef enum:
     GROUP = 32
 
-cdef int FAR_BITS = expiry.FAR_BITS
-cdef Py_ssize_t DEADLINE_BYTES = database.DEADLINE_BYTES
-
 
 cdef inline Py_ssize_t _cost_of(object value) except -1:
-    """Do what keyspace/values.cost_of does, for all but a bytearray."""
-    if type(value) is bytes:
-        return (PyBytes_GET_SIZE(value) + 48) & -16
-    return 32 if type(value) is int else value.cost
+    cdef Py_ssize_t cost = string_cost(<PyObject*>value)
+    return cost if cost >= 0 else value.cost
 
 
 cdef class Storing:
     """Stores the keys of one command in a Database that nobody watches, waits for or keeps in order."""
 
-    cdef object db, saver, index
+    cdef object db, saver
     cdef list values, expires
     cdef _Limits limits
     cdef bint replaces
     cdef int64_t now_ms, hold_ms, held_span_ms
-    cdef Py_ssize_t key_bytes_max, sparse_max, chunk_keys_max
-    cdef Py_ssize_t changes, keys_added, deadlines_added, bytes_added  # not yet in the accounts of the database
+    cdef Py_ssize_t key_bytes_max, sparse_max
+    cdef Py_ssize_t changes, keys_added, bytes_added  # not yet in the accounts of the database
 
     def __init__(
         self, db, thresholds, tuple node_limits, Py_ssize_t key_bytes_max, bint replaces, int64_t hold_ms,
         int64_t held_span_ms,
     ):
-        self.db, self.saver, self.index, self.now_ms = db, db.saver, db.expiry, db.clock.now_ms
+        self.db, self.saver, self.now_ms = db, db.saver, db.clock.now_ms
         self.limits = _limits_of(thresholds, node_limits)
         self.key_bytes_max, self.replaces = key_bytes_max, replaces
         self.hold_ms, self.held_span_ms = hold_ms, held_span_ms
-        self.sparse_max, self.chunk_keys_max = database.SPARSE_MAX, expiry.CHUNK_KEYS_MAX
+        self.sparse_max = database.SPARSE_MAX
 
     def store(self, list keys, bint are_texts, twin) -> None:
         """Store one of the lists of rdb_file.keys_in, in its order; call ``twin`` for each key that is left to it."""
@@ -84,9 +79,8 @@ cdef class Storing:
         if self.changes:
             self.db.changes += self.changes
             self.db.key_count += self.keys_added
-            self.db.expiry_count += self.deadlines_added
             self.db.bytes_used += self.bytes_added
-            self.changes = self.keys_added = self.deadlines_added = self.bytes_added = 0
+            self.changes = self.keys_added = self.bytes_added = 0
         return 0
 
     cdef bint _store(self, unsigned slot, object deadline, bytes name, bytes content, bint is_text) except -1:
@@ -96,8 +90,9 @@ cdef class Storing:
         cdef int64_t number = 0
         if size >= self.sparse_max or len(name) > self.key_bytes_max or self.values is NO_VALUES:
             return False
-        if deadline is not None and (self.expires is NO_DEADLINES or not (self.hold_ms or <int64_t>deadline > self.now_ms)):
-            return False
+        if deadline is not None:
+            if self.expires is NO_DEADLINES or (not self.hold_ms and <int64_t>deadline <= self.now_ms):
+                return False
         if is_text:
             value = content
             if _integer(<const uint8_t*>PyBytes_AS_STRING(content), len(content), &number):
@@ -125,32 +120,16 @@ cdef class Storing:
 
     cdef bint _replace(self, unsigned slot, bytes name, object old, object value) except -1:
         """Put a value in the place of a string without a deadline; return False for any other."""
-        if type(old) not in (bytes, int) or (self.expires[slot] is not None and name in <dict>self.expires[slot]):
+        if string_cost(<PyObject*>old) < 0 or name in (self.expires[slot] or ()):
             return False
         (<dict>self.values[slot])[name] = value
         self.changes += 1
         self.bytes_added += _cost_of(value) - _cost_of(old)
         return True
 
-    cdef int _add_deadline(self, unsigned slot, bytes name, object deadline) except -1:
-        cdef int64_t deadline_ms = deadline
-        cdef dict deadlines = self.expires[slot], bucket, pieces
+    cdef int _add_deadline(self, unsigned slot, bytes name, int64_t deadline_ms) except -1:
+        cdef Found absent = Found(slot, NULL, NULL)
         if self.hold_ms and deadline_ms < self.held_span_ms:
-            deadline = deadline_ms = self.hold_ms + max(<int64_t>0, deadline_ms)
-        if deadlines is None:
-            deadlines = self.expires[slot] = {}
-        deadlines[name] = deadline
+            deadline_ms = self.hold_ms + max(<int64_t>0, deadline_ms)
         self.changes += 1
-        self.deadlines_added += 1
-        self.bytes_added += DEADLINE_BYTES
-        rim = self.index.far if deadline_ms >> FAR_BITS > <int64_t>self.index.turned else self.index.near
-        number = <object>(deadline_ms >> <int>rim.bits)
-        bucket = (<dict?>rim.buckets).get(number)
-        if bucket is not None and len(bucket) >= self.chunk_keys_max:
-            pieces = (<dict?>rim.crowded).get(number)
-            bucket = None if pieces is None else pieces.get(crc32(name) % PIECES)
-        if bucket is None:
-            rim.add(name, deadline)
-        else:
-            bucket[name] = deadline
-        return 0
+        return set_deadline(self.db, &absent, name, deadline_ms)

@@ -22,7 +22,7 @@ from kvservice.migration.errors import MigrationError
 BATCH_BYTES: Final = 256 * 1024
 """Counted without compression: so many compressed bytes can hold ten million elements of a list."""
 BATCH_KEYS: Final = 4000
-"""A node stores so many strings in some 3 ms, and so many small hashes in some 6 ms."""
+"""A node stores so many strings in some 6 ms, and so many small hashes in some 10 ms."""
 PIECE_BYTES: Final = 128 * 1024
 """A piece is smaller than a batch, because a large collection has more elements in as many bytes."""
 

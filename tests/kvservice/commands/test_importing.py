@@ -23,7 +23,7 @@ from kvservice.commands.rdb_strings import (
     encoded_string,
     encoded_strings,
 )
-from kvservice.keyspace import database, expiry
+from kvservice.keyspace import database
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.structures import COLLECTIONS
@@ -176,7 +176,6 @@ def history(seed: int) -> list[object]:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(expiry, "CHUNK_KEYS_MAX", 3)
     monkeypatch.setattr(database, "SPARSE_MAX", 8)
     monkeypatch.setattr(database, "CROWDED_MIN", 12)
     found = history(seed)
