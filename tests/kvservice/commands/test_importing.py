@@ -199,6 +199,15 @@ def test_new_keys_are_stored_without_a_python_call_for_each(ours: InProcess) -> 
     assert (ours.say("DBSIZE"), ours.say("PTTL s99"), ours.say("HGET h99 field")) == (200, 1000, b"value")
 
 
+def test_a_key_whose_deadline_is_now_has_expired(ours: InProcess) -> None:
+    records = b"".join(
+        bytes((rdb_file.DEADLINE_MS,)) + due_ms.to_bytes(8, "little") + b"\0\1" + name + b"\1v"
+        for name, due_ms in ((b"a", START_MS + 1), (b"b", START_MS), (b"c", START_MS + 1))
+    )
+    assert import_keys(ours.context, [KEYS, b"0", b"20", b"200", records]) == [1, []]
+    assert ours.say("DBSIZE") == 2
+
+
 @pytest.mark.parametrize("listener", ["watches", "waits", "order"])
 def test_whoever_listens_is_told_of_every_key(ours: InProcess, listener: str) -> None:
     told: Counter[bytes] = Counter()
