@@ -5,6 +5,7 @@ Guarantees: `redan serve` starts without typer and rich, and collects no garbage
     Exit codes: 0 clean, 1 failure, 2 usage or settings, 3 data directory damaged or in use.
 """
 
+import gc
 import os
 import sys
 
@@ -33,7 +34,10 @@ def main() -> int:
         return serve_command(arguments[1:], os.environ)
     from kvservice.cli.program import run_command
 
-    return run_command(arguments)
+    code = run_command(arguments)
+    # The interpreter would look through all objects for garbage as it ends, which takes a tenth of a second.
+    gc.freeze()
+    return code
 
 
 if __name__ == "__main__":

@@ -11,8 +11,6 @@ from typing import Final
 
 import typer
 
-from kvservice.settings.config import SETTINGS
-
 COMPLETE_VARIABLE: Final = "_REDAN_COMPLETE"
 """The completion script sets it when it runs the program."""
 
@@ -31,6 +29,8 @@ def stand_in(parser: argparse.ArgumentParser) -> Callable[..., None]:
 
 
 def _parameter(action: argparse.Action) -> inspect.Parameter:
+    from kvservice.settings.config import SETTINGS  # Only a shell that asks pays for pydantic.
+
     choices = list(action.choices or ())
     if setting := SETTINGS.get(action.dest):
         choices = ["yes", "no"] if setting.kind == "switch" else list(setting.choices)

@@ -23,9 +23,8 @@ import typer
 from kvservice.api.grpc_poller import keep_quiet
 from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
-from kvservice.settings.sources import SECRET_FILE_BYTES_MAX
 from kvservice.settings.values import parse_reachable_address
-from kvservice.settings.written_text import bare, read_written
+from kvservice.settings.written_text import SECRET_FILE_BYTES_MAX, bare, read_written
 
 if TYPE_CHECKING:
     import grpc

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvservice.protocol.walker import split_inline
-from kvservice.settings.sources import CONFIG_FILE_BYTES_MAX, ConfigError
-from kvservice.settings.written_text import BYTE_ORDER_MARK, read_lines
+from kvservice.settings.sources import ConfigError
+from kvservice.settings.written_text import BYTE_ORDER_MARK, CONFIG_FILE_BYTES_MAX, read_lines
 
 FILES_MAX: Final = 256
 """Far above any conf.d, and below the depth of Python's stack when a file includes itself."""

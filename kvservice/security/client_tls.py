@@ -16,12 +16,14 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from time import monotonic
-from typing import Any, Final, Literal, cast, get_args
+from typing import TYPE_CHECKING, Any, Final, Literal, cast, get_args
 
 import grpc
 
-from kvservice.settings.config import Config
 from replication.peer_pems import PeerTls, read_pems
+
+if TYPE_CHECKING:
+    from kvservice.settings.config import Config
 
 Port = Literal["resp", "grpc", "admin"]
 

@@ -20,9 +20,7 @@ from kvservice.settings.env_file import is_env_file, read_variables
 from kvservice.settings.rows import ENVIRONMENT_PREFIX, Setting
 from kvservice.settings.toml_file import read_table
 from kvservice.settings.written_paths import path_of
-from kvservice.settings.written_text import BYTE_ORDER_MARK, bare, read_written, unquoted
-from kvservice.settings.written_text import CONFIG_FILE_BYTES_MAX as CONFIG_FILE_BYTES_MAX
-from kvservice.settings.written_text import SECRET_FILE_BYTES_MAX as SECRET_FILE_BYTES_MAX
+from kvservice.settings.written_text import BYTE_ORDER_MARK, SECRET_FILE_BYTES_MAX, bare, read_written, unquoted
 
 CONFIG_VARIABLE: Final = "REDAN_CONFIG"
 # Read elsewhere, and by tests alone: kvservice.process.server kills itself at the named point.

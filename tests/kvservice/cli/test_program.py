@@ -219,6 +219,12 @@ sys.exit(program.main())
     assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False, timeout=30).returncode == 0
 
 
+def test_a_client_command_starts_without_the_settings_of_a_server() -> None:
+    modules = "kvservice.cli.program, kvservice.cli.handshakes, kvservice.migration.importer"
+    code = f"import sys, {modules}; sys.exit('pydantic' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=False, timeout=30).returncode == 0
+
+
 def test_a_reader_that_goes_away_ends_log_quietly(tmp_path: Path) -> None:
     entries = [commands_entry(index, [b"SET", b"k", b"v" * 100]) for index in range(1, 2000)]
     write_log(tmp_path / "data", [entries])
