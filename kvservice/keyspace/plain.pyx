@@ -538,23 +538,3 @@ def get_all(db, list commands, long long now_ms):
     finally:
         plain.finish()
     return replies, hits
-
-
-def has_any(db, list commands) -> bool:
-    """Tell whether one of the keys that commands have at position 1 is stored, live or expired."""
-    cdef Plain plain = Plain.__new__(Plain)
-    cdef unsigned[GROUP] slots
-    cdef Py_ssize_t start, at, count
-    cdef bytes key
-    plain._values = db.values
-    for start in range(0, len(commands), GROUP):
-        count = min(<Py_ssize_t>GROUP, len(commands) - start)
-        for at in range(count):
-            key = commands[start + at][1]
-            slots[at] = slot_at(key, PyBytes_GET_SIZE(key))
-            redan_prefetch(<const char*>list_item(<PyObject*>plain._values, slots[at]) + 16)
-        plain._ask_for_tables(slots, count)
-        for at in range(count):
-            if PyDict_Contains(<object>list_item(<PyObject*>plain._values, slots[at]), commands[start + at][1]):
-                return True
-    return False
