@@ -123,7 +123,7 @@ KNOWN_DIFFERENCES = [
         ),
     ),
     Difference(
-        "7.2 checks the arguments of BITCOUNT and BITPOS before it looks for the key",
+        "we check the arguments of BITCOUNT and BITPOS before we look for the key, as Redis 8 does",
         lambda command, ours, theirs: (
             command[0].upper() in (b"BITCOUNT", b"BITPOS")
             and ours.startswith((b"-ERR syntax", b"-ERR value is not an integer"))
