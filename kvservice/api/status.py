@@ -18,6 +18,7 @@ import grpc
 from google.protobuf.duration_pb2 import Duration
 from google.rpc import error_details_pb2, status_pb2  # type: ignore[import-untyped]
 
+from kvservice.commands.scripts import FailedAfterWrites
 from kvservice.errors import NotAppliedError, RedanError, RequestError
 from redan.kv.v1 import kv_pb2
 
@@ -46,6 +47,9 @@ def code_of(error: RedanError) -> grpc.StatusCode:
 
 def outcome_of(error: RedanError) -> kv_pb2.Outcome:
     """Return what a caller may conclude from an error."""
+    # The reason stays when an error comes from another node, or is kept for a request id; its class does not.
+    if error.reason == FailedAfterWrites.reason:
+        return kv_pb2.OUTCOME_UNKNOWN
     if isinstance(error, RequestError):
         return kv_pb2.OUTCOME_REJECTED
     if isinstance(error, NotAppliedError):

@@ -13,13 +13,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from enum import Enum
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from msgspec import Struct
 
 from kvservice.commands.containers import container, refused_row, server_row
 from kvservice.commands.options import NOT_AN_INTEGER, integer
 from kvservice.commands.rows import keys_counted_at
 from kvservice.commands.shebang import script_flags
-from kvservice.errors import RequestError, ScriptMissing
+from kvservice.errors import RedanError, RequestError, ScriptMissing
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.scripts import Scripts, script_digest
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -29,6 +31,21 @@ KEEP: Final = b"REDAN.SCRIPT.KEEP"
 COMPILE_ERROR: Final = "Error compiling"
 LEVEL: Final = 2
 OF_ARGUMENTS: Final = "O(N) where N is the number of arguments"
+_FEW: Final = {b"%d" % count: count for count in range(64)}
+"""The usual numbers of keys: looking one up is quicker than reading it."""
+
+
+class FailedAfterWrites(RequestError):  # noqa: N818 - named as the rest of the tree
+    """A script has failed after it wrote. As in Redis, its writes stay."""
+
+    reason = "SCRIPT_FAILED_AFTER_WRITES"
+
+    @classmethod
+    def of(cls, error: RedanError) -> FailedAfterWrites:
+        """Return the error of such a script, with the same line."""
+        failed = cls(error.text)
+        failed.__dict__["resp_prefix"] = error.resp_prefix
+        return failed
 
 
 class Job(Enum):
@@ -39,7 +56,7 @@ class Job(Enum):
     LOAD = "load libraries of functions"
 
 
-class Work(NamedTuple):
+class Work(Struct):
     """What the process that runs Lua has to do for a command."""
 
     source: bytes = b""
@@ -52,10 +69,10 @@ class Work(NamedTuple):
     flags: frozenset[str] | None = None
     """What a script or function says of itself; None for a script without a first line that begins with `#!`."""
     job: Job = Job.RUN
-    settle: Callable[[Any], tuple[Reply, list[Args]]] = lambda reply: (reply, [])
+    settle: Callable[[Any], tuple[Reply, list[Args]]] | None = None
     """Makes the command's reply, and writes that are logged behind those of the script, of what the process answers.
 
-    For ``Job.LOAD`` that is a list of ``Library``, or the first error."""
+    For ``Job.LOAD`` that is a list of ``Library``, or the first error. None: the answer is the reply."""
 
     @property
     def allows_oom(self) -> bool:
@@ -70,7 +87,7 @@ class Work(NamedTuple):
 
 def parts_of(args: Args, refusal: str = NOT_AN_INTEGER) -> tuple[Sequence[bytes], Sequence[bytes]]:
     """Return the keys and arguments of EVAL or FCALL. Raise RequestError."""
-    count = integer(args[2], refusal)
+    count = _FEW.get(args[2]) or integer(args[2], refusal)
     if count < 0:
         raise RequestError("Number of keys can't be negative")
     if count > len(args) - 3:
@@ -87,8 +104,8 @@ def bounded(work: Work) -> Work:
     if work.flags is None:
         return work
     if "no-writes" in work.flags:
-        return work._replace(read_only=True)
-    if work.read_only:
+        work.read_only = True
+    elif work.read_only:
         raise RequestError("Can not execute a script with write flag using *_ro command.")
     return work
 
@@ -106,7 +123,8 @@ def _evaluate(read_only: bool) -> Handler:
                 return reply, []
             return reply, [[KEEP, b"passing", source]]
 
-        return work._replace(settle=settle)
+        work.settle = settle
+        return work
 
     return run  # type: ignore[return-value]  # rows with is_script return work
 
@@ -116,7 +134,8 @@ def _evaluate_known(read_only: bool) -> Handler:
         source = ctx.tables.of(Scripts).find(args[1])
         if source is None:
             raise ScriptMissing
-        return bounded(Work(source, b"", *parts_of(args), read_only, script_flags(source)))
+        keys, arguments = parts_of(args)
+        return bounded(Work(source, b"", keys, arguments, read_only, script_flags(source)))
 
     return run  # type: ignore[return-value]
 

@@ -24,7 +24,7 @@ class Interpreter(Protocol):
     ) -> None:
         """Run tasks in order; ``ended`` gets a reply for each, later.
 
-        ``keys``: the database of all tasks; None if they have several, or memory is short.
+        ``keys``: the database of all tasks; None if ``call`` is to get every command.
         """
 
     def check(self, source: bytes, ended: Callable[[Reply], None]) -> None:

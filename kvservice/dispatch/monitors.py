@@ -1,7 +1,7 @@
 """MONITOR: a line for each command that this node's clients send.
 
 While somebody watches, every command is looked at by itself (dispatch/service) and the compiled front stands aside.
-What runs inside a script is not shown: it runs on the leader, which may be another node.
+Scripts run on the leader, so the commands that they call are shown there, whichever node their client asked.
 
 Guarantees: no password is shown. A watching client gets its own reply before the line of its command.
 Leaves to the caller: telling each command once.
@@ -61,16 +61,24 @@ class Monitors:
         if not session.address or answer is QUEUED or isinstance(answer, ErrorReply):
             return
         queued = transaction.commands if transaction is not None and args[0].upper() == b"EXEC" else []
-        if not self._lines:
-            self._call_soon(self._send)
         # Redis shows a command when it has run: SELECT in the database that it chose.
         db = int(args[1]) if args[0].upper() == b"SELECT" and args[1].isdigit() else session.db
         where = f"[{db} {'unix:' if session.is_unix else ''}{session.address}]"
         for each in [*queued, args]:
             its_row = self._table.find(each[0])
             if its_row is not None and not _is_hidden(its_row, each):
-                words = " ".join(f'"{"".join(map(_ESCAPES.__getitem__, word))}"' for word in redacted(each))
-                self._lines.append(f"+{time():.6f} {where} {words}\r\n")
+                self._show(where, each)
+
+    def note_of_script(self, db: int, row: Command, args: Args) -> None:
+        """Show a command that a script has called."""
+        if not _is_hidden(row, args):
+            self._show(f"[{db} lua]", args)
+
+    def _show(self, where: str, args: Args) -> None:
+        if not self._lines:
+            self._call_soon(self._send)
+        words = " ".join(f'"{"".join(map(_ESCAPES.__getitem__, word))}"' for word in redacted(args))
+        self._lines.append(f"+{time():.6f} {where} {words}\r\n")
 
     def _send(self) -> None:
         lines, self._lines = "".join(self._lines).encode(), []

@@ -6,14 +6,16 @@ Guarantees: a command that a script calls is bounded as one that a client sends.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Final, cast
 
 from kvservice.commands.lookup import raw_of
 from kvservice.commands.scripts import Work
-from kvservice.dispatch.admission import too_long
-from kvservice.dispatch.batch import Call
+from kvservice.dispatch.admission import CARRIED_BYTES_MAX, CHANGED_KEYS_MAX, QUEUED_BYTES_MAX, too_long
+from kvservice.dispatch.batch import COMMAND_BYTES, Call
 from kvservice.dispatch.copies import ASKED, HERE, Question
+from kvservice.dispatch.script_commands import NOT_ALLOWED
 from kvservice.dispatch.script_turns import NotBusy
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError
@@ -24,14 +26,15 @@ from kvservice.node_commands.cluster_shape import is_clustered
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, Command, are_alike
 from kvservice.scripting.process import ScriptProcess
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
 
 NO_ROOM: Final = "allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
-
+SHORT_BYTES: Final = min(CARRIED_BYTES_MAX, CHANGED_KEYS_MAX * COMMAND_BYTES)
+"""Among writes that count for so much together, none is too long for a cluster or names too many keys."""
 
 log: Final = Log("scripts")
 
@@ -59,13 +62,34 @@ class ScriptHost:
         service.kill_script = self.kill
         service.function_stats = self.function_stats
         scripts = service.router.scripts
-        scripts.runs.interpreter = process = ScriptProcess(service.config.script_memory_max, log_words)
-        service.end_scripts = process.close
+        process = ScriptProcess(service.config.script_memory_max, log_words, scripts.runs.take_writes)
+        scripts.runs.interpreter = process
+        scripts.runs.host = self
         scripts.on_busy = self._busy
-        scripts.runs.refusal = self._refusal
-        scripts.runs.check_flags = self._check_flags
-        scripts.runs.is_short_of_memory = self._is_short_of_memory
-        scripts.runs.run_server_command = self._run
+        service.end_scripts = process.close
+
+    def take(self, session: Session, row: Command, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
+        """Take calls of one script command if admission could find nothing against them; tell whether it did. Hot.
+
+        ``raw`` is their RESP if it is at hand.
+        """
+        service = self._service
+        if (
+            session.pending
+            or not session.is_plain
+            or service.refusal is not None
+            or service.holds.is_paused
+            or service.monitors.sessions
+            or row.level > service.machine.level
+            or (len(commands) > 1 and not are_alike(commands))
+            or not row.arity_min <= len(commands[0]) <= row.plain_max
+            or (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) > service.short_bytes
+            or service.node.bytes_pending > QUEUED_BYTES_MAX
+        ):
+            return False
+        session.last_command = row.name
+        service.router.enqueue_scripts(Call(session, session.db, [row] * len(commands), commands, arrived_ns, row))
+        return True
 
     def kill(self, session: Session, args: Args) -> Reply | Pending:
         """End the script that runs, wherever that is: only a leader has one. Raise NotBusy."""
@@ -110,14 +134,33 @@ class ScriptHost:
     def _is_short_of_memory(self) -> bool:
         return bool(self._service.config.maxmemory) and not self._service.make_room((), 0)
 
-    def _check_flags(self, work: Work) -> None:
+    def looks_at_each(self) -> bool:
+        """Tell whether any command of a script may be refused for want of memory, is shown, or has its misses told."""
+        service = self._service
+        return service.monitors.are_there or service.machine.context.on_miss is not None or self._is_short_of_memory()
+
+    def takes_all(self, writes: list[Args], size_bytes: int) -> bool:
+        """Tell whether it is certain that ``refusal`` has nothing against any of some plain writes; hot."""
+        config = self._service.config
+        if size_bytes > config.key_bytes_max and (
+            size_bytes > SHORT_BYTES or max(map(len, chain.from_iterable(writes))) > config.key_bytes_max
+        ):
+            return False
+        return not config.maxmemory or self._service.make_room(writes, 0)
+
+    def show(self, db: int, row: Command, args: Args) -> None:
+        """Show a command that a script has called to those who watch this node."""
+        if self._service.monitors.sessions:
+            self._service.monitors.note_of_script(db, row, args)
+
+    def check_flags(self, work: Work) -> None:
         """Raise RedanError if a script may not run by what it says of itself."""
         if work.flags and "no-cluster" in work.flags and is_clustered(self._service.this_node):
             raise RequestError("Can not run script on cluster, 'no-cluster' flag is set.")
         if work.needs_room and self._is_short_of_memory():
             raise OutOfMemory(NO_ROOM)
 
-    def _refusal(self, row: Command, args: Args, context: Context, allows_oom: bool) -> RedanError | None:
+    def refusal(self, row: Command, args: Args, context: Context, allows_oom: bool) -> RedanError | None:
         """Return why a command may not run, or None; hot."""
         service = self._service
         config = service.config
@@ -139,17 +182,13 @@ class ScriptHost:
             return OutOfMemory()
         return None
 
-    def _run(self, row: Command, args: Args) -> Reply:
+    def run_server_command(self, row: Command, args: Args) -> Reply:
         """Run a command of the server plane for a script."""
         try:
             reply = cast("Reply | Pending", row.run(ServerCall(self._service, self._session), args))
         except RedanError as error:
             return ErrorReply(error)
-        return (
-            ErrorReply(RequestError("This Redis command is not allowed from script"))
-            if isinstance(reply, Pending)
-            else reply
-        )
+        return NOT_ALLOWED if isinstance(reply, Pending) else reply
 
     def _busy(self, is_busy: bool) -> None:
         """Refuse what others send while a script takes long, and what has waited for its end."""

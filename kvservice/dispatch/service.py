@@ -98,7 +98,7 @@ class Service:
         self.function_stats: Callable[[Session, Args], Reply | Pending]
         """Tells what runs, and how many functions there are."""
         self.end_scripts: Callable[[], None]
-        ScriptHost(self)
+        self._scripts = ScriptHost(self)
         self.refusal: RedanError | None = Loading()
         """Why data commands are refused now: loading or draining; None when serving."""
         self.holds = Holds(self.release, call_later)
@@ -161,7 +161,7 @@ class Service:
         """Take over settings that have another value now."""
         config = self.config
         self._key_bytes_max = config.key_bytes_max
-        self._short_bytes = min(config.key_bytes_max, CARRIED_BYTES_MAX)
+        self.short_bytes = min(config.key_bytes_max, CARRIED_BYTES_MAX)
         """Commands of so many bytes together need no look at their lengths."""
         self._leader_changed()
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
@@ -258,12 +258,14 @@ class Service:
             or not session.is_plain
             or (not alike and len(commands) > 1 and not are_alike(commands))
         ):
+            if row is not None and row.is_script and self._scripts.take(session, row, commands, raw, arrived_ns):
+                return
             if len(commands) < 3 or not self.transactions.take_whole(session, commands, raw, arrived_ns):
                 self._submit_mixed(session, commands, arrived_ns)
             return
         if raw is None and row.is_write:
             raw = encode_commands(commands)
-        if (raw is None or len(raw) > self._short_bytes) and self._has_long(commands):
+        if (raw is None or len(raw) > self.short_bytes) and self._has_long(commands):
             self._submit_mixed(session, commands, arrived_ns)
         elif row.is_write:
             assert raw is not None

@@ -1,7 +1,7 @@
 """The keyspace as it would be: commands change a fork, and the databases that it was made of stay as they are.
 
-Scripts run so: their writes are tried on a fork, then proposed as an entry, then applied (dispatch/scripts). A fork is
-made in a microsecond. It shares the dicts of all slots with its database, and takes a copy of a slot before it changes
+Scripts run so: their writes are tried on a fork, then proposed as an entry, then applied (dispatch/script_runs). A
+fork shares the dicts of all slots with its database, and takes a copy of a slot before it changes
 it; 16,384 slots are small: some 60 keys each where there are a million.
 
 Guarantees: commands find the same on a fork as on the databases after the same commands. Nothing that a fork does is
@@ -21,7 +21,9 @@ from kvservice.keyspace.expiry import ExpiryIndex
 from kvservice.keyspace.kinds import kind_of
 from kvservice.keyspace.once import OnceTable
 from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.state_tables import FeatureLevel, StateTable, StateTables, Table
 from kvservice.keyspace.values import Value
+from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.reply import Reply
 
 Slot = TypeVar("Slot")
@@ -33,20 +35,25 @@ class ForkedSlots(dict[int, Slot], Generic[Slot]):
     It stands where a database has a list of all slots.
     """
 
-    __slots__ = ("_shared",)
+    __slots__ = ("shared",)
 
     def __init__(self, shared: Any) -> None:
-        self._shared = shared
+        self.shared: list[Slot] = shared
 
     def __missing__(self, slot: int) -> Slot:
-        found: Slot = self._shared[slot]
-        return found
+        return self.shared[slot]
 
     def __iter__(self) -> Iterator[Any]:
         return (self[slot] for slot in range(SLOTS))
 
     def __len__(self) -> int:
         return SLOTS
+
+
+def to_read(slots: list[Slot]) -> list[Slot]:
+    """Return slots for many looks: while a fork has none of its own, the list of its database is quicker."""
+    forked: object = slots
+    return forked.shared if isinstance(forked, ForkedSlots) and not forked.keys() else slots
 
 
 class NoIndex(ExpiryIndex):
@@ -67,7 +74,7 @@ NO_INDEX: Final = NoIndex()
 class ForkedDatabase(Database):
     """One database of a fork."""
 
-    __slots__ = ("_copies", "_own", "catch_up")
+    __slots__ = ("_copies", "_own")
 
     def __init__(self, base: Database, clock: Clock) -> None:
         self.index = base.index
@@ -86,18 +93,10 @@ class ForkedDatabase(Database):
         self.bytes_used, self.flushed_keys = base.bytes_used, base.flushed_keys
         self.saver = self
         self.watches = self.waits = self.news = None
-        self.catch_up: Callable[[], None] | None = None
-        """Runs writes that are known and have not run here, before anybody looks at a key."""
         self._own: set[int] = set()
         """Slots whose dicts are the fork's."""
         self._copies: dict[int, Value] = {}
         """The values that may be changed in place, by id."""
-
-    def get(self, key: bytes) -> Value | None:
-        """Return the value of a live key, or None."""
-        if self.catch_up is not None:
-            self.catch_up()
-        return super().get(key)
 
     def save_before(self, slot: int) -> None:
         """Take a copy of a slot that is about to change."""
@@ -141,10 +140,49 @@ class ForkedOnce(OnceTable):
         return super().first_reply(request_id, arguments) or self._base.first_reply(request_id, arguments)
 
 
-def fork(databases: Sequence[Database], index: int, stamp_ms: int, chance_for: Callable[[int], Chance]) -> Context:
-    """Return the world of commands that change nothing, behind an entry and at a time that stands still."""
+class ForkedTables(StateTables):
+    """What is beside the keys. A table is copied when a write first asks for it, and the others cost nothing."""
+
+    def __init__(self, base: StateTables, databases: Sequence[Database]) -> None:
+        self._tables = dict(base._tables)
+        self._level = base._level
+        self._databases = databases
+        self._own: set[type] = set()
+        self.is_writing = False
+        """Whether the command that runs may change what it asks for."""
+
+    def of(self, table_class: type[Table]) -> Table:
+        """Return the table of a class; hot."""
+        if self.is_writing and table_class not in self._own:
+            self.take_copy(table_class)
+        return self._tables[table_class]  # type: ignore[return-value]  # each stands under its class
+
+    def take_copy(self, table_class: type) -> None:
+        """Let a table change on the fork alone. Watches hear of the fork's keys from then on."""
+        if table_class in self._own:
+            return
+        self._own.add(table_class)
+        table: StateTable = table_class()
+        for record in self._tables[table_class].records():
+            table.load(record)
+        self._tables[table_class] = table
+        if isinstance(table, FeatureLevel):
+            self._level = table
+        elif isinstance(table, WatchTable):
+            for database in self._databases:
+                database.watches = table
+
+
+def clock_at(stamp_ms: int) -> Clock:
+    """Return a clock that stands still."""
     clock = Clock()
     clock.stamp_ms = clock.now_ms = stamp_ms
+    return clock
+
+
+def fork(databases: Sequence[Database], index: int, stamp_ms: int, chance_for: Callable[[int], Chance]) -> Context:
+    """Return the world of commands that change nothing, behind an entry and at a time that stands still."""
+    clock = clock_at(stamp_ms)
     forked = Context(clock, [ForkedDatabase(database, clock) for database in databases], chance_for)
     forked.index = index
     return forked

@@ -20,10 +20,12 @@ from typing import Final, cast
 from kvservice.errors import RedanError
 from kvservice.keyspace.functions import Library
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.table import ONE_KEY
 from kvservice.scripting import frames
 from kvservice.scripting.core import ScriptCore
 from kvservice.scripting.link import Link, end
-from kvservice.scripting.near_keys import Elsewhere, NearKeys
+from kvservice.scripting.near_keys import NearKeys
+from kvservice.scripting.task import Task
 
 SOCKET: Final = 3
 _SET_PARENT_DEATH_SIGNAL: Final = 1
@@ -43,11 +45,12 @@ def serve(parent: int, memory_bytes_max: int, families: list[str]) -> None:
         _give_up_rights(memory_bytes_max)
         link.tell(frames.READY, [])
         while True:
-            kind, values = link.receive()
+            kind, body = link.receive()
             if kind == frames.RUN:
-                batches.run(values)
+                batches.run(*frames.run_in(body))
             else:
-                link.tell(frames.ENDED, [_examine(core, kind, cast("bytes", values[0]))])
+                link.ended(_examine(core, kind, cast("bytes", frames.values_in(body)[0])), [])
+            link.send()
     except Exception as error:
         # There is no file to report a defect to.
         place = extract_tb(error.__traceback__)[-1]
@@ -65,55 +68,64 @@ class Batches:
         self._is_near = False
         """Whether commands may run here; not once a script has chosen another database."""
         self._may_write = False
-        self._writes: list[Reply] = []
-        """What ran here and the node does not know of yet, each command behind its length."""
+        self._writes: frames.Writes = []
+        """What the task has written here and the node does not know of yet."""
 
-    def run(self, values: list[Reply]) -> None:
-        """Run the tasks of a RUN frame."""
-        state_count = cast("int", values[0])
-        tasks_start = 1 + max(0, state_count)
-        self._near.forget()
-        self._near.learn(values[1:tasks_start])
-        for task in frames.tasks_of_values(values[tasks_start:]):
-            self._is_near = state_count != frames.ASK_FOR_ALL
+    def run(self, states: list[frames.State] | None, tasks: list[Task]) -> None:
+        """Run the tasks of a RUN frame; they have one time."""
+        near, run, call, ended = self._near, self._core.run, self._call, self._link.ended
+        near.forget()
+        near.stand_at(tasks[0].now_ms)
+        near.learn(states or ())
+        for task in tasks:
+            self._is_near = states is not None
             self._may_write = not task.read_only
-            self._near.stand_at(task.now_ms)
-            reply = self._core.run(task, self._call)
-            self._link.tell(frames.ENDED, [reply, *self._writes])
-            self._writes.clear()
+            self._writes = []
+            reply = run(task, call)
+            ended(reply, self._writes)
 
     def _call(self, command: list[bytes], protocol: int) -> Reply:
-        """Run a command of a script."""
-        if self._is_near and protocol == 2:
-            row = self._near.row_of(command, may_write=self._may_write)
-            if row is not None:
-                keys = row.keys_of(command)
-                if not self._near.has(keys) and not self._fetch(keys):
-                    return self._call_node(command, protocol)
-                try:
-                    reply = self._near.run(row, command)
-                except Elsewhere:
-                    return self._call_node(command, protocol)
-                if row.is_write and type(reply) is not ErrorReply:
-                    self._writes += (len(command), *command)
-                return reply
-        return self._call_node(command, protocol)
+        """Run a command of a script; hot."""
+        near = self._near
+        row = near.rows.get(command[0]) or near.rows.get(command[0].upper())
+        if (
+            row is None
+            or not self._is_near
+            or protocol != 2
+            or not row.arity_min <= len(command) <= row.arity_max
+            or (row.is_write and not self._may_write)
+        ):
+            return self._call_node(command, protocol)
+        if not (row.keys is ONE_KEY and command[1] in near.known) and not self._fetch(row.keys_of(command)):
+            return self._call_node(command, protocol)
+        try:
+            reply: Reply = row.run(near.context, command)
+        except RedanError as error:
+            return ErrorReply(error)
+        except Exception:
+            # It needs more than its keys (near_keys.Elsewhere), or has a defect: the node knows what to do with both.
+            near.forget()
+            return self._call_node(command, protocol)
+        if row.is_write and type(reply) is not ErrorReply:
+            self._writes.append(command)
+        return reply
 
     def _fetch(self, keys: Sequence[bytes]) -> bool:
-        """Ask the node for keys; tell whether they are small enough to be here."""
-        if unknown := self._near.unknown(keys):
-            self._near.learn(self._link.ask(frames.LOOK, [*unknown]))
-        return self._near.has(keys)
+        """Ask the node for those of the keys that are not here; tell whether all are small enough to be here."""
+        near = self._near
+        if near.has(keys):
+            return True
+        if unknown := near.unknown(keys):
+            near.learn(self._link.look(unknown))
+        return near.has(keys)
 
     def _call_node(self, command: list[bytes], protocol: int) -> Reply:
         """Have the node run a command, behind the writes so far."""
-        if self._writes:
-            self._link.tell(frames.WROTE, self._writes)
-            self._writes.clear()
-        reply = self._link.ask(frames.CALL, [protocol, *command])[0]
-        if self._is_near:
-            self._near.forget_what_changed(command)
-            self._is_near = command[0].upper() != b"SELECT"
+        writes, self._writes = self._writes, []
+        reply = self._link.call(writes, protocol, command)
+        self._near.forget_what_changed(command)
+        if command[0].upper() == b"SELECT":
+            self._is_near = False
         return reply
 
 

@@ -23,7 +23,7 @@ from kvservice.keyspace.functions import FunctionDetails, Library
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.bytecode import TooManyParameters, without_tail_calls
 from kvservice.scripting.task import Task
-from kvservice.scripting.values import bytes_in_lua, command_of, error_of, from_lua, reply_of_parts, to_lua
+from kvservice.scripting.values import EXACT_BELOW, bytes_in_lua, command_of, error_of, from_lua, reply_of_parts, to_lua
 
 Call: TypeAlias = Callable[[list[bytes], int], Reply]
 """Runs a command and returns its reply as a client of that protocol version would get it; never raises."""
@@ -38,8 +38,6 @@ _VALUES_MAX: Final = 7_000
 """More than these do not fit on Lua's stack, of 8,000, and travel in tables."""
 _COMPILED_MAX: Final = 1_000
 _COMPILED_BYTES_MAX: Final = 8 << 20
-_EXACT_BELOW: Final = 1 << 53
-"""Lua has doubles only."""
 _COMPILED_FACTOR: Final = 10
 """Compiled source takes less than so many times its length."""
 _RUNS_MAX: Final = 100_000
@@ -97,20 +95,19 @@ class ScriptCore:
         self._call = call
         self._runs_left -= 1
         try:
-            self._make_room(sum(map(len, task.keys)) + sum(map(len, task.arguments)) + len(task.source))
+            values: tuple[Any, ...] = (*task.keys, *task.arguments)
             compiled = self._compiled.get(task.source)
+            self._make_room(sum(map(len, values)) + (len(task.source) if compiled is None else 0))
             if compiled is None:
                 compiled = self._compile(task.source, is_library=bool(task.function))
-            values: tuple[Any, ...]
-            if len(task.keys) + len(task.arguments) < _VALUES_MAX:
-                values = (len(task.keys), *task.keys, *task.arguments)
-            else:
-                values = (-1, self._lua.table_from(task.keys), self._lua.table_from(task.arguments))
+            key_count = len(task.keys)
+            if len(values) >= _VALUES_MAX:
+                key_count, values = -1, (self._lua.table_from(task.keys), self._lua.table_from(task.arguments))
             if task.function:
-                result = self._run_function(compiled, task.function, task.seed, *values)
+                result = self._run_function(compiled, task.function, task.seed, key_count, *values)
             else:
-                result = self._run_script(compiled, task.seed, *values)
-            return self._reply_of(result, task)
+                result = self._run_script(compiled, task.seed, key_count, *values)
+            return from_lua(result) if type(result) is not tuple else self._reply_of(result, task)
         except RedanError as error:
             return ErrorReply(error)
         except (LuaError, MemoryError):
@@ -174,10 +171,8 @@ class ScriptCore:
         except LuaMemoryError:
             raise _not_enough_memory() from None
 
-    def _reply_of(self, result: Any, task: Task) -> Reply:
-        """Return the reply that lua/sandbox.lua describes: a value alone, or parts of one."""
-        if type(result) is not tuple:
-            return from_lua(result)
+    def _reply_of(self, result: tuple[Any, ...], task: Task) -> Reply:
+        """Return the reply whose parts lua/sandbox.lua has returned."""
         kind = result[0]
         if kind == b"failed":
             return ErrorReply(error_of(_with_place(result, task)))
@@ -198,7 +193,7 @@ class ScriptCore:
     def _run_command(self, protocol: int, *arguments: Any) -> Any:
         try:
             reply = self._call(command_of(arguments), protocol)
-            if type(reply) is int and -_EXACT_BELOW < reply < _EXACT_BELOW:
+            if type(reply) is int and -EXACT_BELOW < reply < EXACT_BELOW:
                 return reply  # it takes no memory in Lua
             self._make_room(bytes_in_lua(reply))
             return to_lua(reply, protocol, self._lua.table_from)

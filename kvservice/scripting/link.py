@@ -9,12 +9,15 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Callable
 from threading import Lock, Thread
 from time import sleep
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TypeVar
 
 from kvservice.protocol.reply import Reply
 from kvservice.scripting import frames
+
+Answer = TypeVar("Answer")
 
 _RECEIVE_BYTES: Final = 1 << 16
 _FLUSH_SECONDS: Final = 0.002
@@ -24,16 +27,17 @@ _FLUSH_SECONDS: Final = 0.002
 class Link:
     """A socket that the node listens to.
 
-    What is told goes out with the next question, and soon in any case: a thread sees to that, as Lua may be in a script
-    that never ends. So the node knows which one it is when it has to end this process.
+    The ends of tasks go out together, with the next frame, and soon in any case: a thread sees to that, as Lua may be
+    in a script that never ends. So the node knows which one it is when it has to end this process.
     """
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel
         self._received = bytearray()
-        self._unsent = bytearray()
+        self._ended: list[tuple[Reply, frames.Writes]] = []
+        """Reply and writes of the tasks whose end the node does not know of."""
         self._lock = Lock()
-        """Held by whoever changes or sends ``_unsent``."""
+        """Held by whoever sends."""
         self._is_flush_due = False
         self._told = Lock()
         """Released when the thread has something to do."""
@@ -45,60 +49,72 @@ class Link:
             self._told.acquire()
             sleep(_FLUSH_SECONDS)
             self._is_flush_due = False
-            self.flush()
+            self.send()
 
-    def tell(self, kind: int, values: list[Reply]) -> None:
-        """Send a frame soon."""
-        try:
-            frame = frames.frame(kind, values)
-            with self._lock:
-                self._unsent += frame
-        except MemoryError:
-            end()
+    def ended(self, reply: Reply, writes: frames.Writes) -> None:
+        """Tell soon that a task has ended; hot."""
+        self._ended.append((reply, writes))
         if not self._is_flush_due:
             self._is_flush_due = True
             self._told.release()
 
-    def flush(self) -> None:
-        """Send what was told."""
-        with self._lock:
-            if not self._unsent:
-                return
-            try:
-                self._channel.sendall(self._unsent)
-                self._unsent.clear()
-            except (OSError, MemoryError):
-                end()
+    def send(self, make_frame: Callable[..., bytes] | None = None, *parts: object) -> None:
+        """Send the ends of tasks, and then the frame that a function makes of some parts."""
+        try:
+            with self._lock:
+                unsent = b""
+                # The other thread may append meanwhile.
+                if ended := self._ended[:]:
+                    del self._ended[: len(ended)]
+                    unsent = frames.ended_frame(*zip(*ended, strict=True))
+                if make_frame is not None:
+                    unsent += make_frame(*parts)
+                if unsent:
+                    self._channel.sendall(unsent)
+        except (OSError, MemoryError, RecursionError):
+            end()
 
-    def ask(self, kind: int, values: list[Reply]) -> list[Reply]:
-        """Send a frame and return the values of the answer."""
-        self.tell(kind, values)
-        return self.receive()[1]
+    def tell(self, kind: int, values: list[Reply]) -> None:
+        """Send a frame of values."""
+        self.send(frames.frame, kind, values)
 
-    def receive(self) -> tuple[int, list[Reply]]:
-        """Wait for the next frame."""
-        self.flush()
+    def call(self, writes: frames.Writes, protocol: int, command: list[bytes]) -> Reply:
+        """Have the node run a command behind some writes, and return its reply."""
+        self.send(frames.call_frame, writes, protocol, command)
+        return self._answer(frames.values_in)[0]
+
+    def look(self, keys: list[bytes]) -> list[frames.State]:
+        """Return what keys hold on the node."""
+        self.send(frames.frame, frames.LOOK, keys)
+        return self._answer(frames.states_in)
+
+    def _answer(self, read: Callable[[bytes], Answer]) -> Answer:
+        try:
+            return read(self.receive()[1])
+        except MemoryError:
+            end()
+
+    def receive(self) -> tuple[int, bytes]:
+        """Wait for the next frame, and return its kind and body."""
         try:
             while (found := frames.take_frame(self._received, 0)) is None:
                 part = self._channel.recv(_RECEIVE_BYTES)
                 if not part:
                     end()
                 self._received += part
-            kind, values, length = found
+            kind, body, length = found
             del self._received[:length]
-            return kind, values
+            return kind, body
         except (OSError, MemoryError):
             end()
 
     def log(self, level: int, text: bytes) -> None:
         """Have the node log what a script says."""
         self.tell(frames.LOG, [level, text])
-        self.flush()
 
     def give_up(self) -> NoReturn:
         """Tell that the script has taken all memory, and end the process."""
         self.tell(frames.FULL, [])
-        self.flush()
         end()
 
 

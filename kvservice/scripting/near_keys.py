@@ -5,29 +5,29 @@ hold; commands change them here; the node gets the writes and runs them again on
 
 Guarantees: a command that runs here answers as it would there. Those that need anything but their own keys (chance,
 other databases, keys that they find by themselves) are left to the node, as are large values.
-Leaves to the caller: whether a client may run a command; telling the writes before the node is asked for anything.
+Leaves to the caller: whether a client may run a command; telling the writes before the node runs a command, and
+whenever keys are forgotten. So no write that the node has not run is about a key that it is asked for.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from importlib import import_module
-from typing import Final, NoReturn, cast
+from typing import Final, NoReturn
 
-from kvservice.errors import RedanError
 from kvservice.keyspace.context import Chance, Context
-from kvservice.keyspace.database import Clock, Database
-from kvservice.keyspace.fork import NO_INDEX
-from kvservice.keyspace.kinds import KINDS_BY_CODE, kind_of
+from kvservice.keyspace.database import EMPTY_SLOT, NO_DEADLINES, NO_VALUES, Clock, Database
+from kvservice.keyspace.fork import NO_INDEX, to_read
+from kvservice.keyspace.kinds import KINDS, KINDS_BY_CODE
+from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import Value, cost_of
-from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Command, CommandTable
+from kvservice.scripting.frames import State
 
 VALUE_BYTES_MAX: Final = 4096
 """Above this a value takes longer to send than a command to ask for."""
 _ABSENT: Final = -1
 _LARGE: Final = -2
-_STATE_VALUES: Final = 4
 
 
 class Elsewhere(Exception):  # noqa: N818 - not an error: the node runs the command
@@ -42,14 +42,22 @@ class NearDatabase(Database):
     def __init__(self, clock: Clock) -> None:
         super().__init__(0, clock)
         self.expiry = NO_INDEX
-        self.known: set[bytes] = set()
-        """Keys that the node has told of, also those that do not exist."""
+        self.values, self.expires = NO_VALUES.copy(), NO_DEADLINES.copy()
+        self.known: dict[bytes, int] = {}
+        """Keys that the node has told of, also those that do not exist, with their slots."""
 
     def get(self, key: bytes) -> Value | None:
-        """Return the value of a live key, or None; raises Elsewhere for one that may exist."""
-        if key not in self.known:
+        """Return the value of a live key, or None; raises Elsewhere for one that may exist. Hot."""
+        slot = self.known.get(key)
+        if slot is None:
             raise Elsewhere
-        return super().get(key)
+        deadlines = self.expires[slot]
+        if deadlines is not None and key in deadlines and deadlines[key] <= self.clock.now_ms:
+            return None
+        return self.values[slot].get(key)
+
+    def crowd(self, slot: int, key: bytes) -> None:
+        """Do without an index: SCAN runs on the node."""
 
 
 class _OtherDatabases(list[Database]):
@@ -68,47 +76,48 @@ class NearKeys:
     def __init__(self, families: Iterable[str]) -> None:
         # families: the modules that have the rows of data commands.
         self._table = CommandTable(row for family in families for row in import_module(family).ROWS)
-        self._rows = {name: row for name, row in self._table.by_name.items() if _runs_alone(row)}
+        self.rows = {name: row for name, row in self._table.by_name.items() if _runs_alone(row)}
+        """The commands that can run here once their keys are known."""
         self._clock = Clock()
         self._db = NearDatabase(self._clock)
-        self._context = Context(self._clock, [self._db], _no_chance)
-        self._context.databases = _OtherDatabases()
+        self.known = self._db.known
+        self.context = Context(self._clock, [self._db], _no_chance)
+        """What they run in. One that needs more than its keys raises Elsewhere, and may have changed these."""
+        self.context.databases = _OtherDatabases()
         self._large: set[bytes] = set()
 
-    def row_of(self, command: Sequence[bytes], *, may_write: bool) -> Command | None:
-        """Return the row of a command that can run here once its keys are known, or None."""
-        row = self._rows.get(command[0]) or self._rows.get(command[0].upper())
-        if row is None or not row.arity_min <= len(command) <= row.arity_max or (row.is_write and not may_write):
-            return None
-        return row
-
     def has(self, keys: Sequence[bytes]) -> bool:
-        """Tell whether commands on these keys can run here; hot."""
-        return self._db.known.issuperset(keys)
+        """Tell whether commands on these keys can run here."""
+        return all(map(self.known.__contains__, keys))
 
     def unknown(self, keys: Sequence[bytes]) -> list[bytes]:
         """Return those of the keys that the node has to tell of."""
-        known = self._db.known
-        return [key for key in keys if key not in known and key not in self._large]
+        return [key for key in keys if key not in self.known and key not in self._large]
 
-    def learn(self, states: Sequence[Reply]) -> None:
-        """Take what the node tells of keys (``states_of``)."""
-        for at in range(0, len(states), _STATE_VALUES):
-            key, code, frozen, deadline_ms = cast("tuple[bytes, int, object, int]", states[at : at + _STATE_VALUES])
+    def learn(self, states: Iterable[State]) -> None:
+        """Take what the node tells of keys; hot. Nobody asks for the accounts of this database, so none are kept."""
+        known, values, expires = self.known, self._db.values, self._db.expires
+        for key, slot, code, frozen, deadline_ms in states:
             if code == _LARGE:
                 self._large.add(key)
                 continue
-            self._db.known.add(key)
-            if code != _ABSENT:
-                self._db.set(key, KINDS_BY_CODE[code].thawed(frozen))
-                if deadline_ms:
-                    self._db.set_deadline(key, deadline_ms)
+            known[key] = slot
+            if code == _ABSENT:
+                continue
+            if values[slot] is EMPTY_SLOT:
+                values[slot] = {}
+            values[slot][key] = KINDS_BY_CODE[code].thawed(frozen)
+            if deadline_ms:
+                deadlines = expires[slot] = expires[slot] or {}
+                deadlines[key] = deadline_ms
 
     def forget(self) -> None:
         """Know nothing any more: the node's keys may be others."""
-        for key in self._db.known:
-            self._db.delete(key)
-        self._db.known.clear()
+        values, expires = self._db.values, self._db.expires
+        for slot in self.known.values():
+            values[slot], expires[slot] = EMPTY_SLOT, None
+        self._db.dropped.clear()
+        self.known.clear()
         self._large.clear()
 
     def forget_what_changed(self, command: Sequence[bytes]) -> None:
@@ -117,38 +126,30 @@ class NearKeys:
         if row is None or (row.is_write and not _shows_its_keys(row)):
             self.forget()
         elif row.is_write:
-            for key in self._db.known.intersection(row.keys_of(command)):
+            for key in self.known.keys() & row.keys_of(command):
                 self._db.delete(key)
-                self._db.known.remove(key)
+                del self.known[key]
 
     def stand_at(self, now_ms: int) -> None:
-        """Take the time of a task."""
+        """Take the time of the tasks."""
         self._clock.now_ms = self._clock.stamp_ms = now_ms
 
-    def run(self, row: Command, command: list[bytes]) -> Reply:
-        """Run a command on keys that are here; raises Elsewhere, and knows nothing then, if it needs more."""
-        try:
-            return row.run(self._context, command)
-        except RedanError as error:
-            return ErrorReply(error)
-        except Exception:
-            # Also a defect in a command: the node knows what to do with those.
-            self.forget()
-            raise Elsewhere from None
 
-
-def states_of(db: Database, keys: Iterable[bytes]) -> list[Reply]:
-    """Return key, kind, frozen value and deadline in ms or 0 of each key, one behind the other."""
-    states: list[Reply] = []
+def states_of(db: Database, keys: Iterable[bytes]) -> list[State]:
+    """Return what keys hold in a database whose time stands still; hot."""
+    values, expires, now_ms = to_read(db.values), to_read(db.expires), db.clock.now_ms
+    states: list[State] = []
     for key in keys:
-        value = db.get(key)
-        if value is None:
-            states += (key, _ABSENT, None, 0)
+        slot = slot_of(key)
+        value, deadlines = values[slot].get(key), expires[slot]
+        deadline_ms = None if deadlines is None else deadlines.get(key)
+        if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
+            states.append((key, slot, _ABSENT, None, 0))
         elif cost_of(value) > VALUE_BYTES_MAX:
-            states += (key, _LARGE, None, 0)
+            states.append((key, slot, _LARGE, None, 0))
         else:
-            kind = kind_of(value)
-            states += (key, kind.code, kind.frozen(value), db.deadline_of(key) or 0)
+            kind = KINDS[type(value)]
+            states.append((key, slot, kind.code, kind.frozen(value), deadline_ms or 0))
     return states
 
 

@@ -1,8 +1,8 @@
 """The node's side of the process that runs scripts: it can be killed at any moment, whatever a script does.
 
 A list of tasks is sent at once and runs in order. The process runs commands itself on keys that it is told of
-(``near_keys.py``); its writes come back and run here again by ``call``. For all other commands it asks, and the event
-loop answers with what ``call`` returns.
+(``near_keys.py``); its writes come back to ``wrote``. For all other commands it asks, and the event loop answers
+with what ``call`` returns.
 
 Guarantees: the event loop never waits for the process. A script that ends the process, or makes it send nonsense, is
 answered with an error; the tasks behind it run in a new one. ``ended`` is called once for each list, never from within
@@ -36,16 +36,18 @@ from kvservice.scripting.task import Task
 
 Call = Callable[[int, list[bytes], int], Reply]
 """Runs a command of the task at a position of the list, for a protocol version; never raises."""
+Wrote = Callable[[int, Sequence[frames.Writes]], tuple[int, RedanError] | None]
+"""Takes what tasks have written on keys of the process, from the task at a position on.
+
+Returns the position of a task with a write that is refused, and why; nothing from that write on was taken then."""
 Log = Callable[[int, bytes], None]
 """Takes what a script logs: a level from 0, debug, to 3, warning, and a text."""
 
-REPEATED: Final = 0
-"""Stands for the protocol version where nobody reads the reply: the script has made this write on its own keys."""
 CANNOT_START: Final = ErrorReply(RequestError("the process that runs scripts ends before it has started"))
 """Most likely something is missing in the installation, or memory."""
 MEMORY_BYTES_MAX: Final = 256 << 20
 _SOCKET: Final = 3
-_RECEIVE_BYTES: Final = 1 << 18
+_RECEIVE_BYTES: Final = 1 << 16
 _KEPT_VARIABLES: Final = ("LD_LIBRARY_PATH",)
 """What Python itself may need to start; everything else in the environment is none of a script's business."""
 _FAMILIES: Final = ",".join(
@@ -64,10 +66,16 @@ _START: Final = (
 class ScriptProcess:
     """Runs scripts in a process of their own, which starts with the first."""
 
-    def __init__(self, memory_bytes_max: int = MEMORY_BYTES_MAX, log: Log = lambda level, text: None) -> None:
+    def __init__(
+        self,
+        memory_bytes_max: int = MEMORY_BYTES_MAX,
+        log: Log = lambda level, text: None,
+        wrote: Wrote = lambda position, writes: (position, RequestError("nobody takes the writes of scripts")),
+    ) -> None:
         # memory_bytes_max: what all values of a script may take together.
         self._memory_bytes_max = memory_bytes_max
         self._log = log
+        self._wrote = wrote
         self._loop: asyncio.AbstractEventLoop | None = None
         self.pid = 0
         """The process that would run the next script; 0: none has started."""
@@ -75,6 +83,7 @@ class ScriptProcess:
         self._channel: socket.socket | None = None
         self._received = bytearray()
         self._unsent = b""
+        self._waits_to_send = False
         self._gone: set[int] = set()
         """Processes that were killed and may not have ended yet."""
         self._tasks: Sequence[Task] = ()
@@ -85,6 +94,10 @@ class ScriptProcess:
         self._keys: Database | None = None
         self._is_one_by_one = False
         """Whether the process gets one task at a time, after it has ended without a word."""
+        self._called_at = -1
+        """Position of the last task that had a command run by ``call``."""
+        self._run_twice: int | None = None
+        """Position of a task that began anew after it had called: ``call`` has got some of its commands twice."""
         self._ended: Callable[[list[Reply]], None] | None = None
 
     @property
@@ -109,10 +122,10 @@ class ScriptProcess:
         ended: Callable[[list[Reply]], None],
         keys: Database | None = None,
     ) -> None:
-        """Run tasks in order; ``ended`` gets a reply for each.
+        """Run tasks of one time in order; ``ended`` gets a reply for each.
 
-        ``keys``: the database of all these tasks, which only ``call`` changes. None if they have several, or if
-        ``call`` refuses what a command by itself would do, by a right or for want of memory: it gets every command.
+        ``keys``: the database of all these tasks, which only ``call`` and ``wrote`` change. None if ``call`` is to get
+        every command. If a reply is ScriptStopped, what the two have got of this list must not be kept.
         """
         self._begin(len(tasks), ended)
         self._tasks = tasks
@@ -122,23 +135,21 @@ class ScriptProcess:
 
     def _send_tasks(self, tasks: Sequence[Task]) -> None:
         """Send tasks, and what their declared keys hold."""
-        if self._keys is None:
-            told: list[Reply] = [frames.ASK_FOR_ALL]
-        else:
-            declared = dict.fromkeys(key for task in tasks for key in task.keys)
+        states = None
+        if self._keys is not None:
+            declared = dict.fromkeys([key for task in tasks for key in task.keys])
             states = states_of(self._keys, islice(declared, _DECLARED_MAX))
-            told = [len(states), *states]
-        self._send(frames.RUN, told + frames.values_of_tasks(tasks))
+        self._send(frames.run_frame(states, tasks))
 
     def check(self, source: bytes, ended: Callable[[Reply], None]) -> None:
         """Compile a script; ``ended`` gets None or an ErrorReply."""
         self._begin(1, lambda replies: ended(replies[0]))
-        self._send(frames.CHECK, [source])
+        self._send(frames.frame(frames.CHECK, [source]))
 
     def load_library(self, source: bytes, ended: Callable[[Library | ErrorReply], None]) -> None:
         """Load a library of functions; ``ended`` gets what it has, or an ErrorReply."""
         self._begin(1, lambda replies: ended(_library_of(replies[0])))
-        self._send(frames.LOAD, [source])
+        self._send(frames.frame(frames.LOAD, [source]))
 
     def kill(self, error: RedanError) -> None:
         """End the process now; tasks that have not ended are answered with this error."""
@@ -170,6 +181,10 @@ class ScriptProcess:
         """Tell the caller; it may begin the next list at once."""
         ended, replies = self._ended, self._replies
         assert ended is not None, "something ran"
+        if self._run_twice is not None and not any(map(is_stopped, replies)):
+            # No script has ended the process again, so something else did, such as the kernel for want of memory.
+            replies[self._run_twice] = ErrorReply(ScriptStopped("the process that the script ran in was ended"))
+        self._called_at, self._run_twice = -1, None
         self._ended = None
         self._tasks = ()
         self._call = _no_call
@@ -203,6 +218,7 @@ class ScriptProcess:
         self._channel = own
         self._received = bytearray()
         self._unsent = b""
+        self._waits_to_send = False
         self._loop.add_reader(own.fileno(), self._receive)
 
     def _end_process(self) -> None:
@@ -224,8 +240,8 @@ class ScriptProcess:
         if self._gone and self._loop is not None:
             self._loop.call_later(_REAP_SECONDS, self._reap)
 
-    def _send(self, kind: int, values: Sequence[Reply]) -> None:
-        self._unsent += frames.frame(kind, values)
+    def _send(self, frame: bytes) -> None:
+        self._unsent += frame
         self._flush()
 
     def _flush(self) -> None:
@@ -238,12 +254,12 @@ class ScriptProcess:
             sent = 0
         except OSError:
             return  # it has ended, which reading notices too
-        had_rest = sent < len(self._unsent)
         self._unsent = self._unsent[sent:]
-        if had_rest:
+        if self._unsent:
             self._loop.add_writer(self._channel.fileno(), self._flush)
-        else:
+        elif self._waits_to_send:
             self._loop.remove_writer(self._channel.fileno())
+        self._waits_to_send = bool(self._unsent)
 
     def _receive(self) -> None:
         """Read what the process sent and act on it."""
@@ -262,8 +278,8 @@ class ScriptProcess:
         start = 0
         try:
             while self._received is received and (found := frames.take_frame(received, start)) is not None:
-                kind, values, start = found
-                self._act_on(kind, values)
+                kind, body, start = found
+                self._act_on(kind, body)
         except ValueError:
             self._replace("the process of the script answered nonsense")
         except Exception:
@@ -273,25 +289,18 @@ class ScriptProcess:
         finally:
             del received[:start]
 
-    def _act_on(self, kind: int, values: list[Reply]) -> None:
+    def _act_on(self, kind: int, body: bytes) -> None:
         """Do what a frame asks for; raises ValueError if nothing could have asked for it."""
-        if kind == frames.CALL and self._tasks and len(values) > 1:
-            protocol, *command = values
-            if protocol not in (2, 3) or set(map(type, command)) != {bytes}:
-                raise ValueError("a command is made of bytes")
-            reply = self._call(self._position, cast("list[bytes]", command), cast("int", protocol))
-            self._send(frames.ANSWER, [reply])
-        elif kind == frames.LOOK and self._keys is not None and set(map(type, values)) == {bytes}:
-            self._send(frames.ANSWER, states_of(self._keys, cast("list[bytes]", values)))
-        elif kind == frames.WROTE and self._keys is not None:
-            self._repeat(values)
-        elif kind == frames.ENDED and self._ended is not None and values:
-            if self._repeat(values[1:]):
-                self._replies.append(values[0])
-                if len(self._replies) == self._expected:
-                    self._finish()
-                elif self._is_one_by_one:
-                    self._send_rest()
+        if kind == frames.ENDED and self._ended is not None:
+            self._take_ends(*frames.ended_in(body))
+        elif kind == frames.CALL and self._tasks:
+            self._answer(*frames.call_in(body))
+        else:
+            self._act_on_values(kind, frames.values_in(body))
+
+    def _act_on_values(self, kind: int, values: list[Reply]) -> None:
+        if kind == frames.LOOK and self._keys is not None and set(map(type, values)) == {bytes}:
+            self._send(frames.states_frame(states_of(self._keys, cast("list[bytes]", values))))
         elif kind == frames.READY and not values:
             self._is_ready = True
         elif kind == frames.FULL and self._ended is not None:
@@ -304,20 +313,41 @@ class ScriptProcess:
         else:
             raise ValueError("nobody asked for this frame")
 
-    @property
-    def _position(self) -> int:
-        """Where the task that runs stands in the caller's list."""
-        return len(self._replies)
+    def _answer(self, writes: frames.Writes, protocol: int, command: list[bytes]) -> None:
+        """Run a command for the task that runs, behind its writes so far."""
+        channel = self._channel
+        self._called_at = position = len(self._replies)
+        if writes and not self._take_writes([], [writes]):
+            return
+        reply = self._call(position, command, protocol)
+        # ``call`` may have killed the process.
+        if self._channel is channel:
+            self._send(frames.frame(frames.ANSWER, [reply]))
 
-    def _repeat(self, writes: Sequence[Reply]) -> bool:
-        """Run writes that a script has made on keys of its process; tell whether they did the same here."""
-        for command in frames.commands_of_values(writes):
-            reply = self._call(self._position, command, REPEATED)
-            if isinstance(reply, ErrorReply):
-                # The script went on with what it believed to have written, so nothing behind this counts.
-                self._replace(reply.cause)
-                return False
-        return True
+    def _take_ends(self, replies: list[Reply], writes: list[frames.Writes]) -> None:
+        """Take the replies of the next tasks, and their writes."""
+        if not 0 < len(replies) <= self._expected - len(self._replies):
+            raise ValueError("nobody asked for these replies")
+        if any(writes) and not self._take_writes(replies, writes):
+            return
+        self._replies += replies
+        if len(self._replies) == self._expected:
+            self._finish()
+        elif self._is_one_by_one:
+            self._send_rest()
+
+    def _take_writes(self, replies: list[Reply], writes: list[frames.Writes]) -> bool:
+        """Pass on what the next tasks have written in the process; tell whether it may go on."""
+        if self._keys is None:
+            raise ValueError("the process has no keys to write")
+        channel, first = self._channel, len(self._replies)
+        refused = self._wrote(first, writes)
+        if refused is not None:
+            # The script went on with what it believed to have written, so nothing behind this counts.
+            position, error = refused
+            self._replies += replies[: position - first]
+            self._replace(error)
+        return self._channel is channel
 
     def _lose_process(self) -> None:
         """Find out which task has ended the process: others may have ended just before, and their replies are lost."""
@@ -334,11 +364,15 @@ class ScriptProcess:
         self._end_process()
         self._start()
         self._is_one_by_one = True
+        if self._called_at == len(self._replies):
+            self._run_twice = self._called_at
         self._send_rest()
 
     def _send_rest(self) -> None:
         """Send the tasks that have not ended, or the first of them."""
         left = self._tasks[len(self._replies) :]
+        # What ``wrote`` has taken may not be in the database yet.
+        self._keys = None
         self._send_tasks(left[:1] if self._is_one_by_one else left)
 
     def _replace(self, reason: str | RedanError) -> None:
@@ -352,6 +386,11 @@ class ScriptProcess:
             self._finish()
         else:
             self._send_rest()
+
+
+def is_stopped(reply: object) -> bool:
+    """Tell whether a reply says that its script was ended from outside."""
+    return isinstance(reply, ErrorReply) and isinstance(reply.cause, ScriptStopped)
 
 
 def _wait_for(pid: int, options: int) -> bool:

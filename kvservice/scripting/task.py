@@ -5,18 +5,20 @@ Leaves to the caller: which scripts and libraries there are, and what their flag
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Sequence
+
+from msgspec import Struct
 
 
-class Task(NamedTuple):
+class Task(Struct, array_like=True, gc=False):
     """One run of a script, or of a function of a library."""
 
     source: bytes
     """Lua source of the script, or of the function's library."""
     function: bytes
     """Name of the library's function; empty for a script."""
-    keys: list[bytes]
-    arguments: list[bytes]
+    keys: Sequence[bytes]
+    arguments: Sequence[bytes]
     now_ms: int
     """The one time that its commands see."""
     seed: int

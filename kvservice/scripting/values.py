@@ -21,6 +21,8 @@ LuaValue = Any
 """Bytes, numbers, truth values, None, and tables that lupa made."""
 MakeTable = Callable[[object], LuaValue]
 
+EXACT_BELOW: Final = 1 << 53
+"""Lua has doubles only."""
 _INTEGER_LIMIT: Final = 1 << 63
 _VALUE_BYTES: Final = 80
 """A small table, or the head of a string and its place in one."""
@@ -36,10 +38,15 @@ def command_of(arguments: Sequence[LuaValue]) -> list[bytes]:
     """Return what a script gave to redis.call as a command; raises RequestError."""
     if not arguments:
         raise RequestError("Please specify at least one argument for this redis lib call")
-    return [each if type(each) is bytes else _text_of_number(each) for each in arguments]
+    for each in arguments:
+        if type(each) is not bytes:
+            return [each if type(each) is bytes else _text_of_number(each) for each in arguments]
+    return [*arguments]
 
 
 def _text_of_number(value: LuaValue) -> bytes:
+    if type(value) is int and -EXACT_BELOW < value < EXACT_BELOW:
+        return b"%d" % value
     if type(value) not in (int, float):
         raise RequestError("Lua redis lib command arguments must be strings or integers")
     return format_double(float(value))

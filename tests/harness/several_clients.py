@@ -30,8 +30,10 @@ from kvservice.node_commands.registry import TABLE
 from tests.harness.resp2 import CRLF, quoted
 from tests.harness.scripts import SCRIPTS, are_there, words_of
 
-MONITORED = re.compile(r"^\d+\.\d{6} \[(\d+) [^]]+\]")
+MONITORED = re.compile(r"^\d+\.\d{6} \[(\d+) (?!lua\])[^]]+\]")
 """What a line of MONITOR begins with."""
+OF_SCRIPT = re.compile(r"^\d+\.\d{6}(?= \[\d+ lua\])")
+"""The time in a line of MONITOR about a command that a script has called."""
 SEVERAL = SCRIPTS.parent / "several"
 
 
@@ -115,7 +117,7 @@ def play(path: Path, place: Place, without: Collection[str] = ()) -> None:
                 continue
             place.send(client, command)
         received = [
-            (client, MONITORED.sub(r"<time> [\1 <address>]", shown(reply)))
+            (client, OF_SCRIPT.sub("<time>", MONITORED.sub(r"<time> [\1 <address>]", shown(reply))))
             for client, reply in place.received(len(step.expected))
         ]
         if hidden:

@@ -105,6 +105,7 @@ async def test_a_script_that_failed_behind_a_write_does_not_write_again(node: No
     for _ in range(2):
         failure = await failure_of(client.kv.Execute(kv_pb2.ExecuteRequest(args=script, request_id="a")))
         assert failure.code == grpc.StatusCode.INVALID_ARGUMENT
+        assert failure.info.metadata["outcome"] == "unknown"
     assert (await client.kv.Get(kv_pb2.GetRequest(key=b"n"))).value == b"1"
 
 

@@ -301,3 +301,11 @@ def test_a_watched_key_that_a_script_changes_breaks_a_transaction_with_a_script(
     bench.send(another, "EVAL up 1 n")
     assert bench.run(one, *transaction)[-1] is NULL_ARRAY
     assert bench.run(one, "GET m", *transaction)[::4] == [b"1", [2, OK]]
+
+
+def test_a_script_breaks_the_watch_of_a_transaction_behind_it_in_its_pipeline() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.run(peer, "WATCH n")
+    assert bench.run(peer, "EVAL up 1 n", "MULTI", "SET k 1", "EXEC")[-1] is NULL_ARRAY
+    assert bench.run(peer, "GET k") == [None]

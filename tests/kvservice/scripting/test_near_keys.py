@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 
 import pytest
 
-from kvservice.errors import OutOfMemory
+from kvservice.errors import OutOfMemory, RedanError
 from kvservice.keyspace.kinds import content_of
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.process import ScriptProcess
@@ -27,13 +27,20 @@ class Node(InProcess):
 
     def __init__(self) -> None:
         super().__init__()
-        self.process = ScriptProcess()
+        self.process = ScriptProcess(wrote=self.wrote)
         self.commands: list[list[bytes]] = []
         self.refused: bytes | None = None
 
     def call(self, position: int, command: list[bytes], protocol: int) -> Reply:
         self.commands.append(command)
         return ErrorReply(OutOfMemory()) if command[0] == self.refused else self.run(*command)
+
+    def wrote(self, first: int, writes: Sequence[list[list[bytes]]]) -> tuple[int, RedanError] | None:
+        for position, commands in enumerate(writes, first):
+            for command in commands:
+                if isinstance(reply := self.call(position, command, 2), ErrorReply):
+                    return position, reply.cause
+        return None
 
     async def run_scripts(self, *tasks: Task, near: bool = True) -> list[Reply]:
         ended: asyncio.Future[list[Reply]] = asyncio.get_running_loop().create_future()
@@ -93,7 +100,8 @@ async def test_a_write_that_the_node_refuses_fails_its_script_and_no_other(node:
 
 
 async def test_a_script_that_may_only_read_asks_the_node_for_each_write(node: Node) -> None:
-    reading = task(b"return redis.call('SET', 'a', 1)")._replace(read_only=True)
+    reading = task(b"return redis.call('SET', 'a', 1)")
+    reading.read_only = True
     await node.run_scripts(reading)
     assert node.commands == [[b"SET", b"a", b"1"]]
 

@@ -80,6 +80,19 @@ async def test_a_script_that_crashes_its_process_costs_nobody_else(scripts: Scri
     assert replies == [1, 2, ErrorReply(ScriptStopped("the script ended the process that it ran in")), 4]
 
 
+async def test_a_script_whose_process_is_ended_from_outside_is_not_taken_to_have_run_once(scripts: Scripts) -> None:
+    def call(position: int, command: list[bytes], protocol: int) -> Reply:
+        scripts.commands.append((position, command))
+        if len(scripts.commands) == 1:
+            os.kill(scripts.process.pid, signal.SIGKILL)
+        return 1
+
+    ended: asyncio.Future[list[Reply]] = asyncio.get_running_loop().create_future()
+    scripts.process.run([task(b"return redis.call('INCR', 'n')"), task(b"return 2")], call, ended.set_result)
+    stopped = ErrorReply(ScriptStopped("the process that the script ran in was ended"))
+    assert await asyncio.wait_for(ended, 60) == [stopped, 2]
+
+
 async def test_a_defect_of_the_node_costs_the_script_that_met_it_and_no_other(scripts: Scripts) -> None:
     def call(position: int, command: list[bytes], protocol: int) -> Reply:
         raise TypeError(command)

@@ -1,0 +1,156 @@
+"""The commands of one batch of scripts on a fork of the keyspace, and what the log is to get of them.
+
+A write that ran in the process of the scripts (scripting/near_keys) is only noted. It runs on the fork when another
+command has to run there. In many batches that never happens, and then no fork is made.
+
+Guarantees: applying ``writes`` in order, at the time of the fork, makes of the databases what the fork is.
+Leaves to the caller: whether a command may run; a bound on ``written_bytes``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import chain, groupby
+from operator import itemgetter
+from typing import Final, cast
+
+from kvservice.dispatch.batch import COMMAND_BYTES, Batch
+from kvservice.keyspace.context import Context
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.fork import ForkedDatabase, ForkedTables, clock_at
+from kvservice.keyspace.machine import Machine
+from kvservice.keyspace.watches import WatchTable
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.table import Args, Command
+
+Write = tuple[int, int, Command, Args]
+"""Position of the call in its batch, database, row and command."""
+
+MISSES_MAX: Final = 10_000
+"""Of so many keys that a batch did not find subscribers are told: a script may look for keys until it is killed."""
+
+
+def size_of(commands: Sequence[Args]) -> int:
+    """Return what writes count for in an entry, in bytes."""
+    return sum(map(len, chain.from_iterable(commands))) + COMMAND_BYTES * sum(map(len, commands))
+
+
+class Trial:
+    """One fork, and what has happened on it."""
+
+    def __init__(self, machine: Machine, stamp_ms: int, run_server_command: Callable[[Command, Args], Reply]) -> None:
+        self._machine = machine
+        self._run_server_command = run_server_command
+        self._stamp_ms = stamp_ms
+        self._context: Context | None = None
+        self._tables: ForkedTables
+        self._lent: dict[int, Database] = {}
+        """Databases of the fork that were asked for before it was made."""
+        self.writes: list[Write] = []
+        self.written_bytes = 0
+        self._tried = 0
+        """How many of the writes have run on the fork."""
+        self.misses: list[tuple[int, int, bytes]] = []
+        """Position of the call, database and key of what reads did not find, while somebody listens to that."""
+        self._missed: list[bytes] = []
+        """The keys that the command which runs did not find."""
+
+    @property
+    def context(self) -> Context:
+        """The fork, which is made when it is first asked for."""
+        if self._context is None:
+            context = self._context = self._machine.fork(self._stamp_ms)
+            for db, database in self._lent.items():
+                database.clock = context.clock
+                context.databases[db] = database
+            context.tables = self._tables = ForkedTables(self._machine.tables, context.databases)
+            if self._machine.context.on_miss is not None:
+                context.on_miss = self._missed.append
+        return self._context
+
+    @property
+    def context_of_tables(self) -> Context:
+        """A world in which to look at what is beside the keys, such as scripts, and at nothing else."""
+        return self._context or self._machine.context
+
+    def database(self, db: int) -> Database:
+        """Return one database of the fork, without the writes that are only noted."""
+        if self._context is not None:
+            return self._context.databases[db]
+        if db not in self._lent:
+            self._lent[db] = ForkedDatabase(self._machine.databases[db], clock_at(self._stamp_ms))
+        return self._lent[db]
+
+    def follow_watches(self) -> None:
+        """Let writes break the watches of their keys from now on."""
+        cast("ForkedTables", self.context.tables).take_copy(WatchTable)
+
+    def run(self, number: int, db: int, row: Command, args: Args) -> Reply:
+        """Run a command for the call at a position of the batch; hot. Requires ``catch_up``."""
+        if not row.is_data:
+            return self._run_server_command(row, args)
+        context = self.context
+        context.db = context.databases[db]
+        self._tables.is_writing = row.is_write
+        reply = self._machine.try_on(context, row, args)
+        self._tables.is_writing = False
+        if row.is_write and type(reply) is not ErrorReply:
+            if context.effect is not None:
+                args, context.effect = context.effect, None
+                row = self._machine.table.row_for(args)
+            self.log(number, db, row, args)
+        elif self._missed:
+            # What a write does not find is told when its entry is applied.
+            self.misses += [(number, db, key) for key in self._missed[: MISSES_MAX - len(self.misses)]]
+        self._missed.clear()
+        return reply
+
+    def log(self, number: int, db: int, row: Command, args: Args) -> None:
+        """Take a write that has had its effect on the fork. Requires ``catch_up``."""
+        self.writes.append((number, db, row, args))
+        self.written_bytes += sum(map(len, args)) + COMMAND_BYTES * len(args)
+        self._tried += 1
+
+    def note(self, writes: list[Write], size_bytes: int) -> None:
+        """Take writes that have not run on the fork."""
+        self.writes += writes
+        self.written_bytes += size_bytes
+
+    def catch_up(self) -> None:
+        """Run the writes that are only noted."""
+        if self._tried == len(self.writes):
+            return
+        context = self.context
+        self._tables.is_writing = True
+        for _number, db, row, args in self.writes[self._tried :]:
+            context.db = context.databases[db]
+            self._machine.try_on(context, row, args)
+        self._tables.is_writing = False
+        context.effect = None
+        self._tried = len(self.writes)
+
+    def first_beyond(self, size_bytes: int) -> int | None:
+        """Return the position of the call with whose writes all take more than so much, or None."""
+        if self.written_bytes > size_bytes:
+            for number, _db, _row, args in self.writes:
+                size_bytes -= size_of([args])
+                if size_bytes < 0:
+                    return number
+        return None
+
+    def drop_from(self, number: int) -> None:
+        """Forget what the calls from a position on have done; no command may run afterwards."""
+        self.writes = [write for write in self.writes if write[0] < number]
+        self.misses = [miss for miss in self.misses if miss[0] < number]
+
+    def fill(self, batch: Batch) -> None:
+        """Make the writes the entry of a batch."""
+        selected = 0
+        for db, group in groupby(self.writes, itemgetter(1)):
+            if db != selected:
+                batch.payload.append(encode_commands([[b"SELECT", b"%d" % db]]))
+                selected = db
+            _numbers, _dbs, rows, commands = map(list, zip(*group, strict=True))
+            batch.written.append((db, rows, commands))
+            batch.payload.append(encode_commands(commands))
