@@ -116,33 +116,38 @@ def unwatch_all(context: Context, args: Args) -> Reply:
 
 def composed(watch: bytes, rows: Iterable[Command], commands: list[Args]) -> Whole:
     """Return the one command that runs ``commands``, of ``rows``; hot."""
-    name = EXEC if watch else READING
-    for row in set(rows):
+    return Whole(name_for(set(rows), is_watching=bool(watch)), watch, commands)
+
+
+def name_for(rows: Iterable[Command], *, is_watching: bool) -> bytes:
+    """Return the name of the one command that runs those of some rows."""
+    name = EXEC if is_watching else READING
+    for row in rows:
         if row.is_script:
-            return Whole(SCRIPTED, watch, commands)
+            return SCRIPTED
         if row.deny_oom:
             name = GROWING
         elif row.is_write and name == READING:
             name = EXEC
-    return Whole(name, watch, commands)
+    return name
 
 
 def encoded(args: Whole, raw: bytes) -> bytes:
     """Return the RESP of an EXEC; ``raw`` is that of the commands inside, or empty. Hot.
 
-    Where these are of one name and length, what each begins with is put in place of what it begins with in ``raw``,
-    which takes a tenth of the time.
+    In ``raw``, the head of each command is turned into the argument that tells its length, which takes a tenth of the
+    time. A head is found by its star, so no argument may have one.
     """
     inside = args.inside
-    if raw:
-        name, count = inside[0][0], len(inside[0])
-        opening = b"*%d\r\n$%d\r\n%b\r\n" % (count, len(name), name)
-        if raw.count(opening) == len(inside):
-            length = b"%d" % count
-            within = b"$%d\r\n%b\r\n%b" % (len(length), length, opening[len(length) + 3 :])
-            head = b"*%d\r\n$%d\r\n%b\r\n$0\r\n\r\n" % (len(args), len(args.name), args.name)
-            return head + raw.replace(opening, within)
-    return encode_command(args)
+    if not raw or args.watch or raw.count(b"*") != len(inside):
+        return encode_command(args)
+    lengths = [*map(len, inside)]
+    count = COMMANDS_AT + len(inside) + sum(lengths)
+    if max(lengths) < 10:
+        within = raw.replace(b"*", b"$1\r\n")
+    else:
+        within = b"".join([b"$%d\r\n%b" % (command.index(b"\r"), command) for command in raw.split(b"*")[1:]])
+    return b"*%d\r\n$%d\r\n%b\r\n$0\r\n\r\n%b" % (count, len(args.name), args.name, within)
 
 
 def rows(table: CommandTable) -> list[Command]:

@@ -13,15 +13,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-from kvservice.commands.transactions import composed, encoded
+from kvservice.commands.transactions import Whole, composed, encoded, name_for
 from kvservice.dispatch.admission import ANSWERED, QUEUED_BYTES_MAX, answered, ping_of_subscriber
 from kvservice.dispatch.inner_caller import InnerCaller
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import OutcomeUnknownError, RedanError, RequestError, TransactionAborted
-from kvservice.protocol.encoding import encode_command
-from kvservice.protocol.reply import OK, QUEUED, ErrorReply, Pending, Reply
+from kvservice.protocol.encoding import encode_command, encode_resp2
+from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import NAME_OF, Args, Command
 from kvservice.protocol.transaction import Transaction
@@ -42,6 +42,22 @@ EXEC_RESP: Final = encode_command(EXECS[0])
 BEGUN: Final = answered(OK)
 WAITS: Final = answered(QUEUED)
 
+SHAPES_MAX: Final = 256
+SHAPE_COMMANDS_MAX: Final = 100
+"""Programs send a few shapes again and again. So many of them, of so many commands, take less than 2 MB."""
+
+
+class Shape(NamedTuple):
+    """What transactions have in common whose commands have the same names and numbers of arguments."""
+
+    name: bytes
+    row: Command
+    """Name and row of the one command that they become."""
+    level: int
+    """The feature level that they need."""
+    answers: Args
+    """The replies to MULTI and to the commands, encoded, as the argument of ANSWERED."""
+
 
 class Transactions:
     """Those of one node's callers."""
@@ -49,6 +65,7 @@ class Transactions:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._watching = service.watching
+        self._shapes: dict[tuple[bytes | int, ...], Shape] = {}
 
     def admit(self, session: Session, row: Command | None, args: Args, error: RedanError | None) -> Admitted:
         """Take a command that is sent within a transaction, or is about one; ``error`` is why it may not run."""
@@ -93,49 +110,58 @@ class Transactions:
             return False
         service = self._service
         inside = commands[1:-1]
-        lengths = set(map(len, inside))
-        rows: set[Command] = set()
-        level = service.machine.level
-        for name in set(map(NAME_OF, inside)):
-            row = service.table.by_name.get(name)
-            if (
-                row is None
-                or row.is_script
-                or row.level > level
-                or not (row.is_plain and row.arity_min <= min(lengths) and max(lengths) <= row.arity_max)
-            ):
-                return False
-            rows.add(row)
-        whole = composed(b"", rows, inside)
-        its_row = service.table.find_any(whole[0])
-        assert its_row is not None
-        if not self._is_usual(session, its_row, len(raw) if raw is not None else sum(map(len, whole))):
+        words = (*map(NAME_OF, inside), *map(len, inside))
+        shape = self._shapes.get(words) or self._shape_of(words, inside)
+        if shape is None:
             return False
-        self._count(service.table.by_name[b"MULTI"])
-        queued = len(inside)
-        service.dispatch(
-            session,
-            [*[ANSWERED] * (queued + 1), its_row],
-            [BEGUN, *[WAITS] * queued, whole],
-            arrived_ns,
-            encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
-            if its_row.is_write
-            else b"",
-        )
+        whole = Whole(shape.name, b"", inside)
+        if not self._is_usual(session, shape, len(raw) if raw is not None else sum(map(len, whole))):
+            return False
+        service.stats.ran(service.table.by_name[b"MULTI"], 1, 0, 0)
+        payload = b""
+        if shape.row.is_write:
+            payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
+        if raw is not None and session.fd >= 0 and session.reply_mode == "on":
+            # Nobody counts the replies on their way to a socket, so those that are known already go as one.
+            service.dispatch(session, [ANSWERED, shape.row], [shape.answers, whole], arrived_ns, payload)
+        else:
+            rows = [*[ANSWERED] * (len(inside) + 1), shape.row]
+            service.dispatch(session, rows, [BEGUN, *[WAITS] * len(inside), whole], arrived_ns, payload)
         return True
 
-    def _is_usual(self, session: Session, row: Command, size_bytes: int) -> bool:
+    def _shape_of(self, words: tuple[bytes | int, ...], inside: list[Args]) -> Shape | None:
+        """Return what follows from the names and lengths of commands; None unless all are plain."""
+        table = self._service.table
+        rows: set[Command] = set()
+        for name, length in set(zip(words, words[len(inside) :], strict=False)):
+            row = table.by_name.get(cast("bytes", name))
+            if row is None or not row.is_plain or not row.arity_min <= cast("int", length) <= row.arity_max:
+                return None
+            rows.add(row)
+        name = name_for(rows, is_watching=False)
+        its_row = table.find_any(name)
+        assert its_row is not None
+        level = max(row.level for row in (its_row, *rows))
+        answers = Encoded(encode_resp2([OK, *[QUEUED] * len(inside)]))
+        shape = Shape(name, its_row, level, answered(cast("Reply", answers)))
+        if len(inside) <= SHAPE_COMMANDS_MAX:
+            if len(self._shapes) >= SHAPES_MAX:
+                self._shapes.clear()
+            self._shapes[words] = shape
+        return shape
+
+    def _is_usual(self, session: Session, shape: Shape, size_bytes: int) -> bool:
         """Tell whether the node takes every plain command now, and no argument can be too long."""
         service, config = self._service, self._service.config
         return (
             service.refusal is None
             and not service.monitors.sessions
             and not service.holds.is_paused
-            and row.level <= service.machine.level
-            and service.router.may_write(session)
+            and shape.level <= service.machine.level
+            and (not session.pending or service.router.may_write(session))
             and service.node.bytes_pending <= QUEUED_BYTES_MAX
             and size_bytes <= config.key_bytes_max
-            and (not row.deny_oom or not config.maxmemory or service.is_away)
+            and (not config.maxmemory or not shape.row.deny_oom or service.is_away or service.make_room((), size_bytes))
         )
 
     def _queue(self, transaction: Transaction, row: Command, args: Args) -> RedanError | None:

@@ -89,6 +89,8 @@ def test_a_transaction_is_one_command_of_the_log(bench: Bench, peer: Peer) -> No
     [
         ["SET k 1", "SET k 22"],
         ["SET k *3\r\n$3\r\nSET\r\n", "SET j 1"],
+        ["SET k *3\r\n$3\r\nSET\r\n", "GET k"],
+        ["SET k 1", "MSET a 1 b 2 c 3 d 4 e 5"],
         ["set k 1", "set j 2"],
         ["SET k 1", "INCR k"],
         ["SET k 1 EX 100", "SET j 2"],

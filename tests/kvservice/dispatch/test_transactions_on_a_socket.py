@@ -1,0 +1,48 @@
+"""Transactions that arrive in one piece on a connection, where the replies before that of EXEC are sent as one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+
+import pytest
+
+from tests.kvservice.fake_node import Bench, resp
+from tests.kvservice.gateway.test_connection import connected
+
+WHOLE = ("MULTI", "SET k 1", "INCR k", "EXEC")
+QUEUED = b"+QUEUED\r\n" * 2
+DONE = b"*2\r\n+OK\r\n:2\r\n"
+
+
+@pytest.fixture
+def loop() -> Iterator[asyncio.AbstractEventLoop]:
+    made = asyncio.new_event_loop()
+    yield made
+    made.close()
+
+
+def sent_for(bench: Bench, loop: asyncio.AbstractEventLoop, *chunks: bytes) -> bytes:
+    connection, wire = connected(bench, loop)
+    connection.fd = 100
+    for chunk in chunks:
+        connection.data_received(chunk)
+        bench.turn()
+        bench.commit()
+    connection.flush()
+    return wire.sent
+
+
+def test_each_command_gets_its_reply_also_when_the_same_shape_comes_again(loop: asyncio.AbstractEventLoop) -> None:
+    assert sent_for(Bench(), loop, resp(*WHOLE), resp(*WHOLE)) == (b"+OK\r\n" + QUEUED + DONE) * 2
+
+
+def test_client_reply_skip_drops_the_reply_to_multi_alone(loop: asyncio.AbstractEventLoop) -> None:
+    assert sent_for(Bench(), loop, resp("CLIENT REPLY SKIP"), resp(*WHOLE)) == QUEUED + DONE
+
+
+def test_a_shape_that_is_known_is_refused_when_memory_is_short(loop: asyncio.AbstractEventLoop) -> None:
+    bench = Bench(maxmemory=1 << 30)
+    assert sent_for(bench, loop, resp(*WHOLE)).endswith(DONE)
+    assert bench.run(bench.peer(), "CONFIG SET maxmemory 1") != []
+    assert sent_for(bench, loop, resp(*WHOLE)).count(b"-OOM ") == 2
