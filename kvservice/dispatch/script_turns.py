@@ -70,6 +70,8 @@ class ScriptTurns:
         self._waiting: list[Call] = []
         self._last_index = 0
         """Of the log when they began to run."""
+        self._ended_count = self._began_ns = 0
+        """How many scripts of the list had ended at the last look, and when that number was first seen."""
         self._is_busy = False
         self._is_watching = self._is_looking = False
 
@@ -153,11 +155,15 @@ class ScriptTurns:
         self._is_watching = False
         if not self.runs.is_running:
             return
+        now_ns = perf_counter_ns()
+        if self.runs.interpreter.ended_count != self._ended_count:
+            self._ended_count, self._began_ns = self.runs.interpreter.ended_count, now_ns
         if not self.runs.interpreter.is_ready:
-            self.runs.sent_ns = perf_counter_ns()
+            self.runs.sent_ns = now_ns
         elif self.runs.sent_ns == sent_ns:
-            spent_ms = (perf_counter_ns() - sent_ns) // 1_000_000
-            if spent_ms >= self.limit_ms:
+            # Others wait for the whole list, but the limit is that of one script.
+            spent_ms = (now_ns - sent_ns) // 1_000_000
+            if (now_ns - max(sent_ns, self._began_ns)) // 1_000_000 >= self.limit_ms:
                 self.runs.interpreter.kill(ScriptStopped(f"the script ran longer than {self.limit_ms} ms"))
                 return
             if spent_ms >= self.busy_ms and not self._is_busy:

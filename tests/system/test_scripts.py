@@ -15,6 +15,7 @@ from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
 
 COUNT = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[1])"
+LIBRARY = "#!lua name=lib\nredis.register_function('read', function(keys) return redis.call('GET', keys[1]) end)"
 ENDLESS = "redis.call('SET', KEYS[1], 'never') while true do end"
 BUSY_AFTER_MS = 300
 
@@ -73,15 +74,17 @@ def test_an_endless_script_is_killed_through_any_node_and_leaves_nothing(cluster
         client.execute_command("SCRIPT", "KILL")
 
 
-def test_scripts_and_what_they_wrote_outlive_the_leader_and_a_restart(cluster: ClusterProcesses) -> None:
+def test_scripts_functions_and_what_they_wrote_outlive_the_leader_and_a_restart(cluster: ClusterProcesses) -> None:
     client: Any = cluster.followers()[0].client()
     digest = client.script_load(COUNT)
     assert client.evalsha(digest, 1, "n") == 2
+    client.function_load(LIBRARY)
     for expected in (4, 6):
         leader = cluster.leader()
         leader.kill()
         survivor: Any = cluster.leader().client()
         assert survivor.evalsha(digest, 1, "n") == expected
+        assert survivor.fcall("read", 1, "n") == b"%d" % expected
         leader.start()
     pipeline = survivor.pipeline()
     pipeline.set("n", 10).evalsha(digest, 1, "n").get("n")

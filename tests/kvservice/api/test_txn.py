@@ -45,6 +45,16 @@ async def test_a_value_is_exchanged_only_if_it_is_as_expected(node: Node) -> Non
     assert plain(await client.kv.Txn(swap)) == (False, [b"new"])
 
 
+async def test_one_with_a_script_is_one_entry_and_runs_once_for_its_request_id(node: Node) -> None:
+    local, client = node
+    request = request_of(kv_pb2.Compare(key=b"n", exists=False), success=("SET n 5",), request_id="a")
+    request.success.append(kv_pb2.Command(args=[b"EVAL", b"return redis.call('INCR', 'n')", b"0"]))
+    before = local.machine.changes
+    for _ in range(2):
+        assert plain(await client.kv.Txn(request)) == (True, ["OK", 6])
+    assert local.machine.changes == before + 1
+
+
 async def test_commands_about_collections_have_their_kinds_of_replies(node: Node) -> None:
     _, client = node
     lines = (

@@ -9,6 +9,7 @@ from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.scripts import script_digest
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from replication.errors import NotLeading, OutcomeUnknown
+from replication.feature_level import OLDEST_LEVEL
 from tests.kvservice.fake_interpreter import FakeInterpreter
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
 
@@ -217,6 +218,29 @@ def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() ->
     bench.end_round()
     assert texts(peer.taken()) == ["ERR the script ran longer than 2000 ms"]
     assert bench.run(third, "GET n") == [None]
+
+
+def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
+    bench = ScriptBench(script_time_max=3_600_000)
+    for _ in range(2):
+        bench.send(bench.peer(), "EVAL up 1 n")
+    bench.turn()
+    bench.service.router.scripts.runs.sent_ns -= 2 * 3600 * 10**9
+    bench.lua.ended_count = 1
+    bench.fire_timers()
+    bench.fire_timers()
+    assert bench.lua.kills == []
+
+
+@pytest.mark.parametrize("lines", [["EVAL up 1 n"], ["FCALL f 0"], ["MULTI", "SET n 1", "EXEC"]])
+def test_nothing_of_scripts_or_transactions_is_logged_while_a_member_could_not_read_it(lines: list[str]) -> None:
+    bench = ScriptBench()
+    bench.run(bench.peer(), *lines)
+    logged = bench.payloads()
+    bench.machine.level_told = OLDEST_LEVEL
+    refusals = str(texts(bench.run(bench.peer(), *lines)))
+    assert "needs every member of the cluster to run a newer version" in refusals
+    assert not [payload for payload in bench.payloads()[len(logged) :] if payload != resp("SET n 1")]
 
 
 def test_unknown_digests_and_wrong_counts_are_refused_as_redis_does() -> None:
