@@ -20,7 +20,7 @@ from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, LuaSyntaxError  # t
 from kvservice.commands.shebang import body_of, library_name
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.functions import FunctionDetails, Library
-from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.scripting.bytecode import TooManyParameters, without_tail_calls
 from kvservice.scripting.task import Task
 from kvservice.scripting.values import EXACT_BELOW, bytes_in_lua, command_of, error_of, from_lua, reply_of_parts, to_lua
@@ -34,6 +34,7 @@ _FILES: Final = ("cjson", "bit", "binary", "cmsgpack", "struct", "sandbox")
 _OWN_NAME: Final = b"=redan"
 _SCRIPT_NAME: Final = b"@user_script"
 _LIBRARY_NAME: Final = b"@user_function"
+_OK_IN_LUA: Final = (OK.text, b"status")
 _VALUES_MAX: Final = 7_000
 """More than these do not fit on Lua's stack, of 8,000, and travel in tables."""
 _COMPILED_MAX: Final = 1_000
@@ -195,7 +196,12 @@ class ScriptCore:
             reply = self._call(command_of(arguments), protocol)
             if type(reply) is int and -EXACT_BELOW < reply < EXACT_BELOW:
                 return reply  # it takes no memory in Lua
+            if reply is OK:
+                self._make_room(0)
+                return _OK_IN_LUA
             self._make_room(bytes_in_lua(reply))
+            if type(reply) is bytes:
+                return reply
             return to_lua(reply, protocol, self._lua.table_from)
         except RequestError as error:
             return error.line.encode(), b"error"

@@ -20,8 +20,8 @@ from kvservice.scripting import frames
 Answer = TypeVar("Answer")
 
 _RECEIVE_BYTES: Final = 1 << 16
-_FLUSH_SECONDS: Final = 0.002
-"""Longer than most lists of scripts take, which end with a flush of their own."""
+_FLUSH_SECONDS: Final = 0.02
+"""Most lists of scripts end sooner, and send their ends themselves. Each flush wakes the thread twice."""
 
 
 class Link:

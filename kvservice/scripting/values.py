@@ -65,6 +65,8 @@ def bytes_in_lua(reply: Reply) -> int:
 
 def to_lua(reply: Reply, protocol: int, make_table: MakeTable) -> LuaValue:
     """Return a reply as a script sees it, or for a status or an error its text and which of both it is."""
+    if type(reply) is list:
+        return _element(reply, protocol, make_table)
     match reply:
         case bytes():
             return reply
@@ -89,6 +91,8 @@ def _element(reply: Reply, protocol: int, make_table: MakeTable) -> LuaValue:
     def elements(replies: list[Reply]) -> LuaValue:
         return make_table([each if type(each) is bytes else _element(each, protocol, make_table) for each in replies])
 
+    if type(reply) is list:
+        return elements(reply)
     match reply:
         case Status():
             return make_table({b"ok": reply.text})
