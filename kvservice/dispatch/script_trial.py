@@ -133,7 +133,8 @@ class Trial:
     def first_beyond(self, size_bytes: int) -> int | None:
         """Return the position of the call with whose writes all take more than so much, or None."""
         if self.written_bytes > size_bytes:
-            for number, _db, _row, args in self.writes:
+            # The write that keeps a new script stands behind the writes of later calls.
+            for number, _db, _row, args in sorted(self.writes, key=itemgetter(0)):
                 size_bytes -= size_of([args])
                 if size_bytes < 0:
                     return number

@@ -1,8 +1,8 @@
 """The keyspace as it would be: commands change a fork, and the databases that it was made of stay as they are.
 
 Scripts run so: their writes are tried on a fork, then proposed as an entry, then applied (dispatch/script_runs). A
-fork shares the dicts of all slots with its database, and takes a copy of a slot before it changes
-it; 16,384 slots are small: some 60 keys each where there are a million.
+fork shares the dicts of all slots with its database, and takes a copy of a slot before it changes it; 16,384 slots are
+small: some 60 keys each where there are a million.
 
 Guarantees: commands find the same on a fork as on the databases after the same commands. Nothing that a fork does is
 seen outside it: not by snapshots, digests, or the use of keys.

@@ -91,8 +91,6 @@ def _element(reply: Reply, protocol: int, make_table: MakeTable) -> LuaValue:
     def elements(replies: list[Reply]) -> LuaValue:
         return make_table([each if type(each) is bytes else _element(each, protocol, make_table) for each in replies])
 
-    if type(reply) is list:
-        return elements(reply)
     match reply:
         case Status():
             return make_table({b"ok": reply.text})
