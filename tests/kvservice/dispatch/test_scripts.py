@@ -9,6 +9,7 @@ from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.scripts import script_digest
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from replication.errors import NotLeading, OutcomeUnknown
+from replication.feature_level import OLDEST_LEVEL
 from tests.kvservice.fake_interpreter import FakeInterpreter
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
 
@@ -219,6 +220,29 @@ def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() ->
     assert bench.run(third, "GET n") == [None]
 
 
+def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
+    bench = ScriptBench(script_time_max=3_600_000)
+    for _ in range(2):
+        bench.send(bench.peer(), "EVAL up 1 n")
+    bench.turn()
+    bench.service.router.scripts.runs.sent_ns -= 2 * 3600 * 10**9
+    bench.lua.ended_count = 1
+    bench.fire_timers()
+    bench.fire_timers()
+    assert bench.lua.kills == []
+
+
+@pytest.mark.parametrize("lines", [["EVAL up 1 n"], ["FCALL f 0"], ["MULTI", "SET n 1", "EXEC"]])
+def test_nothing_of_scripts_or_transactions_is_logged_while_a_member_could_not_read_it(lines: list[str]) -> None:
+    bench = ScriptBench()
+    bench.run(bench.peer(), *lines)
+    logged = bench.payloads()
+    bench.machine.level_told = OLDEST_LEVEL
+    refusals = str(texts(bench.run(bench.peer(), *lines)))
+    assert "needs every member of the cluster to run a newer version" in refusals
+    assert not [payload for payload in bench.payloads()[len(logged) :] if payload != resp("SET n 1")]
+
+
 def test_unknown_digests_and_wrong_counts_are_refused_as_redis_does() -> None:
     bench = ScriptBench()
     peer = bench.peer()
@@ -301,3 +325,11 @@ def test_a_watched_key_that_a_script_changes_breaks_a_transaction_with_a_script(
     bench.send(another, "EVAL up 1 n")
     assert bench.run(one, *transaction)[-1] is NULL_ARRAY
     assert bench.run(one, "GET m", *transaction)[::4] == [b"1", [2, OK]]
+
+
+def test_a_script_breaks_the_watch_of_a_transaction_behind_it_in_its_pipeline() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.run(peer, "WATCH n")
+    assert bench.run(peer, "EVAL up 1 n", "MULTI", "SET k 1", "EXEC")[-1] is NULL_ARRAY
+    assert bench.run(peer, "GET k") == [None]
