@@ -17,6 +17,7 @@ from kvservice.api.calls import CallContext, Gate
 from kvservice.api.commands import (
     ARGS_MAX,
     bytes_of,
+    check_database,
     check_key,
     check_keys,
     check_named,
@@ -24,6 +25,7 @@ from kvservice.api.commands import (
     deadline_ms,
     expiring,
     integer_of,
+    known,
     refusal,
     succeeded,
     ttl_ms,
@@ -35,6 +37,7 @@ from kvservice.api.pipeline import Pipeline
 from kvservice.api.scan import read_page, read_walk, token_of
 from kvservice.api.status import InvalidField
 from kvservice.api.txn import txn
+from kvservice.api.versions import read_version, read_with_version
 from redan.kv.v1 import kv_pb2
 
 SET_CONDITIONS = {
@@ -49,6 +52,7 @@ EXPIRE_CONDITIONS = {
     kv_pb2.EXPIRE_CONDITION_IF_LATER: [b"GT"],
     kv_pb2.EXPIRE_CONDITION_IF_SOONER: [b"LT"],
 }
+HAS_CONTENT = {kv_pb2.VERSIONING_WITH_CONTENT: True, kv_pb2.VERSIONING_WITHOUT_CONTENT: False}
 TTL_NO_KEY = -2
 TTL_NEVER = -1
 
@@ -65,8 +69,26 @@ class KeyValueService:
     async def get(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
         """GET."""
         key = check_key(request.key, "key", self._config)
+        if request.versioning:
+            return await self._get_versioned(request, context)
         value = bytes_of(await self._edge.read(context, request, [b"GET", key]))
         return kv_pb2.GetResponse(header=self._edge.header(), value=value)
+
+    async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
+        has_content = known(HAS_CONTENT, request.versioning, "versioning")
+        with self._edge.session(context, request.read_mode) as session:
+            session.db = check_database(request.database, self._config)
+            if has_content:
+                found = await read_with_version(session, self._edge.service.table, request.key)
+            else:
+                found = await read_version(session, request.key)
+        self._edge.check_size(found.content)
+        response = kv_pb2.GetResponse(header=self._edge.header(), version=found.version, type=found.type_name.decode())
+        if isinstance(found.content, bytes):
+            response.value = found.content
+        elif found.content is not None:
+            response.collection.CopyFrom(to_value(found.content))
+        return response
 
     async def set(self, request: kv_pb2.SetRequest, context: CallContext) -> kv_pb2.SetResponse:
         """SET."""

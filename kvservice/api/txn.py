@@ -12,7 +12,19 @@ from typing import Final
 
 from kvservice.api.commands import check_key, check_value, refusal
 from kvservice.api.status import InvalidField
-from kvservice.commands.txn import ABSENT, EQUAL, GREATER, HELD, LESS, OTHER, PRESENT, Comparison, composed
+from kvservice.commands.txn import (
+    ABSENT,
+    EQUAL,
+    GREATER,
+    HELD,
+    LESS,
+    OTHER,
+    OTHER_VERSION,
+    PRESENT,
+    VERSION,
+    Comparison,
+    composed,
+)
 from kvservice.errors import RequestError
 from kvservice.protocol.table import Args, Command, CommandTable
 from kvservice.settings.config import Config
@@ -26,6 +38,8 @@ WORDS: Final = {
     kv_pb2.COMPARE_RESULT_GREATER: GREATER,
     kv_pb2.COMPARE_RESULT_LESS: LESS,
 }
+VERSION_WORDS: Final = {kv_pb2.COMPARE_RESULT_UNSPECIFIED: VERSION, kv_pb2.COMPARE_RESULT_NOT_EQUAL: OTHER_VERSION}
+"""A key gets its version when it is read, not when it changes. So greater and less would say nothing about changes."""
 
 
 def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable) -> Args:
@@ -53,7 +67,7 @@ def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparis
     match compare.WhichOneof("target"):
         case "exists":
             if compare.result != kv_pb2.COMPARE_RESULT_UNSPECIFIED:
-                raise InvalidField(f"{field}.result", "goes with value only")
+                raise InvalidField(f"{field}.result", "goes with value and version only")
             return Comparison(PRESENT if compare.exists else ABSENT, key)
         case "value":
             if compare.result not in WORDS:
@@ -61,9 +75,13 @@ def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparis
             return Comparison(WORDS[compare.result], key, check_value(compare.value, f"{field}.value", config))
         case "lock_token":
             if compare.result != kv_pb2.COMPARE_RESULT_UNSPECIFIED:
-                raise InvalidField(f"{field}.result", "goes with value only")
+                raise InvalidField(f"{field}.result", "goes with value and version only")
             return Comparison(HELD, key, b"%d" % compare.lock_token)
-    raise InvalidField(f"{field}.target", "one of exists, value and lock_token is required")
+        case "version":
+            if compare.result not in VERSION_WORDS:
+                raise InvalidField(f"{field}.result", "must be equal or not equal where versions are compared")
+            return Comparison(VERSION_WORDS[compare.result], key, b"%d" % compare.version)
+    raise InvalidField(f"{field}.target", "one of exists, value, version and lock_token is required")
 
 
 def _commands(

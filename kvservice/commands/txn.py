@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from kvservice.commands.inside import Several, commands_from, rows_of
 from kvservice.commands.lookup import raw_of
+from kvservice.commands.versions import has_version
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.leases import LeaseTable
 from kvservice.keyspace.values import STRING_TYPES
@@ -38,6 +39,9 @@ GREATER: Final = b">"
 LESS: Final = b"<"
 HELD: Final = b"#"
 """The key is the name of a lock, and the text its token."""
+VERSION: Final = b"v"
+OTHER_VERSION: Final = b"!v"
+"""With these two the text is a version (keyspace/versions)."""
 DIGEST: Final = b"~"
 """A read of the key has a reply with a digest. The text is: digest, command, and its argument if any, with blanks."""
 DIGEST_DIGITS: Final = 32
@@ -103,6 +107,8 @@ def holds(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
     if word == HELD:
         held = context.tables.of(LeaseTable).holder(key, context.db.is_expired)
         return held is not None and held.token == int(text)
+    if word in (VERSION, OTHER_VERSION):
+        return has_version(context, key, int(text)) == (word == VERSION)
     if word == DIGEST:
         digest, read = _digest_and_read(key, text)
         found = context.call(read)

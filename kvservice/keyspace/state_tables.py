@@ -7,7 +7,8 @@ and change it only while an entry is applied, so every node has the same.
 Codes in use, never given to another table: 1 feature level (below), 2 watched keys (keyspace/watches), 3 scripts
 (keyspace/scripts), 4 settings of the cluster (keyspace/cluster_settings), 5 libraries of functions
 (keyspace/libraries), 6 waiting clients (keyspace/waits), 7 subscriptions (keyspace/subscriptions), 8 who listens
-to keys (keyspace/news), 9 leases (keyspace/leases), 10 users (keyspace/users), 12 last backups (keyspace/backups).
+to keys (keyspace/news), 9 leases (keyspace/leases), 10 users (keyspace/users), 12 last backups (keyspace/backups),
+13 versions of keys (keyspace/versions).
 
 Guarantees: with all tables empty, snapshot and digest are those of the versions before there were tables.
 Leaves to the caller: registering before the first Machine is made (``node_commands/registry`` imports all commands).
@@ -55,6 +56,8 @@ class Form(NamedTuple):
     """Names the table in a snapshot; never reused for another one."""
     level: int
     """The feature level from which on it may have content: that of the rows which change it."""
+    changes_on_forks: bool = True
+    """False if no command that runs on a fork changes it. A fork then shares the table and needs no copy."""
 
 
 FORMS: Final[dict[type, Form]] = {}
@@ -99,9 +102,12 @@ class StateTables:
         return sum([table.digest * (2 * FORMS[its_class].code + 1) for its_class, table in self._tables.items()])
 
     def copied(self) -> StateTables:
-        """Return tables with the same content, which may change."""
+        """Return tables with the same content, which a fork may change."""
         fresh = StateTables()
         for its_class, table in self._tables.items():
+            if not FORMS[its_class].changes_on_forks:
+                fresh._tables[its_class] = table
+                continue
             for record in table.records():
                 fresh._tables[its_class].load(record)
         return fresh

@@ -47,6 +47,8 @@ STANDS_FOR: Final = {
     **dict.fromkeys(("redan.import.keys", "redan.import.piece", "redan.import.release"), ("restore", EVERY_KEY)),
 }  # fmt: skip
 """Typed calls as nodes have them: the command whose right each takes, and where its key or its range stands, if any."""
+VERSIONS: Final = ("redan.version", "redan.version.give")
+"""These take the right to GET their key, whatever its type is. So does a comparison."""
 ACCESS: Final = {"access": READ, "insert": WRITE, "delete": WRITE, "update": WRITE}
 
 
@@ -89,6 +91,8 @@ def denial(user: User, table: CommandTable, row: Command, args: Args) -> Denial 
     """Return what a user may not do of a command that is unwrapped, or None."""
     if "no_auth" in row.flags:
         return None
+    if row.name in VERSIONS:
+        return denial(user, table, table.by_name[b"GET"], [b"GET", args[1]])
     if table.is_internal(row.name.upper().encode()):
         # What does not stand for a typed call comes from commands that were looked at.
         return _denial_of_call(user, row.name, args) if row.name in STANDS_FOR else None

@@ -31,6 +31,7 @@ from kvservice.commands import (
     transactions,
     txn,
     users,
+    versions,
     waiting,
 )
 from kvservice.node_commands import lock_waits, server_rows
@@ -93,7 +94,7 @@ for each in TABLE.rows:
     watch(each)
 TABLE.add_internal(once.rows(TABLE.find_any))
 TABLE.add_internal(transactions.rows(TABLE))
-TABLE.add_internal(txn.rows(TABLE))
+TABLE.add_internal(txn.rows(TABLE) + versions.ROWS)
 TABLE.add_internal(waiting.rows(TABLE))
 TABLE.add_internal(scripts.INTERNAL + functions.INTERNAL + pubsub.INTERNAL)
 TABLE.add_internal(levels.ROWS)

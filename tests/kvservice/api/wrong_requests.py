@@ -110,6 +110,10 @@ BY_TYPE: Final[dict[str, list[tuple[object, str]]]] = {
         ([kv_pb2.Compare(key=b"k", value=LONG)], "[0].value"),
         ([kv_pb2.Compare(key=b"k", value=b"", result=99)], "[0].result"),  # type: ignore[arg-type]
         ([kv_pb2.Compare(key=b"k", exists=True, result=kv_pb2.COMPARE_RESULT_LESS)], "[0].result"),
+        ([kv_pb2.Compare(key=LONG_KEY, version=1)], "[0].key"),
+        ([kv_pb2.Compare(key=b"k", version=1, result=kv_pb2.COMPARE_RESULT_GREATER)], "[0].result"),
+        ([kv_pb2.Compare(key=b"k", version=1, result=kv_pb2.COMPARE_RESULT_LESS)], "[0].result"),
+        ([kv_pb2.Compare(key=b"k", version=1, result=99)], "[0].result"),  # type: ignore[arg-type]
         ([kv_pb2.Compare(key=b"k", exists=True)] * 10_001, ""),
     ],
 }
@@ -142,6 +146,9 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
 CONTRADICTIONS: Final[list[Row]] = [
     Row("ImportKeys", altered("ImportKeys", records=b"rubbish"), ("INVALID_ARGUMENT", "INVALID_REQUEST")),
     Row("ImportPiece", altered("ImportPiece", record=b"rubbish"), ("INVALID_ARGUMENT", "INVALID_REQUEST")),
+    Row("Get", altered("Get", versioning=kv_pb2.VERSIONING_WITH_CONTENT, database=16), INVALID, ("database",)),
+    Row("Get", altered("Get", versioning=kv_pb2.VERSIONING_WITH_CONTENT, key=LONG_KEY), INVALID, ("key",)),
+    Row("Get", altered("Get", versioning=kv_pb2.VERSIONING_WITH_CONTENT, read_mode=99), INVALID, ("read_mode",)),
     Row("Set", altered("Set", lease_id=NO_LEASE), LEASE_NOT_FOUND),
     Row("Expire", altered("Expire", persist=True, condition=kv_pb2.EXPIRE_CONDITION_IF_LATER), INVALID, ("condition",)),
     Row("Expire", altered("Expire", persist=False), INVALID, ("expiry",)),

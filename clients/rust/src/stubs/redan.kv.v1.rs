@@ -24,12 +24,15 @@ pub struct GetRequest {
     /// The key; empty is a key like any other.
     #[prost(bytes = "bytes", tag = "2")]
     pub key: ::prost::bytes::Bytes,
+    /// Whether to read the version. That may need a leader, whatever the read mode is.
+    #[prost(enumeration = "Versioning", tag = "3")]
+    pub versioning: i32,
     /// How fresh the answer must be.
     #[prost(enumeration = "ReadMode", tag = "14")]
     pub read_mode: i32,
 }
 /// The string at a key.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetResponse {
     /// Who answered.
     #[prost(message, optional, tag = "1")]
@@ -37,6 +40,16 @@ pub struct GetResponse {
     /// The string; absent if the key does not exist.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub value: ::core::option::Option<::prost::bytes::Bytes>,
+    /// With versioning: the version, which is 0 if the key does not exist.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    /// With versioning: string, hash, list, set, zset, stream, or none if the key does not exist.
+    #[prost(string, tag = "4")]
+    pub r#type: ::prost::alloc::string::String,
+    /// With versioning, in place of a string: what HGETALL, LRANGE, SMEMBERS, ZRANGE WITHSCORES or XRANGE answer for all of
+    /// the key.
+    #[prost(message, optional, tag = "5")]
+    pub collection: ::core::option::Option<Value>,
 }
 /// Asks to store a string.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1364,11 +1377,11 @@ pub struct Compare {
     /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: ::prost::bytes::Bytes,
-    /// How the string must compare with `value`; equal if left out.
+    /// How the key must compare with `value` or `version`; equal if left out. Versions are not greater or less.
     #[prost(enumeration = "CompareResult", tag = "4")]
     pub result: i32,
     /// What is looked at; one of these is required.
-    #[prost(oneof = "compare::Target", tags = "2, 3, 5")]
+    #[prost(oneof = "compare::Target", tags = "2, 3, 5, 6")]
     pub target: ::core::option::Option<compare::Target>,
 }
 /// Nested message and enum types in `Compare`.
@@ -1385,6 +1398,9 @@ pub mod compare {
         /// The lock whose name is `key` is held with this token: who writes still holds it.
         #[prost(uint64, tag = "5")]
         LockToken(u64),
+        /// The version of the key, of whatever type, as Get has read it; 0 for a key that does not exist.
+        #[prost(uint64, tag = "6")]
+        Version(u64),
     }
 }
 /// Asks to run commands that depend on what is there.
@@ -2017,6 +2033,39 @@ impl ReadMode {
         }
     }
 }
+/// Whether Get reads the version of a key. See versions above.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Versioning {
+    /// It does not. The key must hold a string or nothing.
+    Unspecified = 0,
+    /// It reads the version and all that the key holds, of any type, in one step.
+    WithContent = 1,
+    /// It reads the version alone. Read a long collection in pages afterwards: Txn notices any change since the version.
+    WithoutContent = 2,
+}
+impl Versioning {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "VERSIONING_UNSPECIFIED",
+            Self::WithContent => "VERSIONING_WITH_CONTENT",
+            Self::WithoutContent => "VERSIONING_WITHOUT_CONTENT",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "VERSIONING_UNSPECIFIED" => Some(Self::Unspecified),
+            "VERSIONING_WITH_CONTENT" => Some(Self::WithContent),
+            "VERSIONING_WITHOUT_CONTENT" => Some(Self::WithoutContent),
+            _ => None,
+        }
+    }
+}
 /// What must hold of a key, or of all keys of a request, for a write to happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -2204,7 +2253,7 @@ impl ScoreCondition {
 pub enum CompareResult {
     /// Both are equal.
     Unspecified = 0,
-    /// The string at the key is another one, or there is none.
+    /// The string at the key is another one, or there is none. Or the key has another version.
     NotEqual = 1,
     /// The string at the key comes later in the order of bytes.
     Greater = 2,
@@ -2406,7 +2455,7 @@ pub mod kv_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Reads the string at a key.
+        /// Reads the string at a key, or a key of any type with its version.
         pub async fn get(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRequest>,
@@ -3732,7 +3781,7 @@ pub mod kv_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with KvServiceServer.
     #[async_trait]
     pub trait KvService: std::marker::Send + std::marker::Sync + 'static {
-        /// Reads the string at a key.
+        /// Reads the string at a key, or a key of any type with its version.
         async fn get(
             &self,
             request: tonic::Request<super::GetRequest>,

@@ -19,6 +19,12 @@ class ReadMode(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     READ_MODE_LINEARIZABLE: _ClassVar[ReadMode]
     READ_MODE_STALE: _ClassVar[ReadMode]
 
+class Versioning(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    VERSIONING_UNSPECIFIED: _ClassVar[Versioning]
+    VERSIONING_WITH_CONTENT: _ClassVar[Versioning]
+    VERSIONING_WITHOUT_CONTENT: _ClassVar[Versioning]
+
 class SetCondition(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     SET_CONDITION_UNSPECIFIED: _ClassVar[SetCondition]
@@ -77,6 +83,9 @@ class ChangeKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
 READ_MODE_UNSPECIFIED: ReadMode
 READ_MODE_LINEARIZABLE: ReadMode
 READ_MODE_STALE: ReadMode
+VERSIONING_UNSPECIFIED: Versioning
+VERSIONING_WITH_CONTENT: Versioning
+VERSIONING_WITHOUT_CONTENT: Versioning
 SET_CONDITION_UNSPECIFIED: SetCondition
 SET_CONDITION_IF_ABSENT: SetCondition
 SET_CONDITION_IF_PRESENT: SetCondition
@@ -123,22 +132,30 @@ class ResponseHeader(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., node: _Optional[str] = ..., term: _Optional[int] = ..., index: _Optional[int] = ...) -> None: ...
 
 class GetRequest(_message.Message):
-    __slots__ = ("database", "key", "read_mode")
+    __slots__ = ("database", "key", "versioning", "read_mode")
     DATABASE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
+    VERSIONING_FIELD_NUMBER: _ClassVar[int]
     READ_MODE_FIELD_NUMBER: _ClassVar[int]
     database: int
     key: bytes
+    versioning: Versioning
     read_mode: ReadMode
-    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ...) -> None: ...
+    def __init__(self, database: _Optional[int] = ..., key: _Optional[bytes] = ..., versioning: _Optional[_Union[Versioning, str]] = ..., read_mode: _Optional[_Union[ReadMode, str]] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("header", "value")
+    __slots__ = ("header", "value", "version", "type", "collection")
     HEADER_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TYPE_FIELD_NUMBER: _ClassVar[int]
+    COLLECTION_FIELD_NUMBER: _ClassVar[int]
     header: ResponseHeader
     value: bytes
-    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., value: _Optional[bytes] = ...) -> None: ...
+    version: int
+    type: str
+    collection: Value
+    def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., value: _Optional[bytes] = ..., version: _Optional[int] = ..., type: _Optional[str] = ..., collection: _Optional[_Union[Value, _Mapping]] = ...) -> None: ...
 
 class SetRequest(_message.Message):
     __slots__ = ("database", "key", "value", "ttl", "expire_at", "keep_ttl", "lease_id", "condition", "return_previous", "request_id")
@@ -1099,18 +1116,20 @@ class PipelineResponse(_message.Message):
     def __init__(self, header: _Optional[_Union[ResponseHeader, _Mapping]] = ..., batch_id: _Optional[int] = ..., values: _Optional[_Iterable[_Union[Value, _Mapping]]] = ...) -> None: ...
 
 class Compare(_message.Message):
-    __slots__ = ("key", "exists", "value", "lock_token", "result")
+    __slots__ = ("key", "exists", "value", "lock_token", "version", "result")
     KEY_FIELD_NUMBER: _ClassVar[int]
     EXISTS_FIELD_NUMBER: _ClassVar[int]
     VALUE_FIELD_NUMBER: _ClassVar[int]
     LOCK_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
     RESULT_FIELD_NUMBER: _ClassVar[int]
     key: bytes
     exists: bool
     value: bytes
     lock_token: int
+    version: int
     result: CompareResult
-    def __init__(self, key: _Optional[bytes] = ..., exists: _Optional[bool] = ..., value: _Optional[bytes] = ..., lock_token: _Optional[int] = ..., result: _Optional[_Union[CompareResult, str]] = ...) -> None: ...
+    def __init__(self, key: _Optional[bytes] = ..., exists: _Optional[bool] = ..., value: _Optional[bytes] = ..., lock_token: _Optional[int] = ..., version: _Optional[int] = ..., result: _Optional[_Union[CompareResult, str]] = ...) -> None: ...
 
 class TxnRequest(_message.Message):
     __slots__ = ("database", "compare", "success", "failure", "request_id")

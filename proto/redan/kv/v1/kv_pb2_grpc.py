@@ -307,7 +307,7 @@ class KVServiceServicer:
     """
 
     def Get(self, request, context):
-        """Reads the string at a key.
+        """Reads the string at a key, or a key of any type with its version.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
