@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import google_crc32c
 
+from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.state_tables import Form, Record, register
 
 if TYPE_CHECKING:
@@ -34,10 +35,10 @@ BYTES_MAX: Final = 16 * 1024 * 1024
 """About 50,000 keys."""
 KEY_BYTES: Final = 300
 """What a version costs besides the text of its key."""
-KEPT_MS: Final = 15 * 60_000
-"""Databases tell of every change while any version is kept, so versions that nobody reads must not stay for ever."""
-RENEWED_MS: Final = 60_000
-"""Reading a version writes to the log only if that was last done longer ago than this."""
+KEPT_MS: Final = 24 * 3_600_000
+"""While any version is kept, every write looks its key up here. So versions that nobody reads do not stay for ever."""
+RENEWED_MS: Final = 10 * 60_000
+"""A read tells the log that a version is still in use only if the log was last told so longer ago than this."""
 FORGOTTEN_MAX: Final = 200
 """So many old versions are forgotten with one entry, which takes under a millisecond."""
 NEVER_MS: Final = 1 << 62
@@ -79,8 +80,10 @@ class VersionTable:
         """The greatest version so far."""
         self.due_ms = NEVER_MS
         """Before this time ``forget_old`` has nothing to do."""
+        self.interest = Interest(())
+        """The keys that have a version: compiled code tells of no others."""
         self.on_use: Callable[[], None] = lambda: None
-        """Told when ``is_needed`` may have changed."""
+        """Told when ``is_needed`` or ``interest`` may have changed."""
 
     def __len__(self) -> int:
         return sum([len(each.keys) for each in self._databases.values()])
@@ -104,7 +107,6 @@ class VersionTable:
 
     def give(self, index: int, key: bytes, stamp_ms: int) -> int:
         """Return the version of a key that is there, a new one if it has none, and keep it from now on."""
-        was_needed = self.is_needed
         known = self.keys_in(index).get(key)
         if known is None:
             version = self._last = max(self._last + 1, stamp_ms * 1000)
@@ -114,8 +116,6 @@ class VersionTable:
         while self._databases and self.bytes_used + KEY_BYTES + len(key) > BYTES_MAX:
             self._drop(self._oldest())
         self._add(Noted(index, key, version, stamp_ms))
-        if not was_needed:
-            self.on_use()
         return version
 
     def forget_old(self, stamp_ms: int) -> None:
@@ -123,17 +123,20 @@ class VersionTable:
         for _ in range(FORGOTTEN_MAX):
             if not self._databases:
                 self.due_ms = NEVER_MS
-                break
+                return
             oldest = self._oldest()
             self.due_ms = _due_ms(oldest)
             if self.due_ms > stamp_ms:
                 return
             self._drop(oldest)
-        self.on_use()
 
     def forget_all(self) -> None:
         """Forget every version. Those to come are still greater."""
         self._databases = {}
+        self._databases_changed()
+
+    def _databases_changed(self) -> None:
+        self.interest = Interest(tuple(each.keys for each in self._databases.values()))
         self.on_use()
 
     def _oldest(self) -> Noted:
@@ -142,7 +145,10 @@ class VersionTable:
         return min(firsts, key=lambda noted: (noted.noted_ms, noted.db))
 
     def _add(self, noted: Noted) -> None:
-        of_database = self._databases.get(noted.db) or self._databases.setdefault(noted.db, _OfDatabase())
+        if noted.db not in self._databases:
+            self._databases[noted.db] = _OfDatabase()
+            self._databases_changed()
+        of_database = self._databases[noted.db]
         of_database.keys[noted.key] = noted
         of_database.bytes_used += KEY_BYTES + len(noted.key)
         of_database.digest += noted.digest
@@ -155,6 +161,7 @@ class VersionTable:
         of_database.digest -= noted.digest
         if not of_database.keys:
             del self._databases[noted.db]
+            self._databases_changed()
 
     # -- what databases tell ------------------------------------------------------------------------------------------
 
@@ -166,16 +173,14 @@ class VersionTable:
         of_database = self._databases.get(index)
         if of_database is not None and key in of_database.keys:
             self._drop(of_database.keys[key])
-            if not self._databases:
-                self.on_use()
 
     def lapsed(self, index: int, key: bytes) -> None:
         """Do nothing: other nodes remove the key at another time."""
 
     def emptied(self, db: Database) -> None:
         """Forget the versions of a database."""
-        if self._databases.pop(db.index, None) is not None and not self._databases:
-            self.on_use()
+        if self._databases.pop(db.index, None) is not None:
+            self._databases_changed()
 
     def swapped(self, left: Database, right: Database) -> None:
         """Forget the versions of two databases."""
@@ -204,17 +209,14 @@ class VersionTable:
             case [int(index), bytes(key), int(version), int(noted_ms)] if (
                 0 < version <= self._last and key not in self.keys_in(index)
             ):
-                was_needed = self.is_needed
                 self._add(Noted(index, key, version, noted_ms))
-                if not was_needed:
-                    self.on_use()
             case _:
                 raise ValueError("no version of a key")
 
     def take(self, other: VersionTable) -> None:
         """Hold what another table holds."""
         self._databases, self._last, self.due_ms = other._databases, other._last, other.due_ms
-        self.on_use()
+        self._databases_changed()
 
 
 def _due_ms(noted: Noted) -> int:

@@ -117,6 +117,16 @@ def test_what_does_not_change_a_key_leaves_its_version(reader: Reader, lines: st
     assert (reader.holds(before), reader.version(command="REDAN.VERSION"), reader.version()) == (True, before, before)
 
 
+def test_changes_are_heard_in_every_database_and_beside_a_watch(reader: Reader) -> None:
+    reader.run("SET k 1; REDAN.WATCH n1/1/1 watched; REDAN.VERSION.GIVE k; SELECT 1; SET second 1")
+    version = reader.version("second")
+    index, copy = reader.bench.machine.index, copy_of(reader.bench.machine)
+    reader.run("SET second 1; SET second 1; SET k 1")
+    assert not reader.holds(version, b"second")
+    assert len(reader.table) == 1
+    assert state_of(replayed(reader.bench, copy, index)) == state_of(reader.bench.machine)
+
+
 def test_nodes_that_remove_an_expired_key_at_different_times_have_the_same_versions(reader: Reader) -> None:
     machine = reader.bench.machine
     reader.run("SET k 1 PX 100")
