@@ -14,13 +14,13 @@ from kvservice.api.commands import CONNECTION_COMMANDS, check_value, refusal
 from kvservice.api.convert import size_of
 from kvservice.api.status import InvalidField
 from kvservice.api.txn import PARTS_MAX
-from kvservice.commands.txn import ABSENT, EQUAL, PRESENT, Comparison, has_digest
+from kvservice.commands.txn import ABSENT, EQUAL, PRESENT, VERSION, Comparison, has_digest
 from kvservice.errors import RedanError, RequestError, ScriptMissing, ScriptStopped
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args
 from kvservice.web.call import Call
 from kvservice.web.errors import HttpError, failure_of, status_of
-from kvservice.web.values import Bytes, Database, Digest, Strict, from_json, reply_to_json
+from kvservice.web.values import Bytes, Database, Digest, Strict, Version, from_json, reply_to_json
 
 ARGUMENTS_MAX: Final = 100_000
 """Of all commands of a request. Each takes the event loop about a microsecond, and a leader must keep its heartbeat."""
@@ -43,7 +43,7 @@ class CommandResult(Struct):
 
 
 class Condition(Strict):
-    """What must hold of a key: one of exists, value and digest.
+    """What must hold of a key: one of exists, value, version and digest.
 
     With field, index or member, the digest is of that entry of a hash, list or sorted set. A null digest means absent.
     """
@@ -51,6 +51,7 @@ class Condition(Strict):
     key: Bytes
     exists: bool | UnsetType = UNSET
     value: Bytes | UnsetType = UNSET
+    version: Version | UnsetType = UNSET
     digest: Digest | UnsetType | None = UNSET
     field: Bytes | UnsetType = UNSET
     index: int | UnsetType = UNSET
@@ -141,14 +142,16 @@ def _branch(call: Call, commands: list[Command], field: str) -> list[Args]:
 
 def _comparison(call: Call, condition: Condition, field: str) -> Comparison:
     key = from_json(condition.key)
-    if (condition.exists, condition.value, condition.digest).count(UNSET) != 2:
-        raise InvalidField(field, "needs exactly one of exists, value and digest")
+    if (condition.exists, condition.value, condition.version, condition.digest).count(UNSET) != 3:
+        raise InvalidField(field, "needs exactly one of exists, value, version and digest")
     entries = ((b"HGET", condition.field), (b"LINDEX", condition.index), (b"ZSCORE", condition.member))
     reads = [[name, key, from_json(entry)] for name, entry in entries if entry is not UNSET]
     if len(reads) > 1 or (reads and condition.digest is UNSET):
         raise InvalidField(field, "may have one of field, index and member, together with digest")
     if condition.digest is not UNSET:
         return has_digest(reads[0] if reads else [b"GET", key], condition.digest)
+    if condition.version is not UNSET:
+        return Comparison(VERSION, key, b"%d" % condition.version)
     if condition.value is not UNSET:
         return Comparison(EQUAL, key, check_value(from_json(condition.value), f"{field}.value", call.config))
     return Comparison(PRESENT if condition.exists else ABSENT, key)

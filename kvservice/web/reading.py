@@ -1,6 +1,7 @@
 """One key of any type: the value of a string, or a page of the entries of a collection.
 
-Guarantees: a digest is always of the whole value, also where the value is truncated.
+Guarantees: a digest is always of the whole value, also where the value is truncated. A version is never newer than
+anything else in the answer.
 Leaves to the caller: changes between pages. Lists and sorted sets are paged by position, so entries may shift.
 """
 
@@ -16,12 +17,14 @@ from msgspec.structs import astuple
 from kvservice.api.commands import bytes_of, integer_of, list_of
 from kvservice.api.convert import size_of
 from kvservice.api.status import InvalidField
+from kvservice.api.versions import read_version
+from kvservice.commands import versions
 from kvservice.commands.txn import digest_of
 from kvservice.protocol.reply import Status
 from kvservice.web.call import Call
 from kvservice.web.errors import no_such_key
 from kvservice.web.listing import KeySummary, summarize
-from kvservice.web.values import Binary, Bytes, Cursor, KeyQuery, Limit, number_to_json, query_bytes, to_json
+from kvservice.web.values import Binary, Bytes, Cursor, KeyQuery, Limit, Version, number_to_json, query_bytes, to_json
 
 LENGTH_COMMANDS: Final = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "zset": b"ZCARD", "stream": b"XLEN"}
 PAGE_BYTES: Final = 4 * 1024 * 1024
@@ -36,6 +39,7 @@ class ReadQuery(KeyQuery):
     match: Annotated[str, Meta(description="Hash, set: only fields or members that match, as in HSCAN.")] = ""
     reverse: Annotated[bool, Meta(description="List, sorted set, stream: begin at the end.")] = False
     truncate: Annotated[int, Meta(ge=0, description="Cut each value after so many bytes; 0 = never.")] = 0
+    with_version: Annotated[bool, Meta(description="Read the version too, if the user may GET the key.")] = False
 
 
 class Entry(Struct, omit_defaults=True):
@@ -61,6 +65,7 @@ class Key(KeySummary, omit_defaults=True):
     truncated: bool = False
     entries: list[Entry] | UnsetType = UNSET
     cursor: str | UnsetType | None = UNSET
+    version: Version | UnsetType = UNSET
 
 
 async def get_key(call: Call, query: ReadQuery) -> Key:
@@ -71,12 +76,15 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
     """
     call.select(query.db)
     name = query_bytes(query.key)
+    # The version is read first, so that a write which compares it fails after any change during the other reads.
+    version = await _version_of(call, name) if query.with_version else UNSET
     # A user who may only GET can still read strings.
     answered = await call.run(b"TYPE", name) if call.may(b"TYPE", name) else None
     kind = answered.text.decode() if isinstance(answered, Status) else "string"
     [summary] = await summarize(call, [name])
     summary.type = kind
     key = Key(*astuple(summary))
+    key.version = version
     if kind in LENGTH_COMMANDS:
         key.length = integer_of(await call.run(LENGTH_COMMANDS[kind], name))
         limit = query.limit
@@ -91,6 +99,13 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
     else:
         raise no_such_key()
     return key
+
+
+async def _version_of(call: Call, name: bytes) -> int | UnsetType:
+    """Return the version of a key. Without the right to it, or during an upgrade, the key can still be read."""
+    if not call.may(b"GET", name) or call.service.machine.level < versions.LEVEL:
+        return UNSET
+    return (await read_version(call.session, name)).version
 
 
 async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[list[Any], str | None]:

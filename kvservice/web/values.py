@@ -34,6 +34,9 @@ Milliseconds: TypeAlias = Annotated[int, Meta(ge=1, le=MS_MAX)]
 Digest: TypeAlias = Annotated[
     str, Meta(pattern=f"^[0-9a-f]{{{DIGEST_DIGITS}}}$", description="Of a value, as GET /v1/key gives it.")
 ]
+Version: TypeAlias = Annotated[
+    int, Meta(ge=0, le=2**53, description="Of a key, as GET /v1/key gives it with with_version; 0 for an absent key.")
+]
 Cursor: TypeAlias = Annotated[
     str, Meta(pattern="^[0-9]{1,20}(-[0-9]{1,20})?$", description="From the page before; 0 for the first.")
 ]

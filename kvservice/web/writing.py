@@ -12,12 +12,12 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from kvservice.api.commands import bytes_of, check_value, succeeded
 from kvservice.api.status import InvalidField
-from kvservice.commands.txn import digest_of, has_digest
+from kvservice.commands.txn import VERSION, Comparison, digest_of, has_digest
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.web.call import Call
 from kvservice.web.errors import HttpError, no_such_key
-from kvservice.web.values import Bytes, Digest, KeyQuery, Milliseconds, Strict, from_json, query_bytes, to_json
+from kvservice.web.values import Bytes, Digest, KeyQuery, Milliseconds, Strict, Version, from_json, query_bytes, to_json
 
 CONDITIONS: Final = {"absent": b"NX", "present": b"XX", "none": b"NX", "some": b"XX", "later": b"GT", "sooner": b"LT"}
 
@@ -34,10 +34,11 @@ class Expiry(Strict, kw_only=True):
 
 
 class SetRequest(Expiry):
-    """A string. With a digest, it is set only if the present value has that digest."""
+    """A string. With a digest or a version, it is set only if the key still has these."""
 
     value: Bytes
     digest: Digest | UnsetType = UNSET
+    version: Version | UnsetType = UNSET
     only_if: Literal["absent", "present"] | UnsetType = UNSET
     return_previous: bool = False
 
@@ -53,6 +54,7 @@ class DeleteQuery(KeyQuery):
     """A key to delete."""
 
     digest: Digest | UnsetType = UNSET
+    version: Version | UnsetType = UNSET
 
 
 class DeleteResult(Struct):
@@ -65,6 +67,7 @@ class ExpireRequest(Expiry):
     """A new expiry. only_if: the key has none, has some, or the new one is later or sooner."""
 
     only_if: Literal["none", "some", "later", "sooner"] | UnsetType = UNSET
+    version: Version | UnsetType = UNSET
 
 
 class ExpireResult(Struct):
@@ -91,7 +94,7 @@ async def set_key(call: Call, query: KeyQuery, body: SetRequest) -> SetResult:
         command.append(CONDITIONS[body.only_if])
     if body.return_previous:
         command.append(b"GET")
-    reply = await _run_unless_changed(call, command, body.digest)
+    reply = await _run_unless_changed(call, command, body.version, body.digest)
     if body.only_if == "present" and reply is None:
         raise no_such_key()
     if body.only_if == "absent" and (reply is not None if body.return_previous else reply is None):
@@ -105,14 +108,18 @@ async def set_key(call: Call, query: KeyQuery, body: SetRequest) -> SetResult:
 async def delete_key(call: Call, query: DeleteQuery) -> DeleteResult:
     """Delete a key of any type.
 
-    With a digest, only a string that still has this digest is deleted.
+    With a version, the key is deleted only if it has not changed since. A digest does that for the value of a string.
     """
     call.select(query.db)
-    return DeleteResult(await _run_unless_changed(call, [b"DEL", query_bytes(query.key)], query.digest) == 1)
+    command = [b"DEL", query_bytes(query.key)]
+    return DeleteResult(await _run_unless_changed(call, command, query.version, query.digest) == 1)
 
 
 async def expire_key(call: Call, query: KeyQuery, body: ExpireRequest) -> ExpireResult:
-    """Set or remove the expiry of a key."""
+    """Set or remove the expiry of a key.
+
+    With a version, it is changed only if the key has not changed since.
+    """
     call.select(query.db)
     key = query_bytes(query.key)
     condition = [] if body.only_if is UNSET else [CONDITIONS[body.only_if]]
@@ -126,13 +133,18 @@ async def expire_key(call: Call, query: KeyQuery, body: ExpireRequest) -> Expire
         raise InvalidField("only_if", "cannot go together with a null ttl_ms")
     else:
         command = [b"PERSIST", key]
-    return ExpireResult(await call.run(*command) == 1)
+    return ExpireResult(await _run_unless_changed(call, command, body.version) == 1)
 
 
-async def _run_unless_changed(call: Call, command: Args, digest: str | UnsetType) -> Reply:
-    if digest is UNSET:
+async def _run_unless_changed(
+    call: Call, command: Args, version: int | UnsetType, digest: str | UnsetType = UNSET
+) -> Reply:
+    comparisons = [] if version is UNSET else [Comparison(VERSION, command[1], b"%d" % version)]
+    if digest is not UNSET:
+        comparisons.append(has_digest([b"GET", command[1]], digest))
+    if not comparisons:
         return await call.run(*command)
-    has_held, replies = await call.transact([has_digest([b"GET", command[1]], digest)], [command], [])
+    has_held, replies = await call.transact(comparisons, [command], [])
     if not has_held:
         raise HttpError(409, "CHANGED", "Somebody else has changed the value since it was read.")
     return succeeded(replies[0])

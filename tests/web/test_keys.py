@@ -170,6 +170,39 @@ def test_long_entries_make_short_pages(http, resp):
     assert [len(page["entries"]) for page in pages(http, "/v1/key", key="k", truncate=1)] == [2, 2, 1]
 
 
+def test_an_old_version_neither_sets_nor_deletes_nor_expires(http, resp):
+    assert http.put(KEY, json={"value": "1", "version": 0}).status_code == 200
+    assert "version" not in http.get(KEY).json()
+    old = http.get(f"{KEY}&with_version=true").json()["version"]
+    resp.set("k", "1")
+    assert refusal(http.put(KEY, json={"value": "2", "version": old})) == (409, "CHANGED")
+    assert refusal(http.put(KEY, json={"value": "2", "version": 0})) == (409, "CHANGED")
+    assert refusal(http.put("/v1/expiry?key=k", json={"ttl_ms": 10**7, "version": old})) == (409, "CHANGED")
+    assert refusal(http.delete(f"{KEY}&version={old}")) == (409, "CHANGED")
+    assert (resp.get("k"), resp.ttl("k")) == (b"1", -1)
+    new = http.get(f"{KEY}&with_version=true").json()["version"]
+    assert http.put("/v1/expiry?key=k", json={"ttl_ms": 10**7, "version": new}).json() == {"changed": True}
+
+
+def test_a_collection_is_deleted_and_compared_by_its_version(http, resp):
+    resp.hset("k", "f", "v")
+    version = http.get(f"{KEY}&with_version=true").json()["version"]
+    body = {"compare": [{"key": "k", "version": version}], "commands": [["HSET", "k", "g", "v"]]}
+    assert [http.post("/v1/transaction", json=body).json()["succeeded"] for _ in range(2)] == [True, False]
+    body["compare"][0]["exists"] = True
+    assert refusal(http.post("/v1/transaction", json=body))[0] == 400
+    version = http.get(f"{KEY}&with_version=true").json()["version"]
+    assert http.delete(f"{KEY}&version={version}").json() == {"deleted": True}
+
+
+def test_a_user_who_may_not_get_a_key_reads_it_without_its_version(http, resp):
+    resp.hset("k", "f", "v")
+    resp.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-get")
+    key = http.get(f"{KEY}&with_version=true", auth=("app", "pw")).json()
+    assert (key["length"], "version" in key) == (1, False)
+    assert refusal(http.delete(f"{KEY}&version=0", auth=("app", "pw"))) == (403, "NOPERM")
+
+
 def test_truncated_text_stays_text_and_keeps_its_digest(http):
     digest = http.put(KEY, json={"value": "äöü"}).json()["digest"]
     key = http.get(f"{KEY}&truncate=3").json()

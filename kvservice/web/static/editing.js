@@ -9,6 +9,8 @@ import { count, size } from "./format.js";
 import { TYPES, entryName, scoreField } from "./types.js";
 
 const CHANGED = "Somebody else has changed this since it was loaded. Close this dialog to see it as it is now.";
+const KEY_CHANGED =
+  "Somebody else has changed this key, or it was loaded too long ago. Close this dialog to see it as it is now.";
 const GONE = "The key does not exist any more.";
 
 // `transaction` turns the values of the form's fields into { compare, commands }. `conflict` says why compare failed.
@@ -28,6 +30,9 @@ function unchanged({ key, type }, entry) {
   const [part] = TYPES[type].parts;
   return entry.digest ? [{ key, [part]: entry[part], digest: entry.digest }] : [];
 }
+
+// A key comes without a version if the user may not read it. The node then refuses the comparison, and says why.
+const unchangedKey = ({ key, version = 0 }) => [{ key, version }];
 
 function expiryField(ttlMs) {
   const value = ttlMs && Math.ceil(ttlMs / 1000);
@@ -83,27 +88,28 @@ export function editString({ db, key, value, digest }) {
   });
 }
 
-export function changeExpiry({ db, key, ttl_ms: ttlMs }) {
+export function changeExpiry({ db, key, ttl_ms: ttlMs, version }) {
   return change(db, {
     title: `Expiry of ${printable(key)}`,
     text: "Leave it empty to keep the key for good.",
     fields: [expiryField(ttlMs)],
-    conflict: GONE,
+    conflict: KEY_CHANGED,
     transaction: (seconds) => ({
-      compare: [{ key, exists: true }],
+      compare: unchangedKey({ key, version }),
       commands: [seconds ? ["EXPIRE", key, seconds] : ["PERSIST", key]],
     }),
   });
 }
 
-export function deleteKey({ db, key, type, length, digest }) {
+export function deleteKey({ db, key, type, length, version }) {
   const content = type === "string" ? size(length) : `${count(length)} ${length === 1 ? "entry" : "entries"}`;
   return change(db, {
     title: `Delete ${printable(key)}?`,
     text: `${TYPES[type].label} of ${content} in database ${db}. It cannot be brought back from here.`,
     action: "Delete key",
     isDangerous: true,
-    transaction: () => ({ compare: digest ? [{ key, digest }] : [], commands: [["DEL", key]] }),
+    conflict: KEY_CHANGED,
+    transaction: () => ({ compare: unchangedKey({ key, version }), commands: [["DEL", key]] }),
   });
 }
 

@@ -38,11 +38,13 @@ export function openKey({ db, name, back, onLoad }) {
 async function read({ name, db, filter, key: before }, cursor) {
   const wanted = filter.match ? PAGE_ENTRIES_MAX : Math.max(PAGE_ENTRIES, cursor ? 0 : (before?.entries?.length ?? 0));
   const query = { key: name, db, ...filter, limit: Math.min(wanted, PAGE_ENTRIES_MAX), truncate: VALUE_BYTES_MAX };
-  let key = await get("key", { ...query, cursor });
+  let key = await get("key", { ...query, cursor, with_version: !cursor });
+  // Entries of earlier pages stay in view, so the version stays that of the first page.
+  const { version } = cursor ? before : key;
   for (let requests = 1; requests < REQUESTS_MAX && key.cursor && !key.entries.length; requests += 1) {
     key = await get("key", { ...query, cursor: key.cursor });
   }
-  return key;
+  return { ...key, version };
 }
 
 async function load(cursor) {

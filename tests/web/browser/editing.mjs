@@ -87,6 +87,61 @@ for (const [key, write, read, label] of [
   });
 }
 
+for (const [key, write] of [
+  ["kept:string", () => ["SET", "the same"]],
+  ["kept:hash", (value) => ["HSET", value, "v"]],
+  ["kept:list", (value) => ["RPUSH", value]],
+  ["kept:set", (value) => ["SADD", value]],
+  ["kept:zset", (value) => ["ZADD", 1, value]],
+  ["kept:stream", (value) => ["XADD", "*", "f", value]],
+]) {
+  test(`${key} is not deleted after another client's write`, async () => {
+    const run = ([name, ...args]) => command(name, key, ...args);
+    await run(write("first"));
+    await open(key);
+    await run(write("second"));
+    await press("Delete key");
+    await submit({}, "Delete key");
+    await sees(page, "Not applied. Somebody else");
+    assert.equal(await command("EXISTS", key), 1);
+    await command("EXPIRE", key, 9000);
+    await cancel();
+    await sees(page, "expires in", "#key-pane");
+    await press("Delete key");
+    await submit({}, "Delete key");
+    await page.waitForURL((url) => !url.hash.startsWith("#key/"));
+    assert.equal(await command("EXISTS", key), 0);
+  });
+}
+
+test("a new expiry does not overwrite another client's", async () => {
+  await command("SADD", "expiring", "m");
+  await open("expiring");
+  await press("Expiry");
+  await command("PEXPIREAT", "expiring", 2 ** 45);
+  await submit({ "Expires in (seconds)": "9000" });
+  await sees(page, "Not applied. Somebody else");
+  assert.equal(await command("PEXPIRETIME", "expiring"), 2 ** 45);
+  await cancel();
+  await sees(page, "expires in", "#key-pane");
+  await press("Expiry");
+  await submit({ "Expires in (seconds)": "" });
+  await sees(page, "does not expire", "#key-pane");
+});
+
+test("showing more entries does not hide a change of those that are shown", async () => {
+  await command("RPUSH", "paged", ...Array.from({ length: 60 }, (_, number) => number));
+  await open("paged");
+  await command("LSET", "paged", 0, "changed");
+  await press("Show more");
+  await sees(page, "60 of 60");
+  await press("Delete key");
+  await submit({}, "Delete key");
+  await sees(page, "Not applied. Somebody else");
+  await cancel();
+  await sees(page, "changed", "#key-pane");
+});
+
 test("adding replaces neither a key nor a field", async () => {
   await command("HSET", "taken", "f", "old");
   await open("taken");
@@ -144,6 +199,8 @@ test("saving keeps line ends, a BOM, binary bytes and the expiry", async () => {
       [value, 2 ** 45],
     );
   }
+  // The key is read again after an edit. Until that is shown, the page has the version from before the edit.
+  await page.reload();
   await press("Expiry");
   await submit({ "Expires in (seconds)": "" });
   await sees(page, "does not expire");
