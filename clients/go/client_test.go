@@ -36,6 +36,7 @@ type node struct {
 	status   func() *clusterv1.StatusResponse
 	batches  [][]string // keys of the messages of pipelines
 	values   [][]*kvv1.Value
+	scans    []scanned            // what one call of ScanStream after the other tells
 	watches  []*kvv1.WatchRequest // what came, in order
 	watched  func(*kvv1.WatchRequest, grpc.ServerStreamingServer[kvv1.WatchResponse]) error
 }

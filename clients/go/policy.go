@@ -35,7 +35,11 @@ func isSafe(err *Error, runsOnce bool) bool {
 // for the request id: so the first attempt came to the same. Any other refusal may precede the look at the request id, and
 // tells nothing of the first attempt.
 func isFirstAnswer(err *Error) bool {
-	return err.Reason == "WRONG_TYPE" || err.Reason == "KEY_EXISTS"
+	switch err.Reason {
+	case "WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG":
+		return true
+	}
+	return false
 }
 
 // afterUnknown returns what to tell of a request that failed, after an attempt whose outcome is unknown, nil if there was

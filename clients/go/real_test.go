@@ -346,6 +346,46 @@ func TestTransactionsOnRealNodes(t *testing.T) {
 	}
 }
 
+func TestVersionsOnRealNodes(t *testing.T) {
+	client, ctx := real(t), t.Context()
+	holds := func(comparison redan.Comparison, version uint64) bool {
+		held, _, err := client.Transaction().ExpectVersion("k", comparison, version).Success("SET", "k", "v").Execute(ctx)
+		check(t, err)
+		return held
+	}
+	found, err := client.GetVersioned(ctx, "k")
+	check(t, err)
+	same(t, found, redan.Versioned{Type: "none"})
+	same(t, []bool{holds(redan.Equal, 0), holds(redan.Equal, 0)}, []bool{true, false})
+	found, err = client.GetVersioned(ctx, "k")
+	check(t, err)
+	version, err := client.Version(ctx, "k")
+	check(t, err)
+	same(t, found, redan.Versioned{Version: version, Type: "string", Value: []byte("v")})
+	same(t, holds(redan.NotEqual, version), false)
+	same(t, []bool{holds(redan.Equal, version), holds(redan.Equal, version)}, []bool{true, false})
+	_, err = client.Execute(ctx, "RPUSH", "list", "a")
+	check(t, err)
+	found, err = client.GetVersioned(ctx, "list")
+	check(t, err)
+	same(t, []any{found.Version > version, found.Type, found.Collection}, []any{true, "list", []any{[]byte("a")}})
+}
+
+func TestStreamsOfKeysOnRealNodes(t *testing.T) {
+	client, ctx := real(t), t.Context()
+	stored, found := map[string][]byte{}, map[string][]byte{}
+	for number := range 300 {
+		stored[fmt.Sprint("key:", number)] = []byte{byte(number)}
+	}
+	check(t, client.SetMany(ctx, stored))
+	check(t, client.SetMany(ctx, map[string][]byte{"other": {}}))
+	for entry, err := range client.ScanStream(ctx, redan.ScanOptions{Match: "key:*", WithValues: true, PageSize: 20}) {
+		check(t, err)
+		found[entry.Key] = entry.Value
+	}
+	same(t, found, stored)
+}
+
 func TestWatchesOnRealNodes(t *testing.T) {
 	client, ctx := real(t), t.Context()
 	_, err := client.Set(ctx, "k:1", []byte("before"))

@@ -49,6 +49,12 @@ func (t *Transaction) ExpectExists(key string, exists bool) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Exists{Exists: exists}})
 }
 
+// ExpectVersion expects that a key has not changed since this version was read (Equal), or that it has another version
+// (NotEqual).
+func (t *Transaction) ExpectVersion(key string, comparison Comparison, version uint64) *Transaction {
+	return t.expect(&kvv1.Compare{Key: []byte(key), Target: &kvv1.Compare_Version{Version: version}, Result: comparison})
+}
+
 // ExpectLock expects that a lock is held with this token: who writes still holds it.
 func (t *Transaction) ExpectLock(name string, token uint64) *Transaction {
 	return t.expect(&kvv1.Compare{Key: []byte(name), Target: &kvv1.Compare_LockToken{LockToken: token}})

@@ -15,6 +15,7 @@ FILES: Final = (
     ("aio.py", "sync.py"),
     ("collections_aio.py", "collections_sync.py"),
     ("leases_aio.py", "leases_sync.py"),
+    ("scans_aio.py", "scans_sync.py"),
     ("watches_aio.py", "watches_sync.py"),
 )
 WORDS: Final = (

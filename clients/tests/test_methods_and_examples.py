@@ -141,3 +141,18 @@ def test_clients_know_which_commands_change_nothing() -> None:
             name for name, row in rows.items() if not any(one.is_write for one in (row, *row.subcommands.values()))
         }
         assert listed == reads, source
+
+
+def test_all_clients_take_the_same_errors_for_the_answer_to_a_write_of_unknown_outcome() -> None:
+    found = {}
+    for source in (
+        "python/redan_client/policy.py",
+        "go/policy.go",
+        "node/src/policy.ts",
+        "rust/src/policy.rs",
+        "java/src/main/java/io/redan/client/Attempts.java",
+    ):
+        lines = (ROOT / "clients" / source).read_text(encoding="utf-8").splitlines()
+        [listing] = [line for line in lines if "KEY_EXISTS" in line]
+        found[source] = re.findall(r"[\"']([A-Z_]+)[\"']", listing)
+    assert found == dict.fromkeys(found, found["python/redan_client/policy.py"])

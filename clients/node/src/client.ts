@@ -26,6 +26,7 @@ import { Lease, Lock, type LockOptions } from './leases.js';
 import { Pipeline, type Scope } from './pipeline.js';
 import type { Limits } from './policy.js';
 import { type Keys, keysOf } from './ranges.js';
+import { streamed } from './scan.js';
 import { type TlsOptions, transportOf } from './tls.js';
 import { Transaction } from './transaction.js';
 import {
@@ -86,6 +87,18 @@ export interface Entry {
   value: Buffer | null;
   /** Whether the string was too long for the page; `get` reads it. */
   valueOmitted: boolean;
+}
+
+/** A key of any type at one moment. */
+export interface Versioned {
+  /** 0 if the key does not exist. `transaction().expectVersion` compares it. */
+  version: bigint;
+  /** `string`, `hash`, `list`, `set`, `zset`, `stream`, or `none`. */
+  type: string;
+  /** The string; null for the other types. */
+  value: Buffer | null;
+  /** All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and their like. */
+  collection: Reply;
 }
 
 export interface RangeOptions {
@@ -188,6 +201,20 @@ export class Client extends Collections {
     const request = this.of(key);
     const response = await this.read<GetResponse__Output>((kv, ...rest) => kv.get(request, ...rest));
     return response.value ?? null;
+  }
+
+  /** Return a key of any type together with its version, which a transaction can expect. */
+  async getVersioned(key: Text): Promise<Versioned> {
+    const request = { ...this.of(key), versioning: 'VERSIONING_WITH_CONTENT' as const };
+    const found = await this.read<GetResponse__Output>((kv, ...rest) => kv.get(request, ...rest));
+    const { version, type, value, collection } = found;
+    return { version: BigInt(version), type, value: value ?? null, collection: replyOf(collection) };
+  }
+
+  /** Return the version of a key of any type, 0 if it does not exist. Every change makes it greater. */
+  async version(key: Text): Promise<bigint> {
+    const request = { ...this.of(key), versioning: 'VERSIONING_WITHOUT_CONTENT' as const };
+    return BigInt((await this.read<GetResponse__Output>((kv, ...rest) => kv.get(request, ...rest))).version);
   }
 
   /** Store a string; return whether it was stored. */
@@ -335,6 +362,16 @@ export class Client extends Collections {
       for (const { key, value, valueOmitted } of response.entries) yield { key, value: value ?? null, valueOmitted };
       pageToken = response.nextPageToken;
     } while (pageToken !== '');
+  }
+
+  /** Yield what `scan` yields, from one stream instead of a call for each page. A stream that breaks goes on at any node
+   * behind its last response. */
+  async *scanStream(match: Text = '', options: { withValues?: boolean; pageSize?: number } = {}): AsyncGenerator<Entry> {
+    const { withValues = false, pageSize = 0 } = options;
+    const request = { ...this.#scope, match: encoded(match), withValues, pageSize };
+    for await (const { key, value, valueOmitted } of streamed(this.#connections, request, this.#how)) {
+      yield { key, value: value ?? null, valueOmitted };
+    }
   }
 
   /** Yield keys in the order of their bytes: all, those with a prefix, or those from `start` to before `end`. A key that is

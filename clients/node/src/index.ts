@@ -13,6 +13,7 @@ export {
   type ReadMode,
   type SetOptions,
   type Swap,
+  type Versioned,
 } from './client.js';
 export type { ListEnd, Range, ScoreCondition, Scored, SetOperation } from './collections.js';
 export {

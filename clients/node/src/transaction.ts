@@ -54,6 +54,12 @@ export class Transaction {
     return this;
   }
 
+  /** Expect that a key has not changed since this version was read, or that it has another version. */
+  expectVersion(key: Text, version: bigint, comparison: 'equal' | 'notEqual' = 'equal'): this {
+    this.#compare.push({ key: encoded(key), version: String(version), result: COMPARISONS[comparison] });
+    return this;
+  }
+
   /** Expect that a lock is held with this token: who writes still holds it. */
   expectLock(name: Text, token: bigint): this {
     this.#compare.push({ key: encoded(name), lockToken: String(token) });

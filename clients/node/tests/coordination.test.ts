@@ -30,6 +30,30 @@ async function keysOf(entries: AsyncIterable<{ key: Buffer }>): Promise<string[]
   return found;
 }
 
+test('a stream of keys goes on behind its last response', async () => {
+  const node = await serve();
+  node.answers = [[page('1', 'a'), connectionLost], [noLeader], [page('2', 'b'), null], [page('', 'c')]];
+  await using client = new Client(node.address, QUICK);
+  assert.deepEqual(await keysOf(client.scanStream()), ['a', 'b', 'c']);
+  assert.deepEqual(
+    node.asked.map(({ pageToken }) => pageToken),
+    ['', '1', '1', '2'],
+  );
+});
+
+test('a stream of keys ends with a refusal, and with its signal', async () => {
+  const node = await serve();
+  node.answers = [[gone], [page('1', 'a')]];
+  await using client = new Client(node.address, QUICK);
+  await assert.rejects(keysOf(client.scanStream()), { reason: 'LEASE_NOT_FOUND' });
+  const ending = new AbortController();
+  const keys = client.with({ signal: ending.signal }).scanStream();
+  await keys.next();
+  const waiting = keys.next();
+  ending.abort(new Error('enough'));
+  await assert.rejects(waiting, /enough/);
+});
+
 test('a range goes on from page to page, also when calls fail', async () => {
   const node = await serve();
   node.answers = [page('2', 'a', 'b'), lost, page('3'), noLeader, page('', 'c')];

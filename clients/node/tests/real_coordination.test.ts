@@ -22,6 +22,37 @@ async function take(watch: Watch, count: number) {
   return changes;
 }
 
+test('keys are read with their versions, which transactions compare', { skip }, () =>
+  using(async (client) => {
+    const holds = async (version: bigint, comparison?: 'notEqual') => {
+      const transaction = client.transaction().expectVersion('k', version, comparison);
+      transaction.success.set('k', 'v');
+      return (await transaction.execute()).succeeded;
+    };
+    assert.deepEqual(await client.getVersioned('k'), { version: 0n, type: 'none', value: null, collection: null });
+    assert.deepEqual([await holds(0n), await holds(0n)], [true, false]);
+    const version = await client.version('k');
+    const value = Buffer.from('v');
+    assert.deepEqual(await client.getVersioned('k'), { version, type: 'string', value, collection: null });
+    assert.deepEqual([await holds(version, 'notEqual'), await holds(version), await holds(version)], [false, true, false]);
+    await client.execute('RPUSH', 'list', 'v');
+    const list = await client.getVersioned('list');
+    assert.deepEqual([list.version > version, list.type, list.collection], [true, 'list', [value]]);
+  }),
+);
+
+test('a stream has all keys that match', { skip }, () =>
+  using(async (client) => {
+    const stored = new Map(Array.from({ length: 300 }, (_, number) => [`key:${number}`, String(number)]));
+    await client.setMany([...stored, ['other', '']]);
+    const found = new Map();
+    for await (const { key, value } of client.scanStream('key:*', { withValues: true, pageSize: 20 })) {
+      found.set(String(key), text(value));
+    }
+    assert.deepEqual(found, stored);
+  }),
+);
+
 test('ranges are read and removed in order', { skip }, () =>
   using(async (client) => {
     const numbers = Array.from({ length: 100 }, (_, number) => String(number).padStart(3, '0'));

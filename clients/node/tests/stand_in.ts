@@ -36,8 +36,8 @@ export class Node {
   /** Requests of KVService, in order. */
   asked: any[] = [];
   authorization: unknown[] = [];
-  /** Responses, refusals, or null in a stream: its end; the last stays. Of a watch each is a list of them; without an end in
-   * it the stream stays open. */
+  /** Responses, refusals, or null in a stream: its end; the last stays. Of a watch or a stream of keys each is a list of them;
+   * without an end in it the stream stays open. */
   answers: any[] = [];
   statusCalls = 0;
   status: () => object = () => leading([this], this);
@@ -83,7 +83,7 @@ export async function serve(): Promise<Node> {
     call.on('end', () => isOver || call.end());
     call.on('error', () => undefined);
   };
-  const watch = (call: any): void => {
+  const stream = (call: any): void => {
     for (const answer of node.answer(call.request, call.metadata)) {
       if (answer === null) call.end();
       else if ('details' in answer) call.emit('error', answer);
@@ -95,8 +95,8 @@ export async function serve(): Promise<Node> {
   server.addService(KVService.service, {
     ...Object.fromEntries(names.map((name) => [name, unary])),
     Pipeline: pipeline,
-    ScanStream: pipeline,
-    Watch: watch,
+    ScanStream: stream,
+    Watch: stream,
   } as never);
   server.addService(ClusterService.service, {
     ...Object.fromEntries(Object.keys(ClusterService.service).map((name) => [name, unary])),

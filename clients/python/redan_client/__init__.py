@@ -22,7 +22,7 @@ from redan_client.leases_aio import AsyncLease, AsyncLock
 from redan_client.leases_sync import Lease, Lock
 from redan_client.policy import Settings
 from redan_client.range_requests import Change, Position, RangeEntry, Swap
-from redan_client.requests import NEVER, Entry
+from redan_client.requests import NEVER, Entry, Versioned
 from redan_client.stubs.kv_pb2 import RankRange, ScoreRange, TextRange
 from redan_client.sync import Client, Pipeline, Transaction
 from redan_client.tls import Tls
@@ -65,5 +65,6 @@ __all__ = [
     "Tls",
     "Transaction",
     "TransactionResult",
+    "Versioned",
     "Watch",
 ]

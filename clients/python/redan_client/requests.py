@@ -13,7 +13,7 @@ from datetime import datetime
 from math import inf
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
-from redan_client.calls import Argument, Call, Text, duration, encoded, timestamp
+from redan_client.calls import READ_MODES, Argument, Call, ReadMode, Text, duration, encoded, timestamp
 from redan_client.collection_requests import CollectionRequests
 from redan_client.coordination_requests import CoordinationRequests
 from redan_client.errors import error_of_command
@@ -83,6 +83,19 @@ class Entry(NamedTuple):
     """Whether the string was too long for the page; `get` reads it."""
 
 
+class Versioned(NamedTuple):
+    """A key of any type at one moment."""
+
+    version: int
+    """0 if the key does not exist. `transaction().expect_version` compares it."""
+    type: str
+    """string, hash, list, set, zset, stream, or none."""
+    value: bytes | None
+    """The string; None for the other types."""
+    collection: Any
+    """All that a key of another type holds, as `execute` returns it for HGETALL, LRANGE and their like."""
+
+
 class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
     """Makes the calls of one client."""
 
@@ -90,6 +103,16 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
         """Read a string."""
         request = kv_pb2.GetRequest(database=self.database, key=encoded(key))
         return Call("Get", request, _value_or_none, runs_once=True, only_reads=True)
+
+    def get_versioned(self, key: Text) -> Call[Versioned]:
+        """Read a key of any type with its version."""
+        request = kv_pb2.GetRequest(key=encoded(key), versioning=kv_pb2.VERSIONING_WITH_CONTENT)
+        return self._read("Get", request, _versioned)
+
+    def version(self, key: Text) -> Call[int]:
+        """Read the version of a key."""
+        request = kv_pb2.GetRequest(key=encoded(key), versioning=kv_pb2.VERSIONING_WITHOUT_CONTENT)
+        return self._read("Get", request, lambda response: int(response.version))
 
     def set(self, key: Text, value: Argument, condition: SetCondition, expires: Mapping[str, Any]) -> Call[bool]:
         """Store a string; when it expires is as `expiry` returns it."""
@@ -171,6 +194,18 @@ class Requests(CollectionRequests, RangeRequests, CoordinationRequests):
         )
         return Call("Scan", request, _page, runs_once=True, only_reads=True)
 
+    def scan_stream(
+        self, match: Text, with_values: bool, page_size: int, read_mode: ReadMode | None
+    ) -> kv_pb2.ScanStreamRequest:
+        """Return what to ask for a stream of keys with."""
+        return kv_pb2.ScanStreamRequest(
+            database=self.database,
+            match=encoded(match),
+            with_values=with_values,
+            page_size=page_size,
+            read_mode=READ_MODES[read_mode],
+        )
+
     def execute(self, args: tuple[Argument, ...]) -> Call[Any]:
         """Run a command."""
         command = [encoded(arg) for arg in args]
@@ -211,6 +246,10 @@ def _value_or_none(response: kv_pb2.GetResponse) -> bytes | None:
     return response.value if response.HasField("value") else None
 
 
+def _versioned(response: kv_pb2.GetResponse) -> Versioned:
+    return Versioned(response.version, response.type, _value_or_none(response), python_value(response.collection))
+
+
 def _previous_or_none(response: kv_pb2.SetResponse) -> bytes | None:
     return response.previous if response.HasField("previous") else None
 
@@ -225,12 +264,13 @@ def _lookups(response: kv_pb2.MultiGetResponse) -> list[bytes | None]:
     return [lookup.value if lookup.HasField("value") else None for lookup in response.lookups]
 
 
+def entry_of(entry: kv_pb2.ScanEntry) -> Entry:
+    """Return a key that a scan found as Python has it."""
+    return Entry(entry.key, entry.value if entry.HasField("value") else None, entry.value_omitted)
+
+
 def _page(response: kv_pb2.ScanResponse) -> tuple[list[Entry], str]:
-    entries = [
-        Entry(entry.key, entry.value if entry.HasField("value") else None, entry.value_omitted)
-        for entry in response.entries
-    ]
-    return entries, response.next_page_token
+    return [entry_of(entry) for entry in response.entries], response.next_page_token
 
 
 def _hashable(key: Any) -> Any:

@@ -29,8 +29,9 @@ from redan_client.errors import RedanError, RequestError, error_of_failure, unle
 from redan_client.leases_sync import Lease, Lock
 from redan_client.policy import Attempts, Settings, is_node_at_fault
 from redan_client.range_requests import PAGE_KEYS_MAX, Position, RangeEntry, Swap, keys_between
-from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition
+from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition, Versioned
 from redan_client.routes import Routes
+from redan_client.scans_sync import streamed
 from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, kv_pb2_grpc
 from redan_client.tls import Tls
 from redan_client.transactions import Expectations, TransactionResult
@@ -88,6 +89,14 @@ class Client(Collections):
     def get(self, key: Text, *, read_mode: ReadMode | None = None) -> bytes | None:
         """Return the string at a key, None without one."""
         return self._run(self._requests.get(key).reading(read_mode))
+
+    def get_versioned(self, key: Text, *, read_mode: ReadMode | None = None) -> Versioned:
+        """Return a key of any type together with its version, which a transaction can expect."""
+        return self._run(self._requests.get_versioned(key).reading(read_mode))
+
+    def version(self, key: Text, *, read_mode: ReadMode | None = None) -> int:
+        """Return the version of a key of any type, 0 if it does not exist. Every change makes it greater."""
+        return self._run(self._requests.version(key).reading(read_mode))
 
     def set(
         self,
@@ -190,6 +199,15 @@ class Client(Collections):
             yield from entries
             if not token:
                 return
+
+    def scan_stream(
+        self, match: Text = "", *, with_values: bool = False, page_size: int = 0, read_mode: ReadMode | None = None
+    ) -> Iterator[Entry]:
+        """Yield what `scan` yields, from one stream instead of a call for each page.
+
+        A stream that breaks goes on at any node behind its last response.
+        """
+        return streamed(self, self._requests.scan_stream(match, with_values, page_size, read_mode))
 
     def range(
         self,

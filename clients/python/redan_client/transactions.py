@@ -60,6 +60,10 @@ class Expectations:
         """Expect that a key exists, of whatever type, or that it does not."""
         return self._expect(key, exists=exists)
 
+    def expect_version(self, key: Text, version: int, comparison: Literal["equal", "not_equal"] = "equal") -> Self:
+        """Expect that a key has not changed since this version was read, or that it has another version."""
+        return self._expect(key, version=version, result=_COMPARISONS[comparison])
+
     def expect_lock(self, name: Text, token: int) -> Self:
         """Expect that a lock is held with this token: who writes still holds it."""
         return self._expect(name, lock_token=token)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from threading import Event
 from typing import Any
 
@@ -59,7 +60,7 @@ class Node:
         self.metadata: list[dict[str, str | bytes]] = []
         self.answers: list[Any] = []
         """A response, a Refusal, or a function of the request that returns one, or None in a stream: its end; the last
-        stays. Of a Watch each is a list of them; without an end in it the stream stays open."""
+        stays. Of a Watch or a ScanStream each is a list of them; without an end in it the stream stays open."""
         self.status: Callable[[], cluster_pb2.StatusResponse] = lambda: leading("n1", n1=self.address)
         self.status_calls = 0
 
@@ -114,8 +115,8 @@ def stand_in() -> Iterator[Node]:
                 return  # the stream ends in order, whatever has not been answered
             yield answer
 
-    def watch(request: kv_pb2.WatchRequest, context: grpc.ServicerContext) -> Iterator[Any]:
-        for answer in node.answer("Watch", request, context):
+    def stream(method: str, request: Any, context: grpc.ServicerContext) -> Iterator[Any]:
+        for answer in node.answer(method, request, context):
             if answer is None:
                 return
             if isinstance(answer, Refusal):
@@ -132,9 +133,12 @@ def stand_in() -> Iterator[Node]:
             handlers["Pipeline"] = grpc.stream_stream_rpc_method_handler(
                 pipeline, kv_pb2.PipelineRequest.FromString, lambda response: response.SerializeToString()
             )
-            handlers["Watch"] = grpc.unary_stream_rpc_method_handler(
-                watch, kv_pb2.WatchRequest.FromString, lambda response: response.SerializeToString()
-            )
+            handlers |= {
+                name: grpc.unary_stream_rpc_method_handler(
+                    partial(stream, name), request.FromString, lambda response: response.SerializeToString()
+                )
+                for name, request in (("Watch", kv_pb2.WatchRequest), ("ScanStream", kv_pb2.ScanStreamRequest))
+            }
         server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, handlers),))
     node.address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
     server.start()

@@ -224,3 +224,29 @@ def test_a_transaction_is_repeated_as_the_same_one(node: Node) -> None:
             transaction.success.command(command, "n")
             with pytest.raises(error):
                 transaction.execute()
+
+
+def keys_streamed(key: bytes, token: str) -> kv_pb2.ScanStreamResponse:
+    return kv_pb2.ScanStreamResponse(entries=[kv_pb2.ScanEntry(key=key)], next_page_token=token)
+
+
+def test_a_stream_of_keys_goes_on_behind_its_last_response(node: Node) -> None:
+    node.answers = [
+        [keys_streamed(b"a", "1"), Refusal(grpc.StatusCode.UNAVAILABLE)],
+        [not_applied()],
+        [keys_streamed(b"b", "2"), None],
+        [keys_streamed(b"c", "")],
+    ]
+    with Client(node.address, settings=QUICK) as client:
+        assert [entry.key for entry in client.scan_stream("*", read_mode="stale")] == [b"a", b"b", b"c"]
+    assert [request.page_token for request in node.requests()] == ["", "1", "1", "2"]
+    assert {(request.match, request.read_mode) for request in node.requests()} == {(b"*", kv_pb2.READ_MODE_STALE)}
+
+
+def test_a_stream_of_keys_that_no_node_goes_on_with_fails(node: Node) -> None:
+    node.answers = [[keys_streamed(b"a", "1"), unknown()], [unknown()]]
+    with Client(node.address, settings=SHORT) as client:
+        keys = client.scan_stream()
+        assert next(keys).key == b"a"
+        with pytest.raises(NotAppliedError):
+            next(keys)

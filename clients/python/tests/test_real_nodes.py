@@ -69,7 +69,25 @@ def test_many_keys_and_scans_of_several_pages(client: Client) -> None:
     assert client.get_many("key:7", "none", "key:8") == [b"7", None, b"8"]
     found = list(client.scan("key:*", with_values=True, page_size=20))
     assert {entry.key.decode(): int(entry.value or b"") for entry in found} == entries
-    assert list(client.scan("other")) == []
+    assert list(client.scan("other")) == list(client.scan_stream("other")) == []
+    assert list(client.scan_stream("key:*", with_values=True, page_size=20)) == found
+
+
+def test_keys_are_read_with_their_versions_which_transactions_compare(client: Client) -> None:
+    def holds(version: int) -> bool:
+        transaction = client.transaction().expect_version("k", version)
+        transaction.success.set("k", "v")
+        return bool(transaction.execute())
+
+    assert client.get_versioned("k") == (0, "none", None, None)
+    assert [holds(0), holds(0)] == [True, False]
+    version = client.version("k")
+    assert client.get_versioned("k") == (version, "string", b"v", None)
+    assert not client.transaction().expect_version("k", version, "not_equal").execute()
+    assert [holds(version), holds(version)] == [True, False]
+    client.execute("HSET", "hash", "f", "v")
+    found = client.get_versioned("hash")
+    assert (found.version > version, found.type, found.collection) == (True, "hash", {b"f": b"v"})
 
 
 def test_commands_and_pipelines_have_the_same_results(client: Client) -> None:
@@ -105,6 +123,7 @@ async def test_the_client_for_asyncio_has_the_same_methods() -> None:
         assert await client.set("k", "v", ttl=10)
         assert await client.get_many("k", "none") == [b"v", None]
         assert [entry.key async for entry in client.scan()] == [b"k"]
+        assert [entry.key async for entry in client.scan_stream()] == [b"k"]
         assert await client.pipeline().increment("n").get("k").execute() == [1, b"v"]
         assert (await client.status()).leader
         assert {name for name in dir(Client) if name[0] != "_"} == {name for name in dir(client) if name[0] != "_"}

@@ -31,11 +31,13 @@ mod pipeline;
 mod policy;
 mod ranges;
 mod routes;
+mod scan_stream;
 mod sorted_sets;
 mod strings;
 pub mod stubs;
 mod transactions;
 mod transport;
+mod versions;
 mod watches;
 
 #[cfg(test)]
@@ -54,6 +56,7 @@ pub use leases::{Lease, LeaseInfo, Lock, LockInfo, Locking};
 pub use pages::Pages;
 pub use pipeline::Pipeline;
 pub use ranges::{Keys, Swap};
+pub use scan_stream::ScanStream;
 pub use sorted_sets::Members;
 pub use strings::Ttl;
 pub use stubs::kv::{
@@ -61,4 +64,5 @@ pub use stubs::kv::{
     ReadMode, ScanEntry, ScoreCondition, ScoredMember, SetOperation, WatchPosition,
 };
 pub use transactions::{Transaction, TransactionResult};
+pub use versions::Versioned;
 pub use watches::{Changes, Watch};

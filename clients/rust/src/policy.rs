@@ -23,7 +23,7 @@ const NODE_AT_FAULT: [&str; 5] = ["NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESS
 const LASTING: [&str; 2] = ["OUT_OF_MEMORY", "REPLY_NOT_KEPT"];
 /// Only the command itself answers these, when it runs. The cluster remembers the answer for the request id: so the first
 /// attempt came to the same. Any other refusal may precede the look at the request id, and tells nothing of that attempt.
-const FIRST_ANSWER: [&str; 2] = ["WRONG_TYPE", "KEY_EXISTS"];
+const FIRST_ANSWER: [&str; 5] = ["WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG"];
 
 /// How long and how often.
 #[derive(Clone, Copy, Debug)]

@@ -70,6 +70,16 @@ impl Transaction {
         self.expect(key, Target::Exists(exists), CompareResult::Unspecified)
     }
 
+    /// Expects that a key has not changed since this version was read.
+    pub fn expect_version(self, key: impl Into<Vec<u8>>, version: u64) -> Self {
+        self.expect(key, Target::Version(version), CompareResult::Unspecified)
+    }
+
+    /// Expects that a key has another version than this one.
+    pub fn expect_other_version(self, key: impl Into<Vec<u8>>, version: u64) -> Self {
+        self.expect(key, Target::Version(version), CompareResult::NotEqual)
+    }
+
     /// Expects that a lock is held with this token: who writes still holds it.
     pub fn expect_lock(self, name: impl Into<Vec<u8>>, token: u64) -> Self {
         self.expect(name, Target::LockToken(token), CompareResult::Unspecified)

@@ -81,6 +81,7 @@ async fn many_keys_and_scans_of_several_pages() {
     assert_eq!(client.set_many([("key:1", "0"), ("other", "0")]).if_all_absent().await, Ok(false));
     assert_eq!(client.get_many(["key:7", "none", "key:8"]).await, Ok(vec![some("7"), None, some("8")]));
     let found = client.scan("key:*").with_values().page_size(20).collect().await.unwrap();
+    assert_eq!(client.scan_stream("key:*").with_values().page_size(20).collect().await.as_ref(), Ok(&found));
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let found = found.iter().map(|entry| (text(&entry.key), text(entry.value.as_ref().unwrap())));
     assert_eq!(found.collect::<HashMap<_, _>>(), entries);
@@ -206,6 +207,7 @@ async fn transactions() {
     let compared = client.transaction().expect_compared("k", CompareResult::Greater, "7");
     let done = compared.success(["DEL", "k"]).failure(["GET", "k"]).await.unwrap();
     assert_eq!((done.succeeded, done.results), (false, vec![Ok(Value::Bytes("6".into()))]));
+    versions(&client).await;
 }
 
 #[tokio::test]
@@ -319,4 +321,23 @@ async fn a_user_is_known_by_name_and_password() {
     assert!(matches!(connect("green").await, Err(Error::Authentication(_))));
     client.execute(["ACL", "DELUSER", "ann"]).await.unwrap();
     assert!(matches!(ann.get("k").await, Err(Error::Authentication(_))));
+}
+
+/// Every database has its test already, so the test of transactions calls this.
+async fn versions(client: &Client) {
+    client.execute(["FLUSHDB"]).await.unwrap();
+    let holds = async |version| {
+        client.transaction().expect_version("k", version).success(["SET", "k", "v"]).await.unwrap().succeeded
+    };
+    assert_eq!(client.version("k").await, Ok(0));
+    assert_eq!([holds(0).await, holds(0).await], [true, false]);
+    let version = client.version("k").await.unwrap();
+    let found = client.get_versioned("k").await.unwrap();
+    assert_eq!((found.version, found.value, found.collection), (version, some("v"), None));
+    assert!(!client.transaction().expect_other_version("k", version).await.unwrap().succeeded);
+    assert_eq!([holds(version).await, holds(version).await], [true, false]);
+    client.execute(["RPUSH", "list", "a"]).await.unwrap();
+    let list = client.get_versioned("list").await.unwrap();
+    assert_eq!((list.version > version, list.r#type.as_str()), (true, "list"));
+    assert_eq!(list.collection, Some(client.execute(["LRANGE", "list", "0", "-1"]).await.unwrap()));
 }

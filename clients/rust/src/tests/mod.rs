@@ -2,6 +2,7 @@
 
 mod pipelines;
 mod retries;
+mod scan_streams;
 mod stand_in;
 #[cfg(feature = "tls")]
 mod tls;

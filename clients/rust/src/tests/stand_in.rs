@@ -27,7 +27,7 @@ use crate::{
             ExecuteRequest, ExecuteResponse, GetRequest, GetResponse, IncrementRequest, IncrementResponse,
             LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest,
             LeaseRevokeResponse, PipelineRequest, PipelineResponse, ResponseHeader, ScanRequest, ScanResponse,
-            SetRequest, SetResponse, Value, WatchRequest, WatchResponse,
+            ScanStreamRequest, ScanStreamResponse, SetRequest, SetResponse, Value, WatchRequest, WatchResponse,
             kv_service_server::{KvService, KvServiceServer},
             value::Kind,
         },
@@ -51,6 +51,8 @@ pub struct Node {
     /// The term in the header of answers.
     pub term: Mutex<u64>,
     pub pages: Answers<ScanResponse>,
+    /// What one call of ScanStream after the other tells before it ends.
+    pub scans: Mutex<VecDeque<Vec<Result<ScanStreamResponse, Status>>>>,
     /// What a message of a pipeline is answered with. An error that says OK ends the stream in order.
     pub piped: Mutex<Box<Piped>>,
     pub watched: Mutex<Vec<WatchRequest>>,
@@ -72,6 +74,7 @@ impl Node {
             hangs: Mutex::default(),
             term: Mutex::new(1),
             pages: Mutex::default(),
+            scans: Mutex::default(),
             piped: Mutex::new(Box::new(|_| Err(Status::unimplemented("")))),
             watched: Mutex::default(),
             changes: Mutex::default(),
@@ -185,7 +188,7 @@ impl ClusterService for Node {
 impl KvService for Node {
     async fn get(&self, request: Request<GetRequest>) -> Result<Response<GetResponse>, Status> {
         let value = self.answer("get", "", &request)?.to_string();
-        Ok(Response::new(GetResponse { header: self.header(), value: Some(value.into()) }))
+        Ok(Response::new(GetResponse { header: self.header(), value: Some(value.into()), ..Default::default() }))
     }
 
     async fn set(&self, request: Request<SetRequest>) -> Result<Response<SetResponse>, Status> {
@@ -209,6 +212,15 @@ impl KvService for Node {
     async fn scan(&self, request: Request<ScanRequest>) -> Result<Response<ScanResponse>, Status> {
         self.asked.lock().unwrap().push(("scan", request.into_inner().page_token));
         next(&self.pages).map(Response::new)
+    }
+
+    async fn scan_stream(
+        &self,
+        request: Request<ScanStreamRequest>,
+    ) -> Result<Response<BoxStream<ScanStreamResponse>>, Status> {
+        self.asked.lock().unwrap().push(("scan_stream", request.into_inner().page_token));
+        let told = self.scans.lock().unwrap().pop_front().unwrap_or_default();
+        Ok(Response::new(stream::iter(told).boxed()))
     }
 
     async fn lease_grant(&self, request: Request<LeaseGrantRequest>) -> Result<Response<LeaseGrantResponse>, Status> {

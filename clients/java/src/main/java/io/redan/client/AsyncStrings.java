@@ -17,6 +17,7 @@ import io.redan.kv.v1.ScanEntry;
 import io.redan.kv.v1.ScanRequest;
 import io.redan.kv.v1.SetRequest;
 import io.redan.kv.v1.TtlRequest;
+import io.redan.kv.v1.Versioning;
 import java.time.Duration;
 import java.util.LinkedHashMap;
 import java.util.Map;
@@ -37,6 +38,33 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
         request,
         response ->
             response.hasValue() ? Optional.of(decoded(response.getValue())) : Optional.empty());
+  }
+
+  /** Returns a key of any type together with its version, which a transaction can expect. */
+  public CompletableFuture<Versioned<V>> getVersioned(String key) {
+    return read(
+        KVServiceGrpc.getGetMethod(),
+        versionRequest(key, Versioning.VERSIONING_WITH_CONTENT),
+        response ->
+            new Versioned<>(
+                response.getVersion(),
+                response.getType(),
+                response.hasValue() ? Optional.of(decoded(response.getValue())) : Optional.empty(),
+                response.hasCollection()
+                    ? Optional.of(new Reply(response.getCollection()))
+                    : Optional.empty()));
+  }
+
+  /** Returns the version of a key, 0 if it does not exist. Every change makes it greater. */
+  public CompletableFuture<Long> version(String key) {
+    return read(
+        KVServiceGrpc.getGetMethod(),
+        versionRequest(key, Versioning.VERSIONING_WITHOUT_CONTENT),
+        response -> response.getVersion());
+  }
+
+  private static GetRequest.Builder versionRequest(String key, Versioning versioning) {
+    return GetRequest.newBuilder().setKey(Text.encoded(key)).setVersioning(versioning);
   }
 
   /** Stores a string and tells whether it was stored: not if a condition did not hold. */
@@ -203,7 +231,7 @@ abstract class AsyncStrings<V> extends AsyncCalls<V> {
                 response.getNextPageToken()));
   }
 
-  private Entry<V> entry(ScanEntry found) {
+  final Entry<V> entry(ScanEntry found) {
     return new Entry<>(
         Text.decoded(found.getKey()),
         found.hasValue() ? Optional.of(decoded(found.getValue())) : Optional.empty(),

@@ -41,7 +41,8 @@ final class Attempts {
    * id: so the first attempt came to the same. Any other refusal may precede the look at the
    * request id, and tells nothing of the first attempt.
    */
-  private static final Set<String> FIRST_ANSWER = Set.of("WRONG_TYPE", "KEY_EXISTS");
+  private static final Set<String> FIRST_ANSWER =
+      Set.of("WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG");
 
   private final Settings settings;
   private final long ends;

@@ -94,6 +94,20 @@ final class Caller implements AutoCloseable {
             });
   }
 
+  /**
+   * Lets the calling thread wait until a stream that only reads is attempted again.
+   *
+   * @throws RedanException what to tell, if there is no further attempt
+   */
+  void pause(Attempts attempts, String address, RedanException error) {
+    if (Attempts.isNodeAtFault(error)) {
+      routes.failed(address, System.nanoTime());
+    }
+    var over = new CompletableFuture<Void>();
+    Later.run(attempts.pauseNanos(error, System.nanoTime(), true), () -> over.complete(null));
+    Waiting.on(over);
+  }
+
   /** Attempts something once more, after a pause; or tells what it failed with. */
   private static void again(
       Attempts attempts,

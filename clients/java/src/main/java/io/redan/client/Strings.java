@@ -1,9 +1,12 @@
 package io.redan.client;
 
 import io.redan.cluster.v1.StatusResponse;
+import io.redan.kv.v1.ScanEntry;
+import io.redan.kv.v1.ScanStreamRequest;
 import java.time.Duration;
 import java.util.Map;
 import java.util.Optional;
+import java.util.stream.Stream;
 
 /** What the client does with keys and strings. */
 abstract class Strings<V> {
@@ -16,6 +19,16 @@ abstract class Strings<V> {
   /** Returns the string at a key, if there is one. */
   public Optional<V> get(String key) {
     return Waiting.on(async.get(key));
+  }
+
+  /** Returns a key of any type together with its version, which a transaction can expect. */
+  public Versioned<V> getVersioned(String key) {
+    return Waiting.on(async.getVersioned(key));
+  }
+
+  /** Returns the version of a key, 0 if it does not exist. Every change makes it greater. */
+  public long version(String key) {
+    return Waiting.on(async.version(key));
   }
 
   /** Stores a string and tells whether it was stored: not if a condition did not hold. */
@@ -100,6 +113,25 @@ abstract class Strings<V> {
   /** Returns keys with the strings at them, as {@link #scan} does. */
   public Pages<Entry<V>> scanWithValues(String match) {
     return new Pages<>(page -> async.scanWithValues(match, page));
+  }
+
+  /**
+   * Returns what {@link #scan} returns, from one stream of the server instead of a call for each
+   * page. A stream that breaks goes on at any node. Close the stream unless you read it to its end.
+   */
+  public Stream<String> scanStream(String match) {
+    return streamed(match, false).map(entry -> Text.decoded(entry.getKey()));
+  }
+
+  /** Returns keys with the strings at them, as {@link #scanStream} does. */
+  public Stream<Entry<V>> scanStreamWithValues(String match) {
+    return streamed(match, true).map(async::entry);
+  }
+
+  private Stream<ScanEntry> streamed(String match, boolean withValues) {
+    var request =
+        ScanStreamRequest.newBuilder().setMatch(Text.encoded(match)).setWithValues(withValues);
+    return StreamedKeys.of(async.caller, async.filled(request, false));
   }
 
   /** Runs any command of the Redis API. An argument is a String, byte[], ByteString or a number. */

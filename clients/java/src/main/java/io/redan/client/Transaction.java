@@ -44,6 +44,17 @@ public final class Transaction<V> {
     return expect(key, Compare.newBuilder().setExists(exists));
   }
 
+  /** Expects that a key has not changed since this version was read. */
+  public Transaction<V> expectVersion(String key, long version) {
+    return expect(key, Compare.newBuilder().setVersion(version));
+  }
+
+  /** Expects that a key has another version than this one. */
+  public Transaction<V> expectOtherVersion(String key, long version) {
+    return expect(
+        key, Compare.newBuilder().setVersion(version).setResult(Comparison.NOT_EQUAL.sent));
+  }
+
   /** Expects that a lock is held with this token: who writes still holds it. */
   public Transaction<V> expectLock(String name, long token) {
     return expect(name, Compare.newBuilder().setLockToken(token));

@@ -147,18 +147,9 @@ public final class Watch<V> implements Iterable<Change<V>>, AutoCloseable {
           continue;
         }
         attempts = attempts != null ? attempts : caller.attempts(true, Duration.ZERO);
-        pause(attempts, error);
+        caller.pause(attempts, address, error);
       }
     }
-  }
-
-  private void pause(Attempts attempts, RedanException error) {
-    if (Attempts.isNodeAtFault(error)) {
-      caller.routes.failed(address, System.nanoTime());
-    }
-    var over = new CompletableFuture<Void>();
-    Later.run(attempts.pauseNanos(error, System.nanoTime(), true), () -> over.complete(null));
-    Waiting.on(over);
   }
 
   /** Returns whom to ask: the leader, but if changes are missing there, each other node once. */

@@ -60,6 +60,25 @@ class CoordinationTest {
   }
 
   @Test
+  void aStreamOfKeysGoesOnBehindItsLastResponse() {
+    node.scanned.addAll(List.of("a", "b", "c"));
+    node.failures.add(BROKEN);
+    try (var alone = client(node.address).build()) {
+      assertEquals(List.of("a", "b", "c"), alone.scanStream("").toList());
+    }
+    assertEquals(List.of("", "a", "b"), node.ids);
+  }
+
+  @Test
+  void aStreamOfKeysEndsWithARefusal() {
+    node.scanned.addAll(List.of("a", "b"));
+    node.failures.add(refusal(Status.Code.PERMISSION_DENIED, "PERMISSION_DENIED", "rejected"));
+    try (var alone = client(node.address).build()) {
+      assertThrows(RequestException.class, () -> alone.scanStream("").toList());
+    }
+  }
+
+  @Test
   void aWatchGoesOnAtAnotherNodeWhereItWas() {
     node.changes = List.of(changes(), changes(3, 4));
     node.watchEnds = BROKEN;

@@ -17,6 +17,7 @@ class MethodsTest {
         .filter(method -> method.getDeclaringClass() != Object.class)
         .filter(method -> !java.lang.reflect.Modifier.isStatic(method.getModifiers()))
         .filter(method -> !hidden.contains(method.getName()))
+        .filter(method -> !method.getName().startsWith("scanStream"))
         .map(described)
         .collect(toCollection(TreeSet::new));
   }

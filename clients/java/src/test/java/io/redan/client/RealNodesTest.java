@@ -106,6 +106,11 @@ class RealNodesTest {
     assertEquals(entries, found);
     assertEquals(entries.keySet(), new TreeMap<>(found).keySet());
     assertEquals(300, client.scan("key:*").stream().distinct().count());
+    assertEquals(300, client.scanStream("key:*").distinct().count());
+    try (var streamed = client.scanStreamWithValues("key:*")) {
+      var first = streamed.findFirst().orElseThrow();
+      assertEquals(Optional.of(client.get(first.key()).orElseThrow()), first.value());
+    }
   }
 
   @Test
@@ -254,6 +259,27 @@ class RealNodesTest {
     var wrong = client.transaction().success("SADD", "to", "x").success("GET", "to");
     assertThrows(RequestException.class, wrong::execute);
     assertEquals("x", wrong.executeEach().replies().get(1).text());
+  }
+
+  @Test
+  void versions() {
+    assertEquals(
+        new Versioned<>(0, "none", Optional.empty(), Optional.empty()), client.getVersioned("k"));
+    var create = client.transaction().expectVersion("k", 0).success("SET", "k", "v");
+    assertTrue(create.execute().isSuccess());
+    assertFalse(create.execute().isSuccess());
+    var version = client.version("k");
+    assertEquals(
+        new Versioned<>(version, "string", Optional.of("v"), Optional.empty()),
+        client.getVersioned("k"));
+    assertFalse(client.transaction().expectOtherVersion("k", version).execute().isSuccess());
+    var replace = client.transaction().expectVersion("k", version).success("SET", "k", "v");
+    assertTrue(replace.execute().isSuccess());
+    assertFalse(replace.execute().isSuccess());
+    client.execute("RPUSH", "list", "a");
+    var list = client.getVersioned("list");
+    assertTrue(list.version() > version);
+    assertEquals("list [a]", list.type() + " " + list.collection().orElseThrow());
   }
 
   @Test

@@ -37,6 +37,9 @@ import io.redan.kv.v1.Outcome;
 import io.redan.kv.v1.PipelineRequest;
 import io.redan.kv.v1.PipelineResponse;
 import io.redan.kv.v1.ResponseHeader;
+import io.redan.kv.v1.ScanEntry;
+import io.redan.kv.v1.ScanStreamRequest;
+import io.redan.kv.v1.ScanStreamResponse;
 import io.redan.kv.v1.Value;
 import io.redan.kv.v1.WatchRequest;
 import io.redan.kv.v1.WatchResponse;
@@ -69,6 +72,12 @@ final class StandIn implements AutoCloseable {
 
   /** Keys of the commands of each message of a pipeline. */
   final List<List<String>> batches = new CopyOnWriteArrayList<>();
+
+  /**
+   * The key that one stream of keys after the other tells before it fails or ends. The key is also
+   * the token, unless it is the last one.
+   */
+  final Queue<String> scanned = new ConcurrentLinkedQueue<>();
 
   /** Requests of watches, in order. */
   final List<WatchRequest> watches = new CopyOnWriteArrayList<>();
@@ -183,6 +192,23 @@ final class StandIn implements AutoCloseable {
       changes.forEach(to::onNext);
       if (watchEnds != null) {
         to.onError(watchEnds);
+      }
+    }
+
+    @Override
+    public void scanStream(ScanStreamRequest request, StreamObserver<ScanStreamResponse> to) {
+      ids.add(request.getPageToken());
+      var key = scanned.remove();
+      to.onNext(
+          ScanStreamResponse.newBuilder()
+              .addEntries(ScanEntry.newBuilder().setKey(ByteString.copyFromUtf8(key)))
+              .setNextPageToken(scanned.isEmpty() ? "" : key)
+              .build());
+      var failure = failure();
+      if (failure != null) {
+        to.onError(failure);
+      } else {
+        to.onCompleted();
       }
     }
 

@@ -1,0 +1,47 @@
+// All keys as one stream. A stream that breaks goes on at any node behind its last response, and the time limit of a call
+// counts from such a break. The stream has no deadline: a node may be silent for long where few keys match, and the
+// connection notices a dead one.
+
+import type { ServiceError } from '@grpc/grpc-js';
+
+import type { Call, Connections } from './connections.js';
+import { errorOfCall, OutcomeUnknownError, type RedanError } from './errors.js';
+import type { ScanEntry__Output } from './generated/redan/kv/v1/ScanEntry.js';
+import type { ScanStreamRequest } from './generated/redan/kv/v1/ScanStreamRequest.js';
+import type { ScanStreamResponse__Output } from './generated/redan/kv/v1/ScanStreamResponse.js';
+import type { Attempts } from './policy.js';
+
+/** Yield what a request finds. */
+export async function* streamed(
+  connections: Connections,
+  request: ScanStreamRequest,
+  { limits, signal }: Pick<Call, 'limits' | 'signal'>,
+): AsyncGenerator<ScanEntry__Output> {
+  let attempts: Attempts | undefined;
+  let pageToken = '';
+  for (;;) {
+    const address = await connections.find(attempts ?? connections.attempts(true, 0, limits));
+    signal?.throwIfAborted();
+    const stream = connections.kv(address).scanStream({ ...request, pageToken }, connections.metadata);
+    stream.on('error', () => undefined); // the iterator tells of it, unless it has ended
+    const cancel = (): void => stream.cancel();
+    signal?.addEventListener('abort', cancel);
+    let error: RedanError = new OutcomeUnknownError('the stream of keys ended early', 'UNAVAILABLE');
+    try {
+      for await (const response of stream as AsyncIterable<ScanStreamResponse__Output>) {
+        attempts = undefined;
+        yield* response.entries;
+        pageToken = response.nextPageToken;
+        if (pageToken === '') return;
+      }
+    } catch (failure) {
+      error = errorOfCall(failure as ServiceError);
+    } finally {
+      signal?.removeEventListener('abort', cancel);
+      cancel();
+    }
+    signal?.throwIfAborted();
+    attempts ??= connections.attempts(true, 0, limits);
+    await connections.pause(attempts, address, error, true);
+  }
+}

@@ -1,0 +1,45 @@
+"""All keys as one stream, for asyncio.
+
+Guarantees: a stream that breaks goes on at any node behind its last response. It fails when no node answers within the
+time limit of a call, which counts from the first failure after a response.
+Leaves to the connection: noticing a node that stands still. A node may be silent for long where few keys match.
+Reference: proto/redan/kv/v1/kv.proto (ScanStream).
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, Any
+
+import grpc
+
+from redan_client.errors import OutcomeUnknownError, RedanError, error_of_failure
+from redan_client.requests import Entry, entry_of
+from redan_client.stubs import kv_pb2, kv_pb2_grpc
+
+if TYPE_CHECKING:
+    from redan_client.aio import AsyncClient
+
+
+async def streamed(client: AsyncClient, request: kv_pb2.ScanStreamRequest) -> AsyncIterator[Entry]:
+    """Yield what a request finds; its page token moves on with the responses."""
+    attempts = None
+    while True:
+        address = await client._find(attempts or client._attempts())
+        stub: Any = kv_pb2_grpc.KVServiceStub(await client._channel(address))
+        call = stub.ScanStream(request, metadata=client._metadata)
+        try:
+            async for response in call:
+                attempts = None
+                for found in response.entries:
+                    yield entry_of(found)
+                if not response.next_page_token:
+                    return
+                request.page_token = response.next_page_token
+            error: RedanError = OutcomeUnknownError("the stream of keys ended early", code="UNAVAILABLE")
+        except grpc.RpcError as failure:
+            error = error_of_failure(failure)
+        finally:
+            call.cancel()
+        attempts = attempts or client._attempts(only_reads=True)
+        await client._pause(attempts, address, error, runs_once=True)

@@ -1,0 +1,142 @@
+//! All keys as one stream of the server, which goes on at any node when it breaks.
+
+use std::{
+    fmt,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures_util::{
+    Stream, StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use tonic::{Code, Streaming};
+
+use crate::{
+    client::Client,
+    commands::encoded,
+    error::Error,
+    stubs::kv::{ReadMode, ScanEntry, ScanStreamRequest, ScanStreamResponse},
+};
+
+/// A stream of the keys that match a pattern; its options come before the first one is taken.
+#[must_use = "nothing is read before keys are taken"]
+pub struct ScanStream {
+    client: Client,
+    request: ScanStreamRequest,
+    reading: Option<BoxStream<'static, Result<ScanEntry, Error>>>,
+}
+
+impl Client {
+    /// Returns what [`scan`](Self::scan) returns, from one stream instead of a call for each page.
+    ///
+    /// A stream that breaks goes on at any node behind its last response. The time limit of a call counts from such a break.
+    pub fn scan_stream(&self, pattern: impl Into<Vec<u8>>) -> ScanStream {
+        let request = ScanStreamRequest { database: self.database, r#match: encoded(pattern), ..Default::default() };
+        ScanStream { client: self.clone(), request, reading: None }
+    }
+}
+
+impl ScanStream {
+    /// Reads the strings too.
+    pub fn with_values(mut self) -> Self {
+        self.request.with_values = true;
+        self
+    }
+
+    /// Says about how many keys are looked at for one response.
+    pub fn page_size(mut self, size: u32) -> Self {
+        self.request.page_size = size;
+        self
+    }
+
+    /// Says how fresh the answers must be, if not as the nodes are set.
+    pub fn read_mode(mut self, mode: ReadMode) -> Self {
+        self.request.set_read_mode(mode);
+        self
+    }
+
+    /// Returns the next key; after an error there is none.
+    pub async fn next(&mut self) -> Option<Result<ScanEntry, Error>> {
+        StreamExt::next(self).await
+    }
+
+    /// Returns all keys.
+    pub async fn collect(self) -> Result<Vec<ScanEntry>, Error> {
+        self.try_collect().await
+    }
+}
+
+impl Stream for ScanStream {
+    type Item = Result<ScanEntry, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { client, request, reading } = self.get_mut();
+        reading.get_or_insert_with(|| read(client.clone(), request.clone()).boxed()).poll_next_unpin(context)
+    }
+}
+
+impl fmt::Debug for ScanStream {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("ScanStream").finish_non_exhaustive()
+    }
+}
+
+fn read(client: Client, request: ScanStreamRequest) -> impl Stream<Item = Result<ScanEntry, Error>> + Send + 'static {
+    let receiver = Receiver { client, request, address: String::new(), responses: None };
+    let pages = stream::try_unfold(Some(receiver), |left| async {
+        let Some(mut receiver) = left else { return Ok::<_, Error>(None) };
+        let response = receiver.receive().await?;
+        receiver.request.page_token = response.next_page_token;
+        let left = (!receiver.request.page_token.is_empty()).then_some(receiver);
+        Ok(Some((stream::iter(response.entries.into_iter().map(Ok::<_, Error>)), left)))
+    });
+    pages.try_flatten()
+}
+
+/// What takes responses from one node after the other.
+struct Receiver {
+    client: Client,
+    /// What to go on with: its token moves on with the responses.
+    request: ScanStreamRequest,
+    address: String,
+    responses: Option<Streaming<ScanStreamResponse>>,
+}
+
+impl Receiver {
+    /// Returns the next response, from whatever node.
+    async fn receive(&mut self) -> Result<ScanStreamResponse, Error> {
+        let mut attempts = None;
+        loop {
+            if self.responses.is_none() {
+                let fresh = self.client.attempts(true, Duration::ZERO);
+                self.address = self.client.find(attempts.as_ref().unwrap_or(&fresh)).await;
+            }
+            let error = match self.next().await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            let attempts = attempts.get_or_insert_with(|| self.client.attempts(true, Duration::ZERO));
+            self.client.pause(attempts, &self.address, error, true).await?;
+        }
+    }
+
+    /// Takes a response, of a new stream unless there is one.
+    ///
+    /// There is no time limit: a node may be silent for long where few keys match, and the connection notices a dead one.
+    async fn next(&mut self) -> Result<ScanStreamResponse, Error> {
+        let of_call = |status| Error::of_call(&self.address, &status);
+        let mut responses = match self.responses.take() {
+            Some(responses) => responses,
+            None => {
+                let request = self.client.request(self.request.clone(), None);
+                self.client.kv(&self.address)?.scan_stream(request).await.map_err(of_call)?.into_inner()
+            }
+        };
+        let response = responses.message().await.map_err(of_call)?;
+        let response = response.ok_or_else(|| Error::lost(Code::Unavailable, "the stream of keys ended early"))?;
+        self.responses = Some(responses);
+        Ok(response)
+    }
+}
