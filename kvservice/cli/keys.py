@@ -57,6 +57,9 @@ ABSENT: Final = "(none)"
 def get(
     connection: Connection,
     key: Keys,
+    with_version: Annotated[
+        bool, typer.Option("--with-version", help="Show versions too, of keys of any type; `txn` compares them.")
+    ] = False,
     escapes: Escapes = False,
     database: Database = 0,
     output: Output = "table",
@@ -64,6 +67,10 @@ def get(
 ) -> None:
     """Show the strings at keys; exit code 1 if one has none."""
     keys = [meant(one, escapes) for one in key]
+    if with_version:
+        if not with_client(connection, timeout, database, lambda client: _show_with_versions(client, keys, output)):
+            raise typer.Exit(EXIT_FAILURE)
+        return
     values = with_client(
         connection,
         timeout,
@@ -83,6 +90,20 @@ def get(
         )
     if None in values:
         raise typer.Exit(EXIT_FAILURE)
+
+
+def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
+    """Print keys with their versions and strings; tell whether all exist."""
+    # Versions are read first, so a transaction that expects them fails if a string that is shown is newer.
+    versions = [client.version(key) for key in keys]
+    found = list(zip(keys, versions, client.get_many(*keys), strict=True))
+    if output == "json":
+        rows = [{**as_json("key", key), "version": version, **as_json("value", value)} for key, version, value in found]
+        print(json.dumps(rows, indent=2))
+    else:
+        cells = [(escaped(key), str(version), escaped(value)) for key, version, value in found]
+        print(table(("KEY", "VERSION", "VALUE"), cells))
+    return all(versions)
 
 
 @app.command(epilog=examples("redan ctl put greeting hello --ttl 60", "redan ctl put logo --file logo.png --if-absent"))

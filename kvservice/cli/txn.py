@@ -4,6 +4,7 @@ A line says what it is for by its first word::
 
     if greeting = hello              the string at a key; also != < > in the order of bytes
     if counter exists                or: missing
+    if version greeting = 17         the key has this version, as `get --with-version` shows it; also !=
     if lock jobs = 17                the lock is held with this token
     then SET greeting "good bye"     run if all of that holds: any command of the Redis API
     else GET greeting                run if any of it does not
@@ -74,8 +75,8 @@ def txn(
 ) -> None:
     """Run commands together if keys are as expected, and others if not; exit code 1 if they are not.
 
-    Lines are `if KEY = VALUE` (or != < >), `if KEY exists`, `if KEY missing`, `if lock NAME = TOKEN`, `then COMMAND`
-    and `else COMMAND`. Without arguments they come from standard input.
+    Lines are `if KEY = VALUE` (or != < >), `if KEY exists`, `if KEY missing`, `if version KEY = VERSION` (or !=),
+    `if lock NAME = TOKEN`, `then COMMAND` and `else COMMAND`. Without arguments they come from standard input.
     """
     if line and file is not None:
         refuse("lines exclude --file")
@@ -126,9 +127,13 @@ def _statement_of(words: list[bytes]) -> Statement:
             return Statement(is_for, rest)
         case [_, comparison, _] if comparison in COMPARISONS:
             return Statement(is_for, rest)
-        case [b"lock", _, b"=", token] if token.isdigit() and int(token) < 1 << 64:
+        case [b"lock", _, b"=", number] | [b"version", _, b"=" | b"!=", number] if (
+            number.isdigit() and int(number) < 1 << 64
+        ):
             return Statement(is_for, rest)
-    raise ValueError("if takes KEY = VALUE (or != < >), KEY exists, KEY missing, or lock NAME = TOKEN")
+    raise ValueError(
+        "if takes KEY = VALUE (or != < >), KEY exists, KEY missing, version KEY = VERSION (or !=), or lock NAME = TOKEN"
+    )
 
 
 def _run(client: Client, statements: list[Statement]) -> TransactionResult:
@@ -136,6 +141,8 @@ def _run(client: Client, statements: list[Statement]) -> TransactionResult:
     for is_for, words in statements:
         if is_for != b"if":
             (transaction.success if is_for == b"then" else transaction.failure).command(*words)
+        elif len(words) == 4 and words[0] == b"version":
+            transaction.expect_version(words[1], int(words[3]), "equal" if words[2] == b"=" else "not_equal")
         elif len(words) == 4:
             transaction.expect_lock(words[1], int(words[3]))
         elif len(words) == 2:

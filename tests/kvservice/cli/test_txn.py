@@ -38,6 +38,10 @@ async def test_commands_run_as_keys_are_expected(capsys: pytest.CaptureFixture[s
         ("if none missing", True),
         ("if lock jobs = 1", False),
         ("if lock = 5", False),
+        ("if version b = 0", False),
+        ("if version b != 0", True),
+        ("if version none = 0", True),
+        ("if version = 5", False),
     ],
 )
 async def test_keys_are_compared(condition: str, holds: bool, capsys: pytest.CaptureFixture[str]) -> None:
@@ -45,6 +49,20 @@ async def test_keys_are_compared(condition: str, holds: bool, capsys: pytest.Cap
         await client.execute(b"SET", b"b", b"5")
         terminal = Terminal(node.api.address, capsys)
         assert await terminal.json("txn", condition, code=int(not holds)) == {"succeeded": holds, "replies": []}
+
+
+async def test_a_version_that_get_shows_holds_until_the_key_changes(capsys: pytest.CaptureFixture[str]) -> None:
+    async with serving() as (node, client):
+        await client.execute(b"SET", b"k", b"v")
+        await client.execute(b"SADD", b"set", b"m")
+        terminal = Terminal(node.api.address, capsys)
+        text, other = await terminal.json("get", "k", "set", "--with-version")
+        assert (text["value"], other["value"]) == ("v", None)
+        shown = await terminal.run("get", "k", "none", "--with-version", code=1)
+        assert shown.split() == f"KEY VERSION VALUE k {text['version']} v none 0 (none)".split()
+        lines = (f"if version k = {text['version']}", f"if version set = {other['version']}", "then SET k v")
+        await terminal.run("txn", *lines)
+        await terminal.run("txn", *lines, code=1)
 
 
 async def test_lines_come_from_a_file_and_replies_lose_nothing(
