@@ -18,6 +18,7 @@ from tests.harness.process import ROOT
 
 RUN_S: Final = 300
 NPM: Final = ("npm", "install", "--silent", "--no-audit", "--no-fund", "--prefer-offline")
+GO_REPOSITORY: Final = "github.com/redan-kv/redan"
 AUTHOR: Final = {
     f"GIT_{role}_{what}": value for role in ("AUTHOR", "COMMITTER") for what, value in (("NAME", "a"), ("EMAIL", "a@b"))
 }
@@ -37,9 +38,9 @@ def run(command: Sequence[str | Path], folder: Path, **variables: str) -> str:
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("repository")
-    for part in ("clients/python", "clients/node", "clients/rust", "proto"):
+    for part in (*(f"clients/{language}" for language in ("python", "node", "go", "java", "rust")), "proto"):
         shutil.copytree(
-            ROOT / part, folder / part, ignore=shutil.ignore_patterns("node_modules", "dist", "__pycache__")
+            ROOT / part, folder / part, ignore=shutil.ignore_patterns("node_modules", "dist", "target", "__pycache__")
         )
     for command in ("init --quiet", "add .", "commit --quiet --message all"):
         run(["git", *command.split()], folder, **AUTHOR)
@@ -90,6 +91,55 @@ def test_npm_installs_the_node_client(source: str, repository: Path, tmp_path: P
         "console.log(typeof KVService.service.Watch, new Client('127.0.0.1').transaction().success.length);\n"
     )
     assert run(["node", "main.js"], program) == "object 0\n"
+
+
+@pytest.mark.parametrize("source", ["archive", "git"])
+def test_go_gets_the_go_client_with_all_that_it_imports(source: str, repository: Path, tmp_path: Path) -> None:
+    skip_without("go")
+    go = os.environ.get("GO") or shutil.which("go") or "/usr/local/go/bin/go"
+    module = f"{GO_REPOSITORY}/clients/go"
+    program = tmp_path / "program"
+    program.mkdir()
+    (program / "go.mod").write_text("module program\n")
+    shutil.copy(repository / "clients" / "go" / "tests" / "example" / "main.go", program)
+    # The test has a cache of its own. What the client needs comes from the machine's cache where that has it.
+    cache, proxies = run([go, "env", "GOMODCACHE", "GOPROXY"], tmp_path).split()
+    proxies = f"{Path(cache, 'cache', 'download').as_uri()},{proxies}"
+    variables = {"GOMODCACHE": str(tmp_path / "cache"), "GOFLAGS": "-mod=mod -modcacherw", "GOSUMDB": "off"}
+    variables |= {"GOPROXY": proxies, "GOTOOLCHAIN": "local", "GIT_ALLOW_PROTOCOL": "file"}
+    if source == "git":
+        variables |= {"GOPRIVATE": GO_REPOSITORY, "GIT_CONFIG_COUNT": "1"}
+        variables |= {
+            "GIT_CONFIG_KEY_0": f"url.{repository.as_uri()}.insteadOf",
+            "GIT_CONFIG_VALUE_0": f"https://{GO_REPOSITORY}",
+        }
+        commit, expected = run(["git", "rev-parse", "HEAD"], repository).strip(), tmp_path / "cache"
+        run([go, "get", f"{module}@{commit}"], program, **variables)
+    else:
+        run(["git", "archive", "--output", tmp_path / "client.tar", "HEAD:clients/go"], repository)
+        expected = tmp_path / "client"
+        expected.mkdir()
+        run(["tar", "--extract", "--file", tmp_path / "client.tar"], expected)
+        run([go, "mod", "edit", "-replace", f"{module}={expected}", "-require", f"{module}@v0.0.0"], program)
+    # In another cache gRPC would be compiled anew, so this only resolves packages. Other tests run the example.
+    folders = run([go, "list", "-deps", "-f", "{{.ImportPath}} {{.Dir}}", "."], program, **variables)
+    assert f"\n{module} {expected}" in folders
+
+
+def test_maven_builds_a_jar_of_the_java_client_in_a_clone(repository: Path, tmp_path: Path) -> None:
+    # Maven takes no git URL as a dependency: users clone the repository, and install the jar from there.
+    skip_without("java")
+    run(["git", "clone", "--quiet", repository.as_uri(), "clone"], tmp_path)
+    client = tmp_path / "clone" / "clients" / "java"
+    run(["mvn", "-B", "-q", "package", "-Dmaven.test.skip"], client)
+    (jar,) = (client / "target").glob("redan-client-*[0-9].jar")
+    (tmp_path / "Main.java").write_text(
+        "class Main { public static void main(String[] words) {"
+        ' try (var client = io.redan.client.RedanClient.builder("127.0.0.1:1").build()) {'
+        " System.out.println(io.redan.kv.v1.KVServiceGrpc.SERVICE_NAME); } } }"
+    )
+    said = run(["java", "-cp", f"{jar}:{BUILT / 'java' / 'jars'}/*", "Main.java"], tmp_path)
+    assert said == "redan.kv.v1.KVService\n"
 
 
 def test_cargo_takes_the_rust_client_out_of_a_git_repository(repository: Path, tmp_path: Path) -> None:
