@@ -16,6 +16,7 @@ FILES: Final = (
     ("collections_aio.py", "collections_sync.py"),
     ("leases_aio.py", "leases_sync.py"),
     ("scans_aio.py", "scans_sync.py"),
+    ("sending_aio.py", "sending_sync.py"),
     ("watches_aio.py", "watches_sync.py"),
 )
 WORDS: Final = (

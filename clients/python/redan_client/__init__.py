@@ -5,7 +5,7 @@ import os
 # gRPC reads it when it is imported. Its own resolver waits for a DNS server also for names that stand in /etc/hosts.
 os.environ.setdefault("GRPC_DNS_RESOLVER", "native")
 
-from redan_client.aio import AsyncClient, AsyncPipeline, AsyncTransaction
+from redan_client.aio import AsyncClient
 from redan_client.calls import ReadMode
 from redan_client.coordination_requests import LeaseInfo, LockInfo
 from redan_client.errors import (
@@ -23,8 +23,10 @@ from redan_client.leases_sync import Lease, Lock
 from redan_client.policy import Settings
 from redan_client.range_requests import Change, Position, RangeEntry, Swap
 from redan_client.requests import NEVER, Entry, Versioned
+from redan_client.sending_aio import AsyncPipeline, AsyncTransaction
+from redan_client.sending_sync import Pipeline, Transaction
 from redan_client.stubs.kv_pb2 import RankRange, ScoreRange, TextRange
-from redan_client.sync import Client, Pipeline, Transaction
+from redan_client.sync import Client
 from redan_client.tls import Tls
 from redan_client.transactions import TransactionResult
 from redan_client.watches_aio import AsyncWatch

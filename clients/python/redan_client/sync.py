@@ -20,21 +20,20 @@ from typing import Any, Final, Self, TypeVar
 
 import grpc
 
-from redan_client.batches import Batches, Commands
 from redan_client.calls import Argument, Call, ReadMode, Text, encoded, expiry
 from redan_client.channels import credentials_of, open_channel
 from redan_client.collections_sync import Collections
 from redan_client.coordination_requests import LeaseInfo, LockInfo
-from redan_client.errors import RedanError, RequestError, error_of_failure, unless_failed
+from redan_client.errors import RedanError, RequestError, error_of_failure
 from redan_client.leases_sync import Lease, Lock
 from redan_client.policy import Attempts, Settings, is_node_at_fault
 from redan_client.range_requests import PAGE_KEYS_MAX, Position, RangeEntry, Swap, keys_between
 from redan_client.requests import Entry, ExpireCondition, Requests, SetCondition, Versioned
 from redan_client.routes import Routes
 from redan_client.scans_sync import streamed
+from redan_client.sending_sync import Pipeline, Transaction
 from redan_client.stubs import cluster_pb2, cluster_pb2_grpc, kv_pb2_grpc
 from redan_client.tls import Tls
-from redan_client.transactions import Expectations, TransactionResult
 from redan_client.watches_sync import Watch
 
 T = TypeVar("T")
@@ -397,68 +396,3 @@ class Client(Collections):
             if channel is not made:
                 made.close()  # another thread was first
         return channel
-
-
-class Pipeline(Commands):
-    """Commands that are sent together; made by Client.pipeline."""
-
-    def __init__(self, client: Client, read_mode: ReadMode | None) -> None:
-        super().__init__(client._requests)
-        self._client = client
-        self._read_mode = read_mode
-
-    def execute(self, *, raise_errors: bool = True) -> list[Any]:
-        """Send all and return their results in order; the pipeline is empty afterwards.
-
-        Raises the first error of a command, unless raise_errors is false: then errors are among the results.
-        """
-        client, batches = self._client, self.take(self._read_mode)
-        attempts = client._attempts()
-        while left := batches.left:
-            address = client._find(attempts)
-            error = self._send(address, batches, attempts.seconds(monotonic()))
-            if batches.left < left:
-                attempts = client._attempts()  # the time limit is one for going on
-            if error is not None:
-                try:
-                    client._pause(attempts, address, error, runs_once=batches.runs_once)
-                except RedanError:
-                    batches.gave_up(error)
-                    break
-        results = batches.results()
-        return unless_failed(results) if raise_errors else results
-
-    def _send(self, address: str, batches: Batches, seconds: float) -> RedanError | None:
-        """Send a part of what is left; return why some of it has to be sent again, None if nothing has."""
-        stub: Any = kv_pb2_grpc.KVServiceStub(self._client._channel(address))
-        call = stub.Pipeline(batches.begin(), timeout=seconds, metadata=self._client._metadata)
-        try:
-            for response in call:
-                batches.answered(response)
-            batches.ended()
-        except (grpc.RpcError, RedanError) as failure:
-            error = failure if isinstance(failure, RedanError) else error_of_failure(failure)
-            batches.broke(error)
-            return error
-        finally:
-            call.cancel()
-        return batches.last_error
-
-
-class Transaction(Expectations):
-    """Commands that run as a whole, depending on what keys hold; made by Client.transaction."""
-
-    def __init__(self, client: Client) -> None:
-        super().__init__(client._requests)
-        self._client = client
-
-    def execute(self, *, raise_errors: bool = True) -> TransactionResult:
-        """Run it; the result is true if all was as expected.
-
-        Raises the first error of a command, unless raise_errors is false: then errors are among the results. The other
-        commands have run nevertheless.
-        """
-        result = self._client._run(self.call())
-        if raise_errors:
-            unless_failed(result.results)
-        return result

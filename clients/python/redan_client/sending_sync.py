@@ -1,0 +1,86 @@
+# Generated from sending_aio.py by unasync.py. DO NOT EDIT!
+"""Pipelines and transactions as they are sent, for programs without an event loop.
+
+Leaves to others: which commands they hold, and what is sent again (redan_client.batches, transactions).
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING, Any
+
+import grpc
+
+from redan_client.batches import Batches, Commands
+from redan_client.calls import ReadMode
+from redan_client.errors import RedanError, error_of_failure, unless_failed
+from redan_client.stubs import kv_pb2_grpc
+from redan_client.transactions import Expectations, TransactionResult
+
+if TYPE_CHECKING:
+    from redan_client.sync import Client
+
+
+class Pipeline(Commands):
+    """Commands that are sent together; made by Client.pipeline."""
+
+    def __init__(self, client: Client, read_mode: ReadMode | None) -> None:
+        super().__init__(client._requests)
+        self._client = client
+        self._read_mode = read_mode
+
+    def execute(self, *, raise_errors: bool = True) -> list[Any]:
+        """Send all and return their results in order; the pipeline is empty afterwards.
+
+        Raises the first error of a command, unless raise_errors is false: then errors are among the results.
+        """
+        client, batches = self._client, self.take(self._read_mode)
+        attempts = client._attempts()
+        while left := batches.left:
+            address = client._find(attempts)
+            error = self._send(address, batches, attempts.seconds(monotonic()))
+            if batches.left < left:
+                attempts = client._attempts()  # the time limit is one for going on
+            if error is not None:
+                try:
+                    client._pause(attempts, address, error, runs_once=batches.runs_once)
+                except RedanError:
+                    batches.gave_up(error)
+                    break
+        results = batches.results()
+        return unless_failed(results) if raise_errors else results
+
+    def _send(self, address: str, batches: Batches, seconds: float) -> RedanError | None:
+        """Send a part of what is left; return why some of it has to be sent again, None if nothing has."""
+        stub: Any = kv_pb2_grpc.KVServiceStub(self._client._channel(address))
+        call = stub.Pipeline(batches.begin(), timeout=seconds, metadata=self._client._metadata)
+        try:
+            for response in call:
+                batches.answered(response)
+            batches.ended()
+        except (grpc.RpcError, RedanError) as failure:
+            error = failure if isinstance(failure, RedanError) else error_of_failure(failure)
+            batches.broke(error)
+            return error
+        finally:
+            call.cancel()
+        return batches.last_error
+
+
+class Transaction(Expectations):
+    """Commands that run as a whole, depending on what keys hold; made by Client.transaction."""
+
+    def __init__(self, client: Client) -> None:
+        super().__init__(client._requests)
+        self._client = client
+
+    def execute(self, *, raise_errors: bool = True) -> TransactionResult:
+        """Run it; the result is true if all was as expected.
+
+        Raises the first error of a command, unless raise_errors is false: then errors are among the results. The other
+        commands have run nevertheless.
+        """
+        result = self._client._run(self.call())
+        if raise_errors:
+            unless_failed(result.results)
+        return result
