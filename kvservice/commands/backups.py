@@ -4,8 +4,8 @@ In the log:
 
     REDAN.BACKUP.BEGIN                                       changes nothing, and answers the index of its entry
     REDAN.BACKUP <target> <snapshot index> <bytes> <index>   notes a backup (keyspace/backups)
-    REDAN.RESTORED                                           begins a restored cluster: forgets the clients and the
-                                                             backups of the old one
+    REDAN.RESTORED                                           begins a restored cluster: forgets the clients, the
+                                                             backups and the versions of keys of the old one
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from typing import Final
 from kvservice.keyspace.backups import BackupTable
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.subscriptions import Subscriptions
+from kvservice.keyspace.versions import VersionTable
 from kvservice.keyspace.waits import WaitTable
 from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.reply import OK, Reply
@@ -42,6 +43,8 @@ def _restored(context: Context, _args: Args) -> Reply:
     tables.of(WatchTable).take(WatchTable())
     tables.of(Subscriptions).take(Subscriptions())
     tables.of(BackupTable).take(BackupTable())
+    # Clients of the old cluster may have seen greater versions than those of the backup.
+    tables.of(VersionTable).forget_all()
     return OK
 
 

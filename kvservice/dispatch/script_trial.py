@@ -17,7 +17,7 @@ from typing import Final, cast
 from kvservice.dispatch.batch import COMMAND_BYTES, Batch
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.fork import ForkedDatabase, ForkedTables, clock_at
+from kvservice.keyspace.fork import ForkedTables, clock_at
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.encoding import encode_commands
@@ -79,7 +79,7 @@ class Trial:
         if self._context is not None:
             return self._context.databases[db]
         if db not in self._lent:
-            self._lent[db] = ForkedDatabase(self._machine.databases[db], clock_at(self._stamp_ms))
+            self._lent[db] = self._machine.fork_database(db, clock_at(self._stamp_ms))
         return self._lent[db]
 
     def follow_watches(self) -> None:

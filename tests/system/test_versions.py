@@ -84,6 +84,7 @@ def test_reading_and_writing_by_version_counts_exactly_through_the_death_of_a_le
 def test_a_restored_node_gives_out_no_version_of_the_old_one_again(tmp_path: Path) -> None:
     with NodeProcess(tmp_path) as old, Client(endpoint_of(old), settings=PATIENT) as client:
         given = [increment(client) for _ in range(2)]
+        client.version("counter")  # so the backup has a version of it
         back_up(tmp_path / "target", old)
         given += [increment(client) for _ in range(20)]
     (tmp_path / "new").mkdir()
