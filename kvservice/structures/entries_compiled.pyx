@@ -6,6 +6,8 @@ The twins are in stream_nodes.py and in types/streams/ids.py.
 Guarantees: the same numbers and answers as the twins.
 """
 
+from bisect import bisect_right
+
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.object cimport PyObject
 from libc.stdint cimport int64_t, uint64_t
@@ -22,6 +24,7 @@ cdef extern from *:
     """
     int redan_id_at(object number, unsigned char *to) except -1
     object redan_number_at(const unsigned char *at)
+    void PyObject_GC_UnTrack(void *container)
 
 
 cdef Id id_of(object number) except *:
@@ -189,11 +192,36 @@ cdef bytes shown(Id entry):
     return PyBytes_FromStringAndSize(first, text + 48 - first)
 
 
+cdef list answer_of(object number, object body):
+    """Return an entry as commands answer it."""
+    cdef list texts = texts_at(<const unsigned char *>PyBytes_AS_STRING(body))
+    cdef list entry = [shown(id_of(number)), texts]
+    # Lists of texts are in no cycle. The collector would walk over those of a long answer again and again.
+    PyObject_GC_UnTrack(<void *>texts)
+    PyObject_GC_UnTrack(<void *>entry)
+    return entry
+
+
 def answered(list entries):
     """Return entries, each an id and what its texts were packed into, as commands answer them."""
-    cdef Id entry
-    cdef list answer = []
-    for number, body in entries:
-        redan_id_at(number, <unsigned char *>&entry)
-        answer.append([shown(entry), texts_at(<const unsigned char *>PyBytes_AS_STRING(body))])
+    return [answer_of(number, body) for number, body in entries]
+
+
+cdef list answered_behind(object entries, object known, Py_ssize_t count, list ids):
+    """Return up to ``count`` entries behind an id as commands answer them. ``ids`` gets their ids, unless it is None."""
+    cdef list blocks = entries._blocks, answer = [], numbers, bodies
+    cdef Py_ssize_t at = max(0, <Py_ssize_t>bisect_right(entries._firsts, known) - 1), start, place
+    while at < len(blocks) and len(answer) < count:
+        numbers, bodies = blocks[at].ids, blocks[at].values
+        start = 0 if answer else bisect_right(numbers, known)
+        for place in range(start, min(len(numbers), start + count - len(answer))):
+            answer.append(answer_of(numbers[place], bodies[place]))
+            if ids is not None:
+                ids.append(numbers[place])
+        at += 1
     return answer
+
+
+def answered_after(entries, known, Py_ssize_t count):
+    """Return up to ``count`` entries behind an id as commands answer them."""
+    return answered_behind(entries, known, count, None)

@@ -9,7 +9,8 @@ Guarantees: finding, adding and removing take O(log n), at both ends O(1).
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from itertools import compress
 from typing import Final, Generic, Self, TypeVar
 
 import google_crc32c
@@ -194,6 +195,57 @@ class IdMap(Generic[Held]):
             self._blocks.append(Block(some, [value] * len(some), self._owner))
             self._firsts.append(some[0])
         self.n += len(numbers)
+        self._hint = (0, 0)
+
+    def _runs(self, numbers: list[int]) -> Iterator[tuple[int, list[int]]]:
+        """Yield rising numbers in runs, each behind the position of the only block that can have them; -1 for none."""
+        start = 0
+        while start < len(numbers):
+            at = bisect_right(self._firsts, numbers[start]) - 1
+            end = bisect_left(numbers, self._firsts[at + 1], start) if at + 1 < len(self._firsts) else len(numbers)
+            yield at, numbers[start:end]
+            start = end
+
+    def values_of(self, numbers: list[int]) -> list[Held | None]:
+        """Return the values of rising numbers; None for one that is not there."""
+        found: list[Held | None] = []
+        for at, run in self._runs(numbers):
+            if at >= 0 and run == self._blocks[at].ids:
+                found += self._blocks[at].values
+            else:
+                found += map(self.get, run)
+        return found
+
+    def change_all(self, numbers: list[int], change: Callable[[Held], Held]) -> None:
+        """Give rising numbers, which are all there, what ``change`` makes of their values.
+
+        Neighbours that share a value share the new one too.
+        """
+        old = new = None
+        for at, run in self._runs(numbers):
+            block = self._own(at)
+            ids, values = block.ids, block.values
+            for place in range(len(ids)) if len(run) == len(ids) else [bisect_left(ids, number) for number in run]:
+                if new is None or values[place] is not old:
+                    old, new = values[place], change(values[place])
+                values[place] = new
+
+    def pop_all(self, other: IdMap[None]) -> None:
+        """Take away the numbers of another map, which are all there."""
+        emptied = False
+        for at, run in [*self._runs([number for block in other._blocks for number in block.ids])]:
+            if len(run) == len(self._blocks[at].ids):
+                self._blocks[at] = Block([], [], self._owner)
+                emptied = True
+                continue
+            block, gone = self._own(at), set(run)
+            stays = [number not in gone for number in block.ids]
+            block.ids, block.values = [*compress(block.ids, stays)], [*compress(block.values, stays)]
+            self._firsts[at] = block.ids[0]
+        if emptied:
+            self._blocks = [block for block in self._blocks if block.ids]
+            self._firsts = [block.ids[0] for block in self._blocks]
+        self.n -= other.n
         self._hint = (0, 0)
 
     def drop_first(self, count: int) -> list[Held]:

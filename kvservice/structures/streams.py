@@ -218,8 +218,7 @@ class Stream:
     def remove_consumer(self, group: Group, name: bytes) -> int:
         """Take a consumer away with what it has not confirmed; return how many entries that were."""
         consumer = group.consumers.pop(name)
-        for entry_id, _ in consumer.pending:
-            group.pending.pop(entry_id)
+        group.pending.pop_all(consumer.pending)
         self.heap -= CONSUMER_BYTES + len(name) + DELIVERY_BYTES * len(consumer.pending)
         return len(consumer.pending)
 

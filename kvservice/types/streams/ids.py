@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
+from kvservice.structures.stream_nodes import Entries
 from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS, SEQUENCE_MAX, texts_in
 from persistence.compiled import load
 
@@ -95,7 +96,15 @@ def answered_in_python(entries: list[tuple[int, bytes]]) -> list[Reply]:
     return entries_shown([(entry_id, texts_in(body)) for entry_id, body in entries])
 
 
+def answered_after_in_python(entries: Entries, known: int, count: int) -> list[Reply]:
+    """Return up to ``count`` entries behind an id as commands answer them."""
+    return answered_in_python(entries.between(known + 1, ID_MAX, count))
+
+
 _compiled: Final[Any] = load("kvservice.structures.entries_compiled")
 answered: Final[Callable[[list[tuple[int, bytes]]], list[Reply]]] = (
     _compiled.answered if _compiled else answered_in_python
+)
+answered_after: Final[Callable[[Entries, int, int], list[Reply]]] = (
+    _compiled.answered_after if _compiled else answered_after_in_python
 )

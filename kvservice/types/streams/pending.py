@@ -7,7 +7,7 @@ Reference: the Redis command pages of these commands; redis/src/t_stream.c for t
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvservice.commands.collections import opened, read
 from kvservice.commands.options import SYNTAX_ERROR, at_least, integer
@@ -22,6 +22,7 @@ from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Delivery, Group
 from kvservice.types.streams.consumers import group_of, noted, quoted, seen
 from kvservice.types.streams.ids import entries_shown, first_of, id_of, last_of, shown
+from persistence.compiled import load
 
 PIECE: Final = 100
 """So many deliveries are looked at together."""
@@ -44,6 +45,11 @@ def xack(ctx: Context, args: Args) -> Reply:
     if confirmed:
         noted(ctx, stream, cost, confirmed)
     return confirmed
+
+
+if not TYPE_CHECKING and (compiled := load("kvservice.types.streams.groups_compiled")):
+    compiled.take_xack(xack)
+    xack = compiled.xack
 
 
 # -- looking ----------------------------------------------------------------------------------------------------------

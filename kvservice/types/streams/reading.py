@@ -23,8 +23,7 @@ from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import NO_KEYS, Args, Blocking
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL
-from kvservice.structures.streams import ID_MAX
-from kvservice.types.streams.ids import answered, id_of, shown
+from kvservice.types.streams.ids import answered_after, id_of, shown
 from kvservice.types.waiting.timeouts import TIMEOUT_MS_MAX, blocking
 
 NEW_IN_GROUP: Final = (
@@ -135,7 +134,7 @@ def xread(ctx: Context, args: Args) -> Reply:
                 behind.append((key, stream, known))
     reply = MapReply()
     for key, stream, known in behind:
-        reply += (key, answered(stream.entries.between(known + 1, ID_MAX, reading.count)))
+        reply += (key, answered_after(stream.entries, known, reading.count))
     return reply or NULL_ARRAY
 
 

@@ -10,7 +10,7 @@ Reference: the Redis command page of XREADGROUP; redis/src/t_stream.c, xreadComm
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvservice.commands.collections import found, opened
 from kvservice.commands.rows import Family
@@ -22,10 +22,11 @@ from kvservice.protocol.table import NO_KEYS, Args, Blocking
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Delivery, Group
 from kvservice.types.streams.consumers import group_of, noted, seen
-from kvservice.types.streams.ids import answered, entries_shown, id_of, shown
+from kvservice.types.streams.ids import answered, id_of, shown
 from kvservice.types.streams.progress import note_read
 from kvservice.types.streams.reading import Reading, block_ms_of, keys_behind_streams, reading_of, waits
 from kvservice.types.waiting.timeouts import blocking
+from persistence.compiled import load
 
 NO_END: Final = (
     "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying "
@@ -58,6 +59,11 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
     return answer or NULL_ARRAY
 
 
+if not TYPE_CHECKING and (compiled := load("kvservice.types.streams.groups_compiled")):
+    compiled.take_xreadgroup(xreadgroup)
+    xreadgroup = compiled.xreadgroup
+
+
 def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     """Return the id behind which a consumer wants to read; raise an error if it cannot."""
     group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
@@ -80,17 +86,16 @@ def _new(ctx: Context, stream: Stream, group: Group, reading: Reading) -> list[R
 
 def _again(ctx: Context, stream: Stream, group: Group, name: bytes, behind: int, count: int) -> list[Reply]:
     """Return what a consumer has not confirmed; an entry that was deleted has no texts."""
-    answer: list[Reply] = []
-    for entry_id, _ in group.consumers[name].pending.between(behind + 1, ID_MAX, count):
-        texts = stream.texts_of(entry_id)
-        if texts is None:
-            answer.append([shown(entry_id), NULL_ARRAY])
-            continue
-        delivery = group.pending.get(entry_id)
-        assert delivery is not None, "what a consumer has not confirmed its group knows"
-        stream.deliver(group, entry_id, Delivery(name, ctx.clock.now_ms, delivery.times + 1))
-        answer += entries_shown([(entry_id, texts)])
-    return answer
+    ids = [entry_id for entry_id, _ in group.consumers[name].pending.between(behind + 1, ID_MAX, count)]
+    bodies = stream.entries.values_of(ids)
+    there = [(entry_id, body) for entry_id, body in zip(ids, bodies, strict=True) if body is not None]
+    now_ms = ctx.clock.now_ms
+    group.pending.change_all([entry_id for entry_id, _ in there], lambda last: Delivery(name, now_ms, last.times + 1))
+    answers = iter(answered(there))
+    return [
+        [shown(entry_id), NULL_ARRAY] if body is None else next(answers)
+        for entry_id, body in zip(ids, bodies, strict=True)
+    ]
 
 
 _row = Family("stream", "stream", COLLECTIONS_LEVEL).row

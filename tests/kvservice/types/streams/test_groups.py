@@ -6,11 +6,16 @@ from random import Random
 
 import pytest
 
+from kvservice.errors import RedanError
 from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.structures import Stream
+from kvservice.structures.id_map import FULL
+from kvservice.types.streams import pending, reading_groups
+from persistence.compiled import load
 from tests.harness.inprocess import START_MS, InProcess
 from tests.kvservice.commands.strategies import pool_of, stores
+from tests.kvservice.commands.twins import in_python
 
 CALLS = ("xgroup", "xreadgroup", "xack", "xclaim", "xautoclaim", "xadd", "xdel", "xtrim")
 
@@ -125,3 +130,75 @@ def test_a_stream_takes_what_its_database_says_and_is_whole_in_pieces(seed: int)
                 again = Stream()
                 again.extend(value.items())
                 assert (again.digest(), again.cost) == (value.digest(), value.cost), f"step {step}"
+
+
+def test_a_consumer_with_many_entries_reads_them_again_and_goes_with_them() -> None:
+    ours = InProcess()
+    ours.say("XGROUP CREATE s g 0 MKSTREAM")
+    for number in range(1, 6 * FULL + 1):
+        ours.say(f"XADD s 1-{number} n {number}")
+    # Ann has whole blocks, and parts of others.
+    for name, count in (("bob", 30), ("ann", 3 * FULL), ("bob", 1), ("ann", 9), ("bob", FULL + 60), ("ann", FULL)):
+        ours.say(f"XREADGROUP GROUP g {name} COUNT {count} STREAMS s >")
+    of_ann = [*range(31, 3 * FULL + 31), *range(3 * FULL + 32, 3 * FULL + 41), *range(5 * FULL + 1, 6 * FULL + 1)]
+    ours.say("XDEL s 1-150")
+    ours.say("XCLAIM s g ann 0 1-160 RETRYCOUNT 7")
+    ours.say("COPY s before")
+    before, of_bob = ours.say("XPENDING before g - + 1000"), ours.say("XPENDING s g - + 1000 bob")
+    again = [[b"1-%d" % number, NULL_ARRAY if number == 150 else [b"n", b"%d" % number]] for number in of_ann]
+    assert ours.say("XREADGROUP GROUP g ann STREAMS s 0") == [b"s", again]
+    times = {150: 1, 160: 8}
+    assert ours.say("XPENDING s g - + 1000 ann") == [[b"1-%d" % each, b"ann", 0, times.get(each, 2)] for each in of_ann]
+    assert ours.say("XGROUP DELCONSUMER s g ann") == len(of_ann)
+    assert ours.say("XPENDING s g - + 1000") == of_bob
+    assert ours.say("XPENDING s g") == [FULL + 91, b"1-1", b"1-500", [[b"bob", b"191"]]]
+    assert ours.say("XACK s g 1-30 1-31 1-331 1-500 1-501") == 3
+    assert ours.say("XPENDING before g - + 1000") == before, "a copy shares its blocks and stays as it was"
+
+
+def usual_call(chance: Random, added: int) -> str:
+    """Return what a consumer may say next, or what changes the stream under it."""
+    entry = f"1-{chance.randint(0, added + 1)}"
+    options = chance.choice(
+        ["", "COUNT 1", "count 2 noack", "COUNT 0", "NOACK COUNT 130", "BLOCK 5 COUNT 40", "COUNT 01"]
+    )
+    name = chance.choice(["ann", "bob"])
+    rare = [
+        f"XDEL s {entry}", f"XGROUP SETID s g {entry}", f"XGROUP DELCONSUMER s g {name}", "COPY s t REPLACE",
+        f"XREADGROUP GROUP g {name} COUNT 3 STREAMS t >", f"XACK t g {entry}", "XACK s g 1-01 1 1-", "XACK s none 1-1",
+        f"XTRIM s MINID 1-{added // 4}", "XREADGROUP GROUP g ann COUNT STREAMS s >",
+    ]  # fmt: skip
+    acked = " ".join(f"1-{number}" for number in range(max(1, added - chance.randint(1, 150)), added + 1))
+    usual = [f"XREADGROUP GROUP g {name} {options} STREAMS s >"] * 4 + [f"XACK s g {entry}", f"XACK s g {acked} 0-1"]
+    return chance.choice(rare if chance.random() < 0.2 else usual)
+
+
+@pytest.mark.skipif(load("kvservice.types.streams.groups_compiled") is None, reason="the module is not compiled")
+@pytest.mark.parametrize("seed", range(3))
+def test_the_compiled_commands_do_what_their_twins_do(seed: int) -> None:
+    compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
+    twins = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
+    sides = [(InProcess(), compiled), (InProcess(), twins)]
+    chance, added = Random(seed), 0
+    for ours, _ in sides:
+        ours.say("XGROUP CREATE s g 0 MKSTREAM")
+    for _ in range(500):
+        numbers = range(added + 1, added + 1 + chance.choice([0, 0, 0, 1, 3, 30]))
+        added += len(numbers)
+        args = usual_call(chance, added).encode().split()
+        states = []
+        for ours, functions in sides:
+            for number in numbers:
+                ours.say(f"XADD s 1-{number} n {number}")
+            ours.pass_ms(1)
+            try:
+                reply = functions[args[0]](ours.context, args) if args[0] in functions else ours.run(*args)
+            except RedanError as error:
+                reply = str(error).encode()
+            db = ours.databases[0]
+            streams = [value for value in map(db.get, (b"s", b"t")) if isinstance(value, Stream)]
+            groups = [group for stream in streams for group in stream.groups.values()]
+            owners = [[*each.pending] for group in groups for each in group.consumers.values()]
+            accounts = [(stream.digest(), stream.cost, len(stream)) for stream in streams]
+            states.append((type(reply), reply, db.changes, db.bytes_used, accounts, owners))
+        assert states[0] == states[1], args
