@@ -1,6 +1,7 @@
 """Many who watch one prefix by gRPC while its keys change: do they keep up, and what does it cost the node?
 
-One node; the watchers are streams of other processes that count what comes, without decoding it.
+One node, one writer, and one process with the watchers (bench/watch_streams). The changes of one watcher are decoded:
+it must get each key once and in order. Every other one must get the same bytes, or the run fails.
 ``python -m bench.watchers [--watchers N] [--changes A_SECOND] [--seconds S]``.
 
 Leaves to the caller: a machine on which nothing else runs.
@@ -9,62 +10,76 @@ Leaves to the caller: a machine on which nothing else runs.
 from __future__ import annotations
 
 import argparse
-import asyncio
 import socket
-from contextlib import suppress
+from collections.abc import Callable
 from multiprocessing import Pipe, Process
 from multiprocessing.connection import Connection
-from time import monotonic, sleep
-from typing import Any, Final
-
-import grpc
+from select import select
+from time import monotonic, process_time, sleep
+from typing import Final
 
 from bench.resp_client import encode
 from bench.servers import Redan
+from bench.watch_streams import WatchConnection
 from redan.kv.v1 import kv_pb2
 
 PREFIX: Final = b"watched:"
-READERS: Final = 2
-"""Processes that read."""
-CHANNELS: Final = 8
-"""Connections of each."""
+CONNECTIONS: Final = 16
 BATCHES_A_SECOND: Final = 20
-LATE_SECONDS_MAX: Final = 60.0
+LOOK_SECONDS: Final = 0.01
+SILENCE_SECONDS_MAX: Final = 60.0
 
 
-async def _count(port: int, watchers: int, control: Connection) -> None:
-    """Watch until everybody has got so many changes as the other side says; answer the fewest that one got."""
-    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.max_receive_message_length", -1)]
-    channels = [grpc.aio.insecure_channel(f"127.0.0.1:{port}", options=options) for _ in range(CHANNELS)]
-    request = kv_pb2.WatchRequest(prefix=PREFIX).SerializeToString()
-    counts = [-1] * watchers
-    came = asyncio.Event()
+class Watchers:
+    """All who watch."""
 
-    async def watch(number: int) -> None:
-        call: Any = channels[number % CHANNELS].unary_stream("/redan.kv.v1.KVService/Watch")
-        async for response in call(request):
-            counts[number] = max(0, counts[number]) + response.count(PREFIX)
-            came.set()
+    def __init__(self, port: int, count: int) -> None:
+        request = kv_pb2.WatchRequest(prefix=PREFIX).SerializeToString()
+        shares = [len(range(number, count, CONNECTIONS)) for number in range(min(count, CONNECTIONS))]
+        self._connections = [WatchConnection(port, request, share) for share in shares]
+        self.streams = [stream for connection in self._connections for stream in connection.streams.values()]
+        self.streams[0].on_changes = self._check
+        self.changes = 0
+        """How many the first one got."""
+        self._changed_s = monotonic()
 
-    async def until_all_have(count: int) -> None:
-        while min(counts) < count:
-            came.clear()
-            await came.wait()
+    def _check(self, encoded: bytes) -> None:
+        for each in kv_pb2.WatchResponse.FromString(encoded).changes:
+            if each.key != b"%b%d" % (PREFIX, self.changes):
+                raise RuntimeError(f"change {self.changes} is of the key {each.key!r}")
+            self.changes += 1
+            self._changed_s = monotonic()
 
-    async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(watch(number)) for number in range(watchers)]
-        await until_all_have(0)
-        control.send(None)
-        expected = await asyncio.to_thread(control.recv)
-        with suppress(TimeoutError):
-            await asyncio.wait_for(until_all_have(expected), LATE_SECONDS_MAX)
-        control.send(min(counts))
-        for task in tasks:
-            task.cancel()
+    def have_all(self, count: int) -> bool:
+        """Tell whether each got so many changes, and all the same ones."""
+        first = self.streams[0].summary
+        return self.changes == count and all(stream.summary == first for stream in self.streams)
+
+    def read_until(self, condition: Callable[[], bool]) -> None:
+        """Read until a condition holds. Raise RuntimeError if it does not for long after the last change."""
+        while not condition():
+            if monotonic() - self._changed_s > SILENCE_SECONDS_MAX:
+                raise RuntimeError(f"the first watcher got {self.changes:,} changes, and not all have what is due")
+            for connection in select(self._connections, [], [], LOOK_SECONDS)[0]:
+                connection.read()
+
+    def close(self) -> None:
+        """Watch no more."""
+        for connection in self._connections:
+            connection.close()
 
 
-def _read(port: int, watchers: int, control: Connection) -> None:
-    asyncio.run(_count(port, watchers, control))
+def _read(port: int, count: int, control: Connection) -> None:
+    """Watch until everybody has got so many changes as the other side says; answer the processor time that took."""
+    watchers = Watchers(port, count)
+    watchers.read_until(lambda: all(stream.responses for stream in watchers.streams))
+    control.send(None)
+    cpu = process_time()
+    watchers.read_until(control.poll)
+    expected = control.recv()
+    watchers.read_until(lambda: watchers.have_all(expected))
+    control.send(process_time() - cpu)
+    watchers.close()
 
 
 def change(port: int, rate: int, seconds: float) -> int:
@@ -89,25 +104,22 @@ def main() -> None:
     given = parser.parse_args()
     with Redan("always") as server:
         server.start()
-        controls = []
-        for _ in range(READERS):
-            ours, theirs = Pipe()
-            Process(target=_read, args=(server.grpc_port, given.watchers // READERS, theirs), daemon=True).start()
-            controls.append(ours)
-        for control in controls:
-            control.recv()
+        control, theirs = Pipe()
+        Process(target=_read, args=(server.grpc_port, given.watchers, theirs), daemon=True).start()
+        # If the watchers fail, their end of the pipe is the last one, and ``recv`` raises EOFError.
+        theirs.close()
+        control.recv()
         cpu, began = server.cpu_seconds(), monotonic()
         count = change(server.port, given.changes, given.seconds)
         written = monotonic()
-        for control in controls:
-            control.send(count)
-        fewest = min(control.recv() for control in controls)
+        control.send(count)
+        readers_cpu = control.recv()
         ended = monotonic()
         cpu = server.cpu_seconds() - cpu
     print(
         f"{given.watchers} watchers, {count / (written - began):,.0f} changes a second for {written - began:.1f} s: "
-        f"each got {fewest:,} of {count:,}, the last {ended - written:.2f} s after it was written; "
-        f"the node used {cpu / (ended - began):.0%} of a core"
+        f"each got all {count:,} once and in order, the last {ended - written:.2f} s after it was written; "
+        f"the node used {cpu / (ended - began):.0%} of a core and the watchers {readers_cpu / (ended - began):.0%}"
     )
 
 

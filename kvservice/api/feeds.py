@@ -4,20 +4,24 @@ A response is encoded once for all of a feed. A change finds the feeds that it c
 that a watched prefix has, so a thousand prefixes cost it no more than one does. Only ranges are looked at one by one.
 
 Guarantees: a response that lies behind what a client was given is taken whole, one before it is left out.
-Leaves to the caller: making responses, also the rest of one for a client that came in its middle (api/watching).
+Leaves to the caller: the heads of responses, and the rest of one for a client that came in its middle (api/watching).
 """
 
 from __future__ import annotations
 
 from asyncio import Future
-from collections import Counter, deque
+from collections import defaultdict, deque
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Final, NamedTuple
 
+from kvservice.api.changes import encoded
 from kvservice.commands.key_ranges import behind_prefix
 from kvservice.keyspace.events import WHOLE
 from kvservice.keyspace.history import Change, Position
 
+RESPONSE_BYTES: Final = 1024 * 1024
+"""A response ends with the change that reaches it: at most 2 MiB more, and clients take 4 MiB by default."""
 BYTES_WAITING_MAX: Final = 4 * 1024 * 1024
 """Who has more to read than that is given nothing more, and reads the history later."""
 
@@ -30,11 +34,15 @@ class Scope(NamedTuple):
     end: bytes | None
     """The key behind the last one; None for no end."""
 
-    def has(self, change: Change) -> bool:
-        """Tell whether a change concerns one of them."""
-        if change.db != self.database:
-            return False
-        return change.kind == WHOLE or (self.first <= change.key and (self.end is None or change.key < self.end))
+    def among(self, changes: list[Change]) -> list[Change]:
+        """Return the changes that concern one of them."""
+        database, first, end = self
+        return [
+            change
+            for change in changes
+            if change.db == database
+            and ((first <= change.key and (end is None or change.key < end)) or change.kind == WHOLE)
+        ]
 
     @property
     def is_single_key(self) -> bool:
@@ -60,10 +68,37 @@ class Packet(NamedTuple):
         return self.encoded
 
 
+class Draft:
+    """The changes of a response that is being made."""
+
+    __slots__ = ("end", "pieces", "size_bytes", "start")
+
+    def __init__(self, start: Position) -> None:
+        self.start = self.end = start
+        self.pieces: list[bytes] = []
+        self.size_bytes = 0
+
+    def fill(self, changes: list[Change], *, with_previous: bool) -> list[Change]:
+        """Take at least one of some changes, and more until the response is long enough; return the others."""
+        piece, count = encoded(changes, with_previous, RESPONSE_BYTES - self.size_bytes)
+        self.pieces.append(piece)
+        self.size_bytes += len(piece)
+        self.end = changes[count - 1].behind
+        return changes[count:]
+
+
+def add_to(drafts: list[Draft], changes: list[Change], *, with_previous: bool) -> None:
+    """Encode changes into the last of some responses, and into new ones once that is long enough."""
+    while changes:
+        if not drafts or drafts[-1].size_bytes >= RESPONSE_BYTES:
+            drafts.append(Draft(changes[0].position))
+        changes = drafts[-1].fill(changes, with_previous=with_previous)
+
+
 class Watcher:
     """One who watches."""
 
-    __slots__ = ("bytes_waiting", "feed", "is_live", "next", "waiting", "woken")
+    __slots__ = ("bytes_waiting", "feed", "is_forbidden", "is_live", "next", "waiting", "woken")
 
     def __init__(self, feed: Feed, start: Position) -> None:
         self.feed = feed
@@ -71,16 +106,15 @@ class Watcher:
         """The first position that it has not been given."""
         self.is_live = False
         """Whether it is given what happens; else it reads the history."""
+        self.is_forbidden = False
+        """Whether it was found to have lost its right since its last response."""
         self.waiting: deque[Packet] = deque()
         """What it was given and has not sent."""
         self.bytes_waiting = 0
         self.woken: Future[None] | None = None
 
     def give(self, packet: Packet) -> None:
-        """Take a response that begins where the last one ended, unless too much waits."""
-        if self.bytes_waiting > BYTES_WAITING_MAX:
-            self.fall_behind()
-            return
+        """Take a response that begins where the last one ended."""
         self.waiting.append(packet)
         self.bytes_waiting += len(packet.encoded)
         self.next = packet.end
@@ -106,25 +140,12 @@ class Watcher:
 class Feed:
     """Those who watch the same keys in the same way."""
 
-    __slots__ = ("_encoded", "_places", "scope", "watchers", "with_previous")
+    __slots__ = ("scope", "watchers", "with_previous")
 
     def __init__(self, scope: Scope, with_previous: bool) -> None:
         self.scope = scope
         self.with_previous = with_previous
         self.watchers: dict[Watcher, None] = {}
-        self._places: list[Position] = []
-        self._encoded: list[bytes] = []
-
-    def add(self, place: Position, encoded: bytes) -> None:
-        """Add a change to the next response."""
-        self._places.append(place)
-        self._encoded.append(encoded)
-
-    def close(self) -> tuple[list[Position], list[bytes]]:
-        """Return the changes that were added, and begin anew."""
-        added = self._places, self._encoded
-        self._places, self._encoded = [], []
-        return added
 
 
 class Feeds:
@@ -132,10 +153,8 @@ class Feeds:
 
     def __init__(self) -> None:
         self._all: dict[tuple[Scope, bool], Feed] = {}
-        self._of_key: dict[tuple[int, bytes], list[Feed]] = {}
-        self._of_prefix: dict[tuple[int, bytes], list[Feed]] = {}
-        self._lengths: Counter[int] = Counter()
-        """How many entries of ``_of_prefix`` have each length."""
+        self._by_length: dict[int | None, dict[tuple[int, bytes], list[Feed]]] = {}
+        """Feeds by the length of their prefix, then by database and prefix. Those of single keys are under None."""
         self._of_range: list[Feed] = []
 
     def __bool__(self) -> bool:
@@ -165,40 +184,47 @@ class Feeds:
 
     def _enter(self, feed: Feed) -> None:
         scope = feed.scope
-        place = (scope.database, scope.first)
-        if scope.is_single_key:
-            self._of_key.setdefault(place, []).append(feed)
-        elif scope.is_prefix:
-            if place not in self._of_prefix:
-                self._lengths[len(scope.first)] += 1
-            self._of_prefix.setdefault(place, []).append(feed)
+        if scope.is_single_key or scope.is_prefix:
+            by_place = self._by_length.setdefault(None if scope.is_single_key else len(scope.first), {})
+            by_place.setdefault((scope.database, scope.first), []).append(feed)
         else:
             self._of_range.append(feed)
 
     def _remove(self, feed: Feed) -> None:
         scope = feed.scope
-        place = (scope.database, scope.first)
         if not scope.is_single_key and not scope.is_prefix:
             self._of_range.remove(feed)
             return
-        by_place = self._of_key if scope.is_single_key else self._of_prefix
+        length, place = None if scope.is_single_key else len(scope.first), (scope.database, scope.first)
+        by_place = self._by_length[length]
         by_place[place].remove(feed)
-        if by_place[place]:
-            return
-        del by_place[place]
-        if by_place is self._of_prefix:
-            length = len(scope.first)
-            self._lengths[length] -= 1
-            if not self._lengths[length]:
-                del self._lengths[length]
+        if not by_place[place]:
+            del by_place[place]
+        if not by_place:
+            del self._by_length[length]
 
-    def concerned(self, change: Change) -> list[Feed]:
-        """Return the feeds that have a change."""
-        if change.kind == WHOLE:
-            return [feed for feed in self._all.values() if feed.scope.has(change)]
-        db, key = change.db, change.key
-        feeds = [*self._of_key.get((db, key), ())]
-        for length in self._lengths:
-            if length <= len(key):
-                feeds += self._of_prefix.get((db, key[:length]), ())
-        return feeds + [feed for feed in self._of_range if feed.scope.has(change)]
+    def concerned(self, changes: list[Change]) -> dict[Feed, list[Change]]:
+        """Return the feeds that have some of these changes, each with its own in order."""
+        found: dict[Feed, list[Change]] = defaultdict(list)
+        if WHOLE not in map(attrgetter("kind"), changes):
+            self._sort(changes, found)
+            return found
+        for change in changes:
+            if change.kind != WHOLE:
+                self._sort([change], found)
+                continue
+            for feed in self._all.values():
+                if feed.scope.database == change.db:
+                    found[feed].append(change)
+        return found
+
+    def _sort(self, changes: list[Change], found: dict[Feed, list[Change]]) -> None:
+        """Add changes of single keys to those of their feeds; hot."""
+        for length, by_place in self._by_length.items():
+            for change in changes:
+                if feeds := by_place.get((change.db, change.key[:length])):
+                    for feed in feeds:
+                        found[feed].append(change)
+        for feed in self._of_range:
+            if its := feed.scope.among(changes):
+                found[feed] += its

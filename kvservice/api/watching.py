@@ -6,9 +6,10 @@ States of one who watches::
        ▲                                                              │
        └────── more came than it has read (api/feeds) ────────────────┘
 
-Whoever is live is given the responses of its feed, which are made once for all who watch the same keys. Changes that
-come while these are being given wait together for the next ones, and then as long again: so a thousand who watch get
-fewer and longer responses, and the node has time for others. Whoever is behind further than the history goes is told
+Whoever is live is given the responses of its feed, which are made once for all who watch the same keys. Responses are
+given in rounds, and a round of many is followed by a longer pause: so a thousand who watch get fewer and longer
+responses, and the node has time for others. Those who are behind read one after the other, each as far as it can. In
+turns they would all stay behind while keys change quickly. Whoever is behind further than the history goes is told
 COMPACTED.
 
 Guarantees: each change is told once, in the order of the log, if the client resumes with ``next`` of the last response.
@@ -22,30 +23,31 @@ from asyncio import AbstractEventLoop, Lock, TimerHandle, current_task, sleep
 from collections.abc import AsyncGenerator, Iterator
 from itertools import islice
 from secrets import token_bytes
-from time import perf_counter
 from typing import Final
 
 from kvservice.api.calls import CallContext
+from kvservice.api.changes import CHANGES_TOGETHER
 from kvservice.api.commands import check_database, check_key, check_range, succeeded, ttl_ms
 from kvservice.api.edge import Edge, SessionEnded
-from kvservice.api.feeds import Feed, Feeds, Packet, Scope, Watcher
+from kvservice.api.feeds import BYTES_WAITING_MAX, Draft, Feed, Feeds, Packet, Scope, Watcher, add_to
 from kvservice.api.session import ApiSession
 from kvservice.api.status import InvalidField
 from kvservice.commands.key_ranges import behind_prefix
 from kvservice.commands.news import WATCH
 from kvservice.commands.once import ONCE
-from kvservice.errors import Loading, RequestError, ShuttingDown, WrongPassword
-from kvservice.keyspace.events import WHOLE
-from kvservice.keyspace.history import Change, Other, Position, Seen
+from kvservice.errors import Loading, RedanError, RequestError, ShuttingDown, WrongPassword
+from kvservice.keyspace.history import Position
 from kvservice.node_commands.acl_access import range_denial
 from redan.kv.v1 import kv_pb2
 
-RESPONSE_BYTES: Final = 1024 * 1024
-"""A response ends with the change that reaches it: at most 2 MiB more, and clients take 4 MiB by default."""
-CHANGES_TOGETHER: Final = 200
-"""So many changes are encoded in one turn of the event loop: 1 ms."""
 GIVEN_TOGETHER: Final = 32
 """So many clients are given their responses in one turn of the event loop: sending them takes 3 ms."""
+ROUND_SECONDS_MIN: Final = 0.001
+SECONDS_A_RESPONSE: Final = 0.0001
+"""A round begins no sooner than so long after the one before, for each response of that: 0.1 s for a thousand."""
+READ_BYTES: Final = BYTES_WAITING_MAX // 2
+READ_TURNS_MAX: Final = 100
+"""A client that is behind reads so much of the history, in so many turns of the event loop, before the next one may."""
 RENEWED_SECONDS: Final = 600.0
 """How often the log is told that somebody still watches."""
 LOOK_SECONDS: Final = 0.002
@@ -75,12 +77,6 @@ class NotReached(RequestError):  # noqa: N818 - named as the rest of the tree
     reason = "NOT_REACHED"
 
 
-def after(change: Change) -> Position:
-    """Return the position behind a change."""
-    index, place = change.position
-    return index, place + 1
-
-
 class Watching:
     """All who watch at one node."""
 
@@ -90,22 +86,24 @@ class Watching:
         self._machine = edge.service.machine
         self._history = self._machine.news.history
         self._history.bytes_max = edge.config.watch_history_bytes
-        self._history.on_change = self._changed
         self._history.on_restart = self._changed
         self._feeds = Feeds()
+        self._callers: dict[Watcher, ApiSession] = {}
         self._passed: Position = (0, 0)
         """Up to here changes were passed on to feeds."""
-        self._has_more = False
-        """Whether there are changes behind that."""
+        self._drafts: dict[Feed, list[Draft]] = {}
+        """The responses of the next round."""
+        self._settled: Position = (0, 0)
+        """Up to here all who are live were given their changes."""
         self._is_busy = False
-        """Whether changes are being passed on, or soon will be."""
+        """Whether a round is under way, or the pause behind it."""
         self._given: Iterator[tuple[Watcher, Packet]] = iter(())
         """What is still to be given."""
-        self._began = 0.0
-        """When the first of that was."""
+        self._next_round_s = 0.0
         self._reading = Lock()
         """Held by the one who reads the history: in each turn of the event loop only one does."""
         self._renewal: TimerHandle | None = None
+        edge.service.this_node.rights.on_change.append(self._rights_changed)
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[Packet, None]:
         """Tell of changes until the client has gone."""
@@ -121,14 +119,18 @@ class Watching:
                 if start > self._now:
                     await self._reach(session, start)
                 watcher = self._join(scope, start, with_previous=request.with_previous)
+                self._callers[watcher] = session
                 try:
+                    self._check_rights(session, scope)
                     self._check(watcher)
-                    yield self._packet([], start, start)
+                    watcher.is_live = not self._history.since(start, 1)
+                    yield self._packet(Draft(start))
                     while True:
                         packet = await self._next(watcher, pause_seconds)
                         self._check_rights(session, scope)
                         yield packet
                 finally:
+                    del self._callers[watcher]
                     self._feeds.leave(watcher)
         except SessionEnded:
             raise ShuttingDown from None
@@ -161,6 +163,20 @@ class Watching:
                 raise WrongPassword
             if (found := range_denial(user, "get", scope.first, scope.end or b"")) is not None:
                 raise found.error(session.user)
+
+    def _rights_changed(self) -> None:
+        # Not at once: an entry is being applied.
+        if self._callers:
+            self._loop.call_soon(self._wake_forbidden)
+
+    def _wake_forbidden(self) -> None:
+        """End the pause of those who have lost their right: it is checked before each response."""
+        for watcher, session in self._callers.items():
+            try:
+                self._check_rights(session, watcher.feed.scope)
+            except RedanError:
+                watcher.is_forbidden = True
+                watcher.wake()
 
     async def _keep(self, session: ApiSession) -> None:
         """Let every node keep changes from now on, unless they do."""
@@ -199,14 +215,14 @@ class Watching:
             raise Compacted(self._history.first_index)
 
     async def _next(self, watcher: Watcher, pause_seconds: float) -> Packet:
-        """Return the next response; one without changes after a pause."""
+        """Return the next response; one without changes after a pause, or if the client has lost its right."""
         while not watcher.waiting:
+            if watcher.is_forbidden:
+                watcher.is_forbidden = False
+                return self._packet(Draft(watcher.next))
             if not watcher.is_live:
                 async with self._reading:
-                    packet = self._read(watcher)
-                    await sleep(0)
-                if packet is not None:
-                    return packet
+                    await self._catch_up(watcher)
                 continue
             watcher.woken = self._loop.create_future()
             timer = self._loop.call_later(pause_seconds, watcher.wake)
@@ -215,122 +231,114 @@ class Watching:
             finally:
                 timer.cancel()
             if watcher.is_live and not watcher.waiting:
-                if not self._is_busy:
-                    watcher.next = max(watcher.next, self._now)
-                return self._packet([], watcher.next, watcher.next)
+                watcher.next = max(watcher.next, self._settled if self._is_busy else self._now)
+                return self._packet(Draft(watcher.next))
         return watcher.take()
 
-    def _read(self, watcher: Watcher) -> Packet | None:
-        """Return some of the history for a client that is behind; at its end it is live."""
+    async def _catch_up(self, watcher: Watcher) -> None:
+        """Give a client that is behind some of the history; at its end it is live. Raise Compacted."""
         self._check(watcher)
-        start, size = watcher.next, 0
-        encoded: list[bytes] = []
-        changes = self._history.since(start, CHANGES_TOGETHER)
-        for change in changes:
-            watcher.next = after(change)
-            if watcher.feed.scope.has(change):
-                encoded.append(_encoded(change, watcher.feed.with_previous))
-                size += len(encoded[-1])
-                if size >= RESPONSE_BYTES:
-                    break
+        for _ in range(READ_TURNS_MAX):
+            self._read(watcher)
+            await sleep(0)
+            # What it was given is sent before it is told COMPACTED.
+            if watcher.is_live or watcher.bytes_waiting >= READ_BYTES or watcher.next < self._history.first:
+                return
+
+    def _read(self, watcher: Watcher) -> None:
+        """Give a client that is behind one response of the history, if there is anything for it in the next changes."""
+        changes = self._history.since(watcher.next, CHANGES_TOGETHER)
+        if its := watcher.feed.scope.among(changes):
+            draft = Draft(watcher.next)
+            its = draft.fill(its, with_previous=watcher.feed.with_previous)
+            watcher.give(self._packet(draft))
+        if its:
+            return
+        if len(changes) == CHANGES_TOGETHER:
+            watcher.next = changes[-1].behind
         else:
-            if len(changes) < CHANGES_TOGETHER:
-                watcher.is_live = True
-                watcher.next = max(watcher.next, self._now)
-        return self._packet(encoded, start, watcher.next) if encoded else None
+            watcher.is_live = True
+            watcher.next = max(watcher.next, self._now)
 
     # -- passing on ---------------------------------------------------------------------------------------------------
 
     def _join(self, scope: Scope, start: Position, *, with_previous: bool) -> Watcher:
         if not self._feeds:
             self._passed = self._now
+            self._history.on_change = self._changed
         if self._renewal is None:
             self._renewal = self._loop.call_later(RENEWED_SECONDS, self._renew)
         return self._feeds.join(scope, start, with_previous=with_previous)
 
     def _changed(self) -> None:
         """Learn of a change, whose entry is still being applied, or that all were forgotten."""
-        self._has_more = True
         if not self._is_busy and self._feeds:
             self._is_busy = True
             self._loop.call_soon(self._pass_on)
 
     def _pass_on(self) -> None:
         """Give changes to the feeds that they concern, some in each turn, and then the feeds' responses to clients."""
-        self._has_more = False
         if self._passed < self._history.first:
             # An entry was larger than the history, or the state was replaced.
-            for feed in self._feeds:
-                feed.close()
-                for watcher in feed.watchers:
-                    watcher.fall_behind()
+            self._drafts = {}
+            for watcher in self._callers:
+                watcher.fall_behind()
             self._passed = self._now
-            self._rest_after(0.0)
-            return
         changes = self._history.since(self._passed, CHANGES_TOGETHER)
-        for change in changes:
-            encoded: dict[bool, bytes] = {}
-            for feed in self._feeds.concerned(change):
-                if feed.with_previous not in encoded:
-                    encoded[feed.with_previous] = _encoded(change, feed.with_previous)
-                feed.add(change.position, encoded[feed.with_previous])
+        if not self._feeds or not (changes or self._drafts):
+            self._drafts = {}
+            self._is_busy = False
+            self._history.on_change = self._changed
+            return
+        for feed, its in self._feeds.concerned(changes).items():
+            add_to(self._drafts.setdefault(feed, []), its, with_previous=feed.with_previous)
         if len(changes) == CHANGES_TOGETHER:
-            self._passed = after(changes[-1])
+            self._passed = changes[-1].behind
             self._loop.call_soon(self._pass_on)
             return
         self._passed = self._now
-        self._began = perf_counter()
-        self._given = iter(
-            [(watcher, packet) for feed in self._feeds for packet in self._packets(feed) for watcher in feed.watchers]
-        )
-        self._give()
+        self._begin_round()
 
-    def _packets(self, feed: Feed) -> list[Packet]:
-        """Return the next responses of a feed."""
-        packets: list[Packet] = []
-        begin = size = 0
-        places, encoded = feed.close()
-        for at, change in enumerate(encoded, 1):
-            size += len(change)
-            if size >= RESPONSE_BYTES or at == len(encoded):
-                index, place = places[at - 1]
-                end = self._passed if at == len(encoded) else (index, place + 1)
-                packets.append(self._packet(encoded[begin:at], places[begin], end))
-                begin, size = at, 0
-        return packets
+    def _begin_round(self) -> None:
+        drafts, self._drafts = self._drafts, {}
+        given: list[tuple[Watcher, Packet]] = []
+        for feed, its in drafts.items():
+            its[-1].end = self._passed
+            given += [(watcher, packet) for packet in map(self._packet, its) for watcher in feed.watchers]
+        self._given = iter(given)
+        self._next_round_s = self._loop.time() + max(ROUND_SECONDS_MIN, len(given) * SECONDS_A_RESPONSE)
+        self._give(self._passed)
 
-    def _give(self) -> None:
-        """Give some clients their responses, which they send in this turn of the event loop."""
+    def _give(self, end: Position) -> None:
+        """Give some clients their responses of a round, which they send in this turn of the event loop."""
         some = list(islice(self._given, GIVEN_TOGETHER))
         for watcher, packet in some:
-            if watcher.is_live and watcher.next < packet.end:
-                if watcher.next <= packet.start:
-                    watcher.give(packet)
-                else:
-                    self._give_rest(watcher, packet)
-        if some:
-            self._loop.call_soon(self._give)
+            if not watcher.is_live or watcher.next >= packet.end:
+                continue
+            if watcher.bytes_waiting > BYTES_WAITING_MAX:
+                watcher.fall_behind()
+            elif watcher.next <= packet.start:
+                watcher.give(packet)
+            else:
+                self._give_rest(watcher, packet)
+        if len(some) == GIVEN_TOGETHER:
+            self._loop.call_soon(self._give, end)
         else:
-            self._rest_after(perf_counter() - self._began)
+            self._settled = end
+            self._loop.call_later(max(0.0, self._next_round_s - self._loop.time()), self._pass_on)
 
     def _give_rest(self, watcher: Watcher, packet: Packet) -> None:
         """Give a client that came in the middle of a response the rest of it."""
         if watcher.next < self._history.first:
             watcher.fall_behind()
             return
-        rest = [
-            _encoded(change, watcher.feed.with_previous)
-            for change in self._history.since(watcher.next, len(self._history))
-            if change.position < packet.end and watcher.feed.scope.has(change)
-        ]
-        if rest:
-            watcher.give(self._packet(rest, watcher.next, packet.end))
-
-    def _rest_after(self, seconds: float) -> None:
-        """Leave the event loop to others for as long as the last responses took, if there are more changes."""
-        self._is_busy = self._has_more and bool(self._feeds)
-        if self._is_busy:
-            self._loop.call_later(seconds, self._pass_on)
+        changes = watcher.feed.scope.among(self._history.between(watcher.next, packet.end))
+        if changes:
+            draft = Draft(watcher.next)
+            rest = draft.fill(changes, with_previous=watcher.feed.with_previous)
+            assert not rest, "a part of a response fits into one"
+            draft.end = packet.end
+            watcher.give(self._packet(draft))
 
     def _renew(self) -> None:
         """Tell the log that somebody still watches."""
@@ -341,11 +349,11 @@ class Watching:
 
     # -- responses ----------------------------------------------------------------------------------------------------
 
-    def _packet(self, encoded: list[bytes], start: Position, end: Position) -> Packet:
-        """Return a response with some encoded changes."""
-        place = kv_pb2.WatchPosition(index=end[0], place=end[1])
+    def _packet(self, draft: Draft) -> Packet:
+        """Return a response with the changes of a draft."""
+        place = kv_pb2.WatchPosition(index=draft.end[0], place=draft.end[1])
         head = kv_pb2.WatchResponse(header=self._edge.header(), next=place).SerializeToString()
-        return Packet(b"".join([head, *encoded]), start, end)
+        return Packet(b"".join([head, *draft.pieces]), draft.start, draft.end)
 
 
 def _pause_of(request: kv_pb2.WatchRequest) -> float:
@@ -356,39 +364,3 @@ def _pause_of(request: kv_pb2.WatchRequest) -> float:
     if milliseconds not in PROGRESS_MS:
         raise InvalidField("progress_interval", f"is {milliseconds} ms, allowed are 100 ms to an hour")
     return milliseconds / 1000
-
-
-def _encoded(change: Change, with_previous: bool) -> bytes:
-    """Return a change as it stands in a response."""
-    return kv_pb2.WatchResponse(changes=[_message_of(change, with_previous)]).SerializeToString()
-
-
-def _message_of(change: Change, with_previous: bool) -> kv_pb2.KeyChange:
-    index, place = change.position
-    message = kv_pb2.KeyChange(
-        index=index, place=place, kind=_kind_of(change), event=change.name.decode(), key=change.key,
-        type=_type_of(change.now), value=_text_of(change.now),
-    )  # fmt: skip
-    if with_previous:
-        message.previous_type = _type_of(change.before)
-        if (text := _text_of(change.before)) is not None:
-            message.previous_value = text
-    return message
-
-
-def _kind_of(change: Change) -> kv_pb2.ChangeKind:
-    if change.kind == WHOLE:
-        return kv_pb2.CHANGE_KIND_FLUSHED if change.name == b"flushdb" else kv_pb2.CHANGE_KIND_SWAPPED
-    return kv_pb2.CHANGE_KIND_REMOVED if change.now is None else kv_pb2.CHANGE_KIND_STORED
-
-
-def _type_of(value: Seen) -> str:
-    if value is None:
-        return ""
-    return value.type_name.decode() if isinstance(value, Other) else "string"
-
-
-def _text_of(value: Seen) -> bytes | None:
-    if type(value) is int:
-        return b"%d" % value
-    return value if type(value) is bytes else None

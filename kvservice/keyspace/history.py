@@ -16,14 +16,16 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable
 from operator import attrgetter
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 
 from kvservice.keyspace.events import WHOLE
 from kvservice.keyspace.kinds import kind_of
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_TYPES, Value
+from persistence.compiled import load
 
 if TYPE_CHECKING:
+    from kvservice.keyspace.context import Context
     from kvservice.keyspace.database import Database
 
 TEXT_BYTES_MAX: Final = 1024 * 1024
@@ -31,7 +33,7 @@ TEXT_BYTES_MAX: Final = 1024 * 1024
 CHANGE_BYTES: Final = 300
 """What a change takes besides its texts."""
 SPARE_MIN: Final = 1024
-"""So many changes that are dropped stay in the list before it is cut."""
+"""So many places of changes that are dropped stay in the list before it is cut."""
 
 Position: TypeAlias = tuple[int, int]
 """Index of an entry, and place of a change in it."""
@@ -61,6 +63,11 @@ class Change(NamedTuple):
     before: Seen
 
     @property
+    def behind(self) -> Position:
+        """The position that follows it."""
+        return self.position[0], self.position[1] + 1
+
+    @property
     def cost(self) -> int:
         """Bytes that it is counted with."""
         texts = [text for text in (self.now, self.before) if type(text) is bytes]
@@ -77,27 +84,90 @@ def seen(value: Value | None) -> Seen:
     return Other(kind_of(value).type_name)
 
 
-class History:
+class RecorderInPython:
+    """The changes of one machine, as they are noted; ``History`` gives all fields their first values."""
+
+    bytes_max: int
+    bytes_used: int
+    first: Position
+    """From here on nothing is missing."""
+    on_change: Callable[[], None] | None
+    """Told of the next change, while its entry is being applied, and then forgotten."""
+    _index: int
+    """The entry that is being applied."""
+    _place: int
+    _changes: list[Change | None]
+    _start: int
+    """Where in the list the oldest change stands that is still kept; None stands before it."""
+    _before: dict[int, dict[bytes, Seen]]
+    """What the keys of each database held before the next event tells of them; of the entry that is being applied."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def _held_before(self, db: Database) -> dict[bytes, Seen]:
+        if self._context.index != self._index:
+            self._index, self._place = self._context.index, 0
+            self._before = {}
+        return self._before.setdefault(db.index, {})
+
+    def look(self, db: Database, key: bytes) -> None:
+        """See what a key holds that an entry is about to change; what has changed in place is no string."""
+        held = self._held_before(db)
+        if key not in held:
+            held[key] = seen(db.values[slot_of(key)].get(key))
+
+    def add(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
+        """Note an event of an entry, behind the change."""
+        held = self._held_before(db)
+        if kind != WHOLE:
+            now = seen(db.values[slot_of(key)].get(key))
+            before = held.get(key, now)
+            held[key] = now
+        else:
+            now = before = None
+            self._before = {}
+        change = Change((self._index, self._place), db.index, kind, name, key, now, before)
+        self._place += 1
+        self._changes.append(change)
+        self.bytes_used += change.cost
+        if self.bytes_used > self.bytes_max:
+            self._shorten()
+        if self.on_change is not None:
+            on_change, self.on_change = self.on_change, None
+            on_change()
+
+    def _shorten(self) -> None:
+        """Drop the oldest changes."""
+        changes = self._changes
+        while self.bytes_used > self.bytes_max and self._start < len(changes):
+            dropped, changes[self._start] = changes[self._start], None
+            assert dropped is not None
+            self.bytes_used -= dropped.cost
+            self.first = dropped.behind
+            self._start += 1
+        if self._start > max(SPARE_MIN, len(changes) // 2):
+            del changes[: self._start]
+            self._start = 0
+
+
+Recorder = RecorderInPython
+if not TYPE_CHECKING and (compiled := load("kvservice.keyspace.history_compiled")):
+    compiled.take_terms(Change, seen, TEXT_BYTES_MAX, CHANGE_BYTES, SPARE_MIN)
+    Recorder = compiled.Recorder
+
+
+class History(Recorder):
     """The changes of one machine."""
 
-    def __init__(self) -> None:
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
         self.is_on = False
         self.bytes_max = 64 * 1024 * 1024
-        self.bytes_used = 0
-        self.first: Position = (0, 0)
-        """From here on nothing is missing."""
-        self._index = 0
-        """The entry that is being applied."""
-        self._place = 0
-        self._changes: list[Change] = []
-        self._start = 0
-        """Where in the list the oldest change stands that is still kept."""
-        self._before: dict[tuple[int, bytes], Seen] = {}
-        """What keys held before the next event tells of them; of the entry that is being applied."""
-        self.on_change: Callable[[], None] = lambda: None
-        """Told of each change, while its entry is being applied."""
+        self.on_change = None
         self.on_restart: Callable[[], None] = lambda: None
         """Told when all changes were forgotten."""
+        self.restart(0)
 
     def __len__(self) -> int:
         return len(self._changes) - self._start
@@ -116,50 +186,6 @@ class History:
         self._before = {}
         self.on_restart()
 
-    def _enter(self, index: int) -> None:
-        self._index, self._place = index, 0
-        self._before = {}
-
-    def look(self, index: int, db: Database, key: bytes) -> None:
-        """See what a key holds that an entry is about to change; what has changed in place is no string."""
-        if index != self._index:
-            self._enter(index)
-        place = (db.index, key)
-        if place not in self._before:
-            self._before[place] = seen(db.values[slot_of(key)].get(key))
-
-    def add(self, index: int, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
-        """Note an event of an entry, behind the change."""
-        if index != self._index:
-            self._enter(index)
-        if kind != WHOLE:
-            place = (db.index, key)
-            now = seen(db.values[slot_of(key)].get(key))
-            before = self._before.get(place, now)
-            self._before[place] = now
-        else:
-            now = before = None
-            self._before = {}
-        change = Change((self._index, self._place), db.index, kind, name, key, now, before)
-        self._place += 1
-        self._changes.append(change)
-        self.bytes_used += change.cost
-        if self.bytes_used > self.bytes_max:
-            self._shorten()
-        self.on_change()
-
-    def _shorten(self) -> None:
-        """Drop the oldest changes."""
-        changes = self._changes
-        while self.bytes_used > self.bytes_max and self._start < len(changes):
-            dropped = changes[self._start]
-            self.bytes_used -= dropped.cost
-            self.first = (dropped.position[0], dropped.position[1] + 1)
-            self._start += 1
-        if self._start > max(SPARE_MIN, len(changes) // 2):
-            del changes[: self._start]
-            self._start = 0
-
     @property
     def first_index(self) -> int:
         """The first entry of which all changes are there."""
@@ -168,6 +194,13 @@ class History:
 
     def since(self, position: Position, count: int) -> list[Change]:
         """Return up to ``count`` changes from a position on, which is not before ``first``."""
+        at = self._place_of(position)
+        return cast("list[Change]", self._changes[at : at + count])
+
+    def between(self, position: Position, end: Position) -> list[Change]:
+        """Return the changes from a position on, which is not before ``first``, that lie before a later one."""
+        return cast("list[Change]", self._changes[self._place_of(position) : self._place_of(end)])
+
+    def _place_of(self, position: Position) -> int:
         assert position >= self.first
-        at = bisect_left(self._changes, position, self._start, key=attrgetter("position"))
-        return self._changes[at : at + count]
+        return bisect_left(self._changes, position, self._start, key=attrgetter("position"))

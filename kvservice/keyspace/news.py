@@ -29,6 +29,9 @@ if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
 
 NEVER_MS: Final = 1 << 62
+OF_KEY: Final = b"__keyspace@%d__:%b"
+OF_EVENT: Final = b"__keyevent@%d__:%b"
+"""The channels of a database."""
 
 
 class ListenTable:
@@ -93,13 +96,23 @@ class ListenTable:
 register(ListenTable, Form("who listens to keys", 8, level=2))
 
 
+def _ignore(_db: Database, _key: bytes) -> None:
+    """Do nothing: nobody listens to this."""
+
+
 class News:
     """What happens to the keys of one machine."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.table = context.tables.of(ListenTable)
-        self.history = History()
+        self.history = History(context)
+        self.changing: Callable[[Database, bytes], None] = _ignore
+        """Learns that a key is about to change, or has changed in place."""
+        self.came: Callable[[Database, bytes], None] = _ignore
+        """Learns that a key is new."""
+        self.happened: Callable[[Database, bytes, bytes, bytes], None] = self._happened
+        """Learns of an event of a class (keyspace/events)."""
         self._told: frozenset[bytes] = frozenset()
         """Classes of events that are published."""
         self._by_key = self._by_event = False
@@ -114,6 +127,10 @@ class News:
         self._by_key, self._by_event = BY_KEY in letters, BY_EVENT in letters
         self._told = classes_of(letters) if self._by_key or self._by_event else frozenset()
         self.history.keep(self._context.index, is_on=self.table.watched_ms > 0)
+        # Every write calls these three, so each leads straight to those who listen now.
+        self.changing = self.history.look if self.history.is_on else _ignore
+        self.came = self._came if NEW in self._told else _ignore
+        self.happened = self.history.add if self.history.is_on and not self._told else self._happened
         context = self._context
         context.on_event = self.tell if self.table.is_needed else None
         context.on_miss = self._missed if MISSED in self._told else None
@@ -122,31 +139,26 @@ class News:
         """Learn what a command did to a key of its database; see ``Context.on_event``."""
         self.happened(self._context.db, kind, name, key)
 
-    def happened(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
-        """Learn of an event of a class (keyspace/events)."""
+    def _happened(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
         if self.history.is_on:
-            self.history.add(self._context.index, db, kind, name, key)
+            self.history.add(db, kind, name, key)
         if kind in self._told:
             self._publish(db.index, name, key)
 
+    def _came(self, db: Database, key: bytes) -> None:
+        self._publish(db.index, b"new", key)
+
     def _publish(self, db: int, name: bytes, key: bytes) -> None:
-        for channel, message in self.messages(db, name, key):
-            self._context.publish(CHANNEL, channel, message)
+        """Publish what ``messages`` returns; hot."""
+        if self._by_key:
+            self._context.publish(CHANNEL, OF_KEY % (db, key), name)
+        if self._by_event:
+            self._context.publish(CHANNEL, OF_EVENT % (db, name), key)
 
     def messages(self, db: int, name: bytes, key: bytes) -> list[tuple[bytes, bytes]]:
         """Return the channels on which an event is told, each with its message."""
-        messages = [(b"__keyspace@%d__:%b" % (db, key), name)] if self._by_key else []
-        return [*messages, (b"__keyevent@%d__:%b" % (db, name), key)] if self._by_event else messages
-
-    def changing(self, db: Database, key: bytes) -> None:
-        """Learn that a key is about to change, or has changed in place."""
-        if self.history.is_on:
-            self.history.look(self._context.index, db, key)
-
-    def came(self, db: Database, key: bytes) -> None:
-        """Learn that a key is new."""
-        if NEW in self._told:
-            self._publish(db.index, b"new", key)
+        messages = [(OF_KEY % (db, key), name)] if self._by_key else []
+        return [*messages, (OF_EVENT % (db, name), key)] if self._by_event else messages
 
     def lapse(self, db: Database, slot: int, key: bytes) -> None:
         """Remove a key whose deadline has passed, and say so."""

@@ -31,8 +31,8 @@ def counts_places_of_changes_by_itself() -> Iterator[None]:
     """The place of a change depends on what this node was asked before."""
     look = History.look
 
-    def count(history, index, db, key):  # type: ignore[no-untyped-def]
-        look(history, index, db, key)
+    def count(history, db, key):  # type: ignore[no-untyped-def]
+        look(history, db, key)
         if len(history) % 7 == 3:
             history._place += 1
 

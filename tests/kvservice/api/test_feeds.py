@@ -23,6 +23,11 @@ CHANGES = st.builds(
 )
 
 
+def has(scope: Scope, change: Change) -> bool:
+    is_within = scope.first <= change.key and (scope.end is None or change.key < scope.end)
+    return change.db == scope.database and (change.kind == WHOLE or is_within)
+
+
 @given(st.lists(st.tuples(SCOPES, st.booleans())), st.data(), st.lists(CHANGES, min_size=1))
 def test_a_change_finds_all_feeds_that_have_its_key(scopes, data, changes):
     feeds = Feeds()
@@ -36,8 +41,9 @@ def test_a_change_finds_all_feeds_that_have_its_key(scopes, data, changes):
         if at not in gone
         for feed in [watcher.feed]
     }
-    for change in changes:
-        found = [(feed.scope, feed.with_previous) for feed in feeds.concerned(change)]
-        assert len(found) == len(set(found))
-        assert set(found) == {each for each in left if each[0].has(change)}
+    changes = [change._replace(position=(1, place)) for place, change in enumerate(changes)]
+    found = {(feed.scope, feed.with_previous): its for feed, its in feeds.concerned(changes).items()}
+    asked = {each: [change for change in changes if has(each[0], change)] for each in left}
+    assert found == {each: its for each, its in asked.items() if its}
+    assert all(scope.among(changes) == its for (scope, _), its in asked.items())
     assert bool(feeds) == bool(left)

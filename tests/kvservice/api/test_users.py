@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from base64 import b64encode
 from collections.abc import AsyncIterator
 from typing import Any
@@ -10,6 +11,7 @@ from unittest.mock import AsyncMock
 import grpc
 import pytest
 import pytest_asyncio
+from google.protobuf.duration_pb2 import Duration
 from google.protobuf.message import Message
 
 from kvservice.commands.key_ranges import AT_ONCE_KEYS
@@ -18,7 +20,7 @@ from kvservice.node_commands.acl_rules import User
 from kvservice.node_commands.registry import TABLE
 from redan.kv.v1 import kv_pb2
 from tests.kvservice.api.every_call import METHODS, RIGHT
-from tests.kvservice.api.local_node import Client, Failure, LocalNode, serving, until
+from tests.kvservice.api.local_node import WAIT_SECONDS, Client, Failure, LocalNode, serving, until
 
 Node = tuple[LocalNode, Client]
 PING = kv_pb2.ExecuteRequest(args=[b"PING"])
@@ -102,17 +104,17 @@ async def test_who_may_only_write_removes_a_range_and_who_may_not_costs_nothing(
     assert database.key_count == 0
 
 
-async def test_a_watch_ends_with_the_right_to_it(node: Node) -> None:
+async def test_a_watch_ends_with_the_right_to_it_though_no_key_changes(node: Node) -> None:
     running, client = node
     await add(running, b"ann", b"on", b">pw", b"~ann:*", b"+get", b"+set")
-    watch = client.kv.Watch(kv_pb2.WatchRequest(prefix=b"ann:"), metadata=basic("ann"))
+    request = kv_pb2.WatchRequest(prefix=b"ann:", progress_interval=Duration(seconds=3600))
+    watch = client.kv.Watch(request, metadata=basic("ann"))
     assert not (await watch.read()).changes
     await client.kv.Set(kv_pb2.SetRequest(key=b"ann:1", value=b"v"), metadata=basic("ann"))
     assert [change.key for change in (await watch.read()).changes] == [b"ann:1"]
     await add(running, b"ann", b"on", b">pw", b"~bob:*", b"+get", b"+set")
-    await client.kv.Set(kv_pb2.SetRequest(key=b"ann:2", value=b"v"))
     with pytest.raises(grpc.aio.AioRpcError) as refused:
-        await watch.read()
+        await asyncio.wait_for(watch.read(), WAIT_SECONDS)
     assert Failure(refused.value).reason == "PERMISSION_DENIED"
 
 

@@ -11,6 +11,9 @@ import pytest
 import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 
+from kvservice.api import watching
+from kvservice.api.changes import CHANGES_TOGETHER
+from kvservice.api.feeds import RESPONSE_BYTES
 from kvservice.commands.key_ranges import behind_prefix
 from kvservice.settings.config import MB
 from redan.kv.v1 import kv_pb2
@@ -32,12 +35,16 @@ class Stream:
         self._call = client.kv.Watch(kv_pb2.WatchRequest(**fields))
         self.next = kv_pb2.WatchPosition()
 
-    async def read(self) -> list[kv_pb2.KeyChange]:
-        """Return the changes of the next response."""
-        response = await self._call.read()
+    async def response(self) -> kv_pb2.WatchResponse:
+        """Return the next response."""
+        response: kv_pb2.WatchResponse = await self._call.read()
         assert response is not grpc.aio.EOF
         self.next = response.next
-        return list(response.changes)
+        return response
+
+    async def read(self) -> list[kv_pb2.KeyChange]:
+        """Return the changes of the next response."""
+        return list((await self.response()).changes)
 
     async def take(self, count: int) -> list[kv_pb2.KeyChange]:
         """Return so many changes."""
@@ -249,3 +256,35 @@ async def test_a_node_that_is_behind_comes_as_far_as_the_client_was_elsewhere(no
     stream = await beginning
     await client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"told"))
     assert [change.value for change in await stream.take(1)] == [b"told"]
+
+
+async def test_a_client_that_is_far_behind_gets_each_change_once_in_responses_of_bounded_size() -> None:
+    async with serving() as (_, client):
+        live = await watch(client, prefix=b"k")
+        start = live.next
+        # More changes of other keys than are looked at together, and more bytes than are read without a pause.
+        await client.execute(b"MSET", *[b"other:%d" % (number // 2) for number in range(2 * CHANGES_TOGETHER + 2)])
+        keys = [b"k:%d" % number for number in range(12)]
+        await client.execute(b"MSET", *[part for key in keys for part in (key, bytes(RESPONSE_BYTES // 4))])
+        late = await watch(client, prefix=b"k", start=start)
+        for stream in (live, late):
+            responses = [await stream.read() for _ in range(3)]
+            assert [[change.key for change in changes] for changes in responses] == [keys[:4], keys[4:8], keys[8:]]
+        await client.execute(b"SET", b"k:last", b"v")
+        assert told(await live.take(1)) == told(await late.take(1)) == [("set", b"k:last")]
+
+
+async def test_changes_that_come_behind_a_round_wait_for_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    running, client = node
+    monkeypatch.setattr(watching, "SECONDS_A_RESPONSE", 3600.0)
+    stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))
+    await client.execute(b"SET", b"k", b"1")
+    await stream.take(1)
+    place = stream.next
+    await client.execute(b"SET", b"k", b"2")
+    await client.execute(b"SET", b"k", b"3")
+    while (response := await stream.response()).header.index < running.machine.index:
+        assert not response.changes
+    assert (len(response.changes), response.next) == (0, place), "time does not bring it past what it was not given"
+    again = await watch(client, key=b"k", start=place)
+    assert [change.value for change in await again.read()] == [b"2", b"3"]

@@ -1,0 +1,105 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
+"""Changes of keys as a response of Watch has them, written without a message for each.
+
+The twin is in changes.py.
+
+Guarantees: the same bytes as the twin.
+Reference: protobuf.dev, "Encoding"; redan/kv/v1/kv.proto, KeyChange.
+"""
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.long cimport PyLong_CheckExact
+from libc.stdint cimport uint8_t, uint64_t
+from libc.string cimport memcpy
+
+cdef enum:
+    # The field `changes` of a WatchResponse, the fields of a KeyChange, and the values of ChangeKind.
+    CHANGES = 2
+    INDEX = 1, PLACE, KIND, EVENT, KEY, TYPE, VALUE, PREVIOUS_TYPE, PREVIOUS_VALUE
+    STORED = 1, REMOVED, FLUSHED, SWAPPED
+    # The wire type of texts and messages; that of numbers is 0.
+    WITH_LENGTH = 2
+
+
+cdef struct Out:
+    # Where the bytes go; NULL while they are only counted.
+    uint8_t *content
+    Py_ssize_t size
+
+
+cdef inline void _put_varint(Out *out, uint64_t number) noexcept:
+    while True:
+        if out.content != NULL:
+            out.content[out.size] = number & 127 | (128 if number > 127 else 0)
+        out.size += 1
+        number >>= 7
+        if not number:
+            return
+
+
+cdef inline void _put_number(Out *out, int field, uint64_t number) noexcept:
+    if number:
+        _put_varint(out, field << 3)
+        _put_varint(out, number)
+
+
+cdef inline void _put_text(Out *out, int field, bytes text) noexcept:
+    _put_varint(out, field << 3 | WITH_LENGTH)
+    _put_varint(out, PyBytes_GET_SIZE(text))
+    if out.content != NULL:
+        memcpy(out.content + out.size, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
+    out.size += PyBytes_GET_SIZE(text)
+
+
+cdef int _put_held(Out *out, int type_field, int value_field, object held) except -1:
+    """Write what a key holds."""
+    if PyBytes_CheckExact(held) or PyLong_CheckExact(held):
+        _put_text(out, type_field, b"string")
+        _put_text(out, value_field, <bytes>held if PyBytes_CheckExact(held) else str(held).encode())
+    elif held is not None:
+        _put_text(out, type_field, held.type_name)
+    return 0
+
+
+cdef int _put_fields(Out *out, tuple change, bint with_previous) except -1:
+    position, _, kind, name, key, now, before = change
+    _put_number(out, INDEX, (<tuple>position)[0])
+    _put_number(out, PLACE, (<tuple>position)[1])
+    if PyBytes_GET_SIZE(kind):
+        _put_number(out, KIND, REMOVED if now is None else STORED)
+    else:
+        _put_number(out, KIND, FLUSHED if name == b"flushdb" else SWAPPED)
+    _put_text(out, EVENT, name)
+    if PyBytes_GET_SIZE(key):
+        _put_text(out, KEY, key)
+    _put_held(out, TYPE, VALUE, now)
+    if with_previous:
+        _put_held(out, PREVIOUS_TYPE, PREVIOUS_VALUE, before)
+    return 0
+
+
+cdef int _put_change(Out *out, tuple change, bint with_previous) except -1:
+    cdef Out fields = Out(NULL, 0)
+    _put_fields(&fields, change, with_previous)
+    _put_varint(out, CHANGES << 3 | WITH_LENGTH)
+    _put_varint(out, fields.size)
+    if out.content == NULL:
+        out.size += fields.size
+        return 0
+    return _put_fields(out, change, with_previous)
+
+
+def encoded(list changes, bint with_previous, Py_ssize_t enough_bytes):
+    """Encode changes up to the one with which there are enough bytes; return these, and how many changes they are."""
+    cdef Out out = Out(NULL, 0)
+    cdef Py_ssize_t at, count = 0
+    for change in changes:
+        _put_change(&out, <tuple>change, with_previous)
+        count += 1
+        if out.size >= enough_bytes:
+            break
+    made = PyBytes_FromStringAndSize(NULL, out.size)
+    out = Out(<uint8_t *>PyBytes_AS_STRING(made), 0)
+    for at in range(count):
+        _put_change(&out, <tuple>changes[at], with_previous)
+    return made, count
