@@ -12,7 +12,8 @@ States of a connection::
 
 Guarantees: ``on_calls`` gets, once a turn, all calls whose request is complete and all streams that have begun. What is
 answered while it runs leaves with one system call for each connection. No client has more than a slice of a turn.
-What clients may have in memory before anybody takes it is bounded: headers, requests and their number.
+What clients may have in memory before anybody takes it is bounded: headers, requests and their number. So are
+the answers that a client does not read; a stream that has begun is bounded by ``write`` instead.
 Leaves to the caller: what a call does, deadlines, ``tick`` every few seconds, and ``flush`` after answers that are given
 outside of a turn. What is called from a turn must not raise.
 Reference: RFC 9113; gRPC over HTTP/2; epoll(7).
@@ -112,6 +113,8 @@ cdef class Connection:
     cdef size_t _size
     cdef size_t _room
     cdef size_t _slice
+    cdef Py_ssize_t _unsent_bytes
+    """Of the messages of all its calls."""
     cdef long long _heard
     """Tick at which something came last."""
     cdef bint _has_spoken
@@ -264,6 +267,11 @@ cdef class Front:
     """Called when the last connection has closed, if it is not None."""
     cdef public tuple overloaded
     """Arguments of ``finish`` for a call that is beyond the two."""
+    cdef public Py_ssize_t unsent_bytes_max
+    """With so many bytes of answers that wait, a connection begins no call, and no call begins with a long answer."""
+    cdef public tuple unread
+    cdef public tuple dropped
+    """Arguments of ``finish`` for a call that is not begun then, and for one whose answer is not kept."""
 
     def __cinit__(self, on_calls, find):
         # find(path) returns the method of a path, an object with `is_stream`; None if there is none.
@@ -274,7 +282,8 @@ cdef class Front:
         self.message_bytes_max = 4 * 1024 * 1024
         self.request_bytes_max = 1024 * 1024 * 1024
         self.requests_max = 10_000
-        self.overloaded = (8, b"overloaded", [])
+        self.unsent_bytes_max = 256 * 1024 * 1024
+        self.overloaded = self.unread = self.dropped = (8, b"overloaded", [])
         self._epoll = epoll_create1(EPOLL_CLOEXEC)
         if self._epoll < 0:
             raise OSError(errno, "the front cannot be made")

@@ -15,6 +15,8 @@ cdef dict _WINDOW_BITS = {b"gzip": MAX_WBITS + 16, b"deflate": MAX_WBITS}
 cdef enum:
     # A status with its details and what a call adds to it.
     TRAILERS_MAX = 16
+    # A longer message is sent as it is behind its five bytes: a thousand who watch get the same one.
+    COPIED_BYTES_MAX = 4096
 
 
 cdef inline nghttp2_nv _field(bytes name, bytes value) noexcept:
@@ -42,6 +44,11 @@ cdef bytes _framed(bytes message):
     at[0], at[1], at[2], at[3], at[4] = 0, size >> 24 & 255, size >> 16 & 255, size >> 8 & 255, size & 255
     memcpy(at + PREFIX_BYTES, PyBytes_AS_STRING(message), size)
     return made
+
+
+cdef bytes _prefix_of(Py_ssize_t size):
+    """Return gRPC's five bytes."""
+    return bytes((0, size >> 24 & 255, size >> 16 & 255, size >> 8 & 255, size & 255))
 
 
 cdef class Call:
@@ -98,6 +105,7 @@ cdef class Call:
     cdef Py_ssize_t _sent
     cdef list _queue
     cdef Py_ssize_t _queued
+    """Bytes of messages that the library has not taken; they count for the connection too."""
     cdef list _trailers
     cdef bint _has_begun
     cdef bint _is_finished
@@ -135,6 +143,9 @@ cdef class Call:
             return self._refuse(MESSAGE_TOO_LONG, b"the headers are longer than %d bytes" % HEADER_BYTES_MAX)
         if self.method is None:
             return self._refuse(UNKNOWN_METHOD, b"")
+        if self._connection._unsent_bytes >= front.unsent_bytes_max:
+            code, text, trailers = front.unread
+            return self._end_with(code, text, trailers)
         if self._is_stream:
             self._messages = []
             front._ready.append(self)
@@ -294,26 +305,54 @@ cdef class Call:
 
     # -- sending
 
-    def answer(self, bytes message) -> None:
-        """End a call with its only message and the status OK; hot."""
-        if not self._is_closed and not self._is_finished:
-            self._is_finished = True
-            self._sending = _framed(message)
-            self._begin()
+    def answer(self, bytes message) -> bool:
+        """End a call with its only message and the status OK; return whether the client gets that. Hot."""
+        if self._is_closed or self._is_finished:
+            return False
+        if not self._has_room(PyBytes_GET_SIZE(message)):
+            self._drop_answer()
+            return False
+        self._is_finished = True
+        self._put_message(message)
+        return True
 
     def write(self, bytes message) -> bool:
         """Send one of several messages; return whether the next should wait for ``on_room``."""
         if self._is_closed or self._is_finished:
             return False
-        self._queued += PREFIX_BYTES + PyBytes_GET_SIZE(message)
-        if self._sending is None:
-            self._sending = _framed(message)
-        else:
-            if self._queue is None:
-                self._queue = []
-            self._queue.append(_framed(message))
-        self._begin()
+        if not self._has_begun and not self._has_room(PyBytes_GET_SIZE(message)):
+            self._drop_answer()
+            return False
+        self._put_message(message)
         return self._queued > QUEUED_BYTES
+
+    cdef bint _has_room(self, Py_ssize_t size) noexcept:
+        """Tell whether a first message may wait for the client. Short ones are bounded by the number of streams."""
+        return size <= COPIED_BYTES_MAX or self._connection._unsent_bytes < self._connection._front.unsent_bytes_max
+
+    cdef int _drop_answer(self) except -1:
+        code, text, trailers = self._connection._front.dropped
+        return self._end_with(code, text, trailers)
+
+    cdef int _put_message(self, bytes message) except -1:
+        if PyBytes_GET_SIZE(message) <= COPIED_BYTES_MAX:
+            self._put(_framed(message))
+        else:
+            self._put(_prefix_of(PyBytes_GET_SIZE(message)))
+            self._put(message)
+        return self._begin()
+
+    cdef int _put(self, bytes part) except -1:
+        """Put bytes behind those that wait to be sent."""
+        self._queued += PyBytes_GET_SIZE(part)
+        self._connection._unsent_bytes += PyBytes_GET_SIZE(part)
+        if self._sending is None:
+            self._sending = part
+        elif self._queue is None:
+            self._queue = [part]
+        else:
+            self._queue.append(part)
+        return 0
 
     def send_headers(self) -> None:
         """Send the headers before there is a message."""
@@ -389,6 +428,8 @@ cdef class Call:
     cdef int _end(self) except -1:
         """Learn that the stream has ended."""
         self._is_closed = True
+        self._connection._unsent_bytes -= self._queued
+        self._sending, self._queue, self._queued = None, None, 0
         self._stop_waiting()
         self._let_go(0)
         if self.on_closed is not None and not self._is_finished:
@@ -423,11 +464,11 @@ cdef ssize_t _next_bytes(
         if call._sent == PyBytes_GET_SIZE(call._sending):
             call._sending = call._queue.pop(0) if call._queue else None
             call._sent = 0
-    if call._queued:
-        call._queued -= given
-        if call.on_room is not None and call._queued <= QUEUED_BYTES:
-            call._connection._front._roomy.append(call.on_room)
-            call.on_room = None
+    call._queued -= given
+    call._connection._unsent_bytes -= given
+    if call.on_room is not None and call._queued <= QUEUED_BYTES:
+        call._connection._front._roomy.append(call.on_room)
+        call.on_room = None
     if call._sending is None and call._is_finished:
         flags[0] |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM
         if call._trailers is None:

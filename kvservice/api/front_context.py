@@ -53,8 +53,8 @@ class Call(Protocol):
     def accept(self) -> None:
         """Let the client send on."""
 
-    def answer(self, message: bytes) -> None:
-        """End with a message."""
+    def answer(self, message: bytes) -> bool:
+        """End with a message; return whether the client gets it."""
 
     def write(self, message: bytes) -> bool:
         """Send one of several messages; return whether the next should wait."""

@@ -34,7 +34,7 @@ cdef class PlainCalls:
         for call in self.calls:
             if not call._is_closed and not call._is_finished:
                 call._is_finished = True
-                call._sending = framed
+                call._put(framed)
                 call._begin()
                 answered += 1
         return answered
@@ -52,11 +52,15 @@ cdef class PlainCalls:
             if call._is_closed or call._is_finished:
                 continue
             reply = replies[place]
-            if reply is not None and (type(reply) is not bytes or PyBytes_GET_SIZE(reply) > value_bytes_max):
+            if reply is not None and (
+                type(reply) is not bytes
+                or PyBytes_GET_SIZE(reply) > value_bytes_max
+                or not call._has_room(PyBytes_GET_SIZE(reply))
+            ):
                 others.append((call, reply))
                 continue
             call._is_finished = True
-            call._sending = _framed(head) if reply is None else _framed_value(head, <bytes>reply)
+            call._put(_framed(head) if reply is None else _framed_value(head, <bytes>reply))
             call._begin()
             answered += 1
         return answered, others

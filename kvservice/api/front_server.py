@@ -20,8 +20,10 @@ from typing import Any, Final, NamedTuple, cast
 
 import grpc
 
+from kvservice.api.convert import ReplyTooLarge
 from kvservice.api.edge import SessionEnded
 from kvservice.api.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
+from kvservice.errors import OutcomeUnknownError
 from kvservice.keyspace.machine import InternalError
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
@@ -38,7 +40,16 @@ ACCEPT_AGAIN_SECONDS: Final = 0.1
 PARTING_SECONDS: Final = 0.5
 """What clients get to read their last answers, beside the time that calls have."""
 
+UNREAD: Final = "too many answers of this connection have not been read (output-buffer-bytes-max)"
+
 log = Log("grpc")
+
+
+class ReplyDropped(ReplyTooLarge):
+    """The command ran, and its reply does not fit beside those that the client has not read."""
+
+    def __init__(self) -> None:
+        OutcomeUnknownError.__init__(self, f"the command was executed, but {UNREAD}")
 
 
 def is_built() -> bool:

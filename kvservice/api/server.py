@@ -36,7 +36,7 @@ from kvservice.api.cluster import ClusterService
 from kvservice.api.compare_and_swap import CompareAndSwap
 from kvservice.api.edge import Edge
 from kvservice.api.front_context import ending_of
-from kvservice.api.front_server import FrontServer, as_server, is_built
+from kvservice.api.front_server import UNREAD, FrontServer, ReplyDropped, as_server, is_built
 from kvservice.api.hashes import HashCalls
 from kvservice.api.health import HealthService, NodeHealth
 from kvservice.api.kv import KeyValueService
@@ -160,12 +160,15 @@ class ApiServer:
         return int(listeners[0].getsockname()[1])
 
     def _limit(self, server: FrontServer) -> None:
-        """Give the front the bounds of what the gate lets in, for requests that are not complete."""
+        """Give the front the bounds of what the gate lets in, for requests that are not complete, and of answers."""
         config, front = self._service.config, server.front
         front.message_bytes_max = config.grpc_max_message_bytes
         front.request_bytes_max = config.query_buffer_bytes_max
         front.requests_max = config.maxclients
         front.overloaded = ending_of(Overloaded("too much is on its way already (maxclients, query-buffer-bytes-max)"))
+        front.unsent_bytes_max = config.output_buffer_bytes_max
+        front.unread = ending_of(Overloaded(UNREAD))
+        front.dropped = ending_of(ReplyDropped())
 
     async def _start_servers(
         self,

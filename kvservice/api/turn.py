@@ -169,8 +169,7 @@ class Group(CollectingSession[None]):
             if len(message) > limit_bytes:
                 self._refuse([call], ReplyTooLarge(len(message), limit_bytes))
             else:
-                call.answer(message)
-                self._count("OK", 1)
+                self._count("OK" if call.answer(message) else ReplyTooLarge.grpc_status, 1)
 
     def _answer_writes(self, replies: list[Reply]) -> None:
         message = kv_pb2.SetResponse(header=self._turn.edge.header(), applied=True).SerializeToString()

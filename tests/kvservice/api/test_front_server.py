@@ -12,14 +12,18 @@ import pytest_asyncio
 
 from kvservice.api import turn
 from kvservice.api.front_server import FrontServer, is_built
+from kvservice.settings.config import MB
 from redan.kv.v1 import kv_pb2
 from tests.kvservice.api.http2_frames import (
     ACK,
     DATA,
     END_HEADERS,
+    END_STREAM,
     GOAWAY,
     HEADERS,
     PING,
+    PREFACE,
+    RST_STREAM,
     SETTINGS,
     WINDOW_UPDATE,
     Http2Client,
@@ -178,6 +182,64 @@ async def test_calls_that_never_end_are_bounded(node: Node) -> None:
         client.close()
         await until(lambda: front_of(running).connections == 1)
         assert (await other.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))).applied
+
+
+NO_WINDOW = PREFACE + frame(SETTINGS, payload=(4).to_bytes(2, "big") + bytes(4))
+"""The first words of a client that takes no byte of an answer."""
+
+
+@needs_front
+@pytest.mark.parametrize(
+    ("method", "request_bytes"),
+    [("Get", GET), ("MultiGet", kv_pb2.MultiGetRequest(keys=[b"k"]).SerializeToString())],
+    ids=["plain", "with a servicer"],
+)
+async def test_answers_that_a_client_does_not_read_are_bounded(method: str, request_bytes: bytes) -> None:
+    async with serving(output_buffer_bytes_max=MB, value_bytes_max=MB) as (running, other):
+        await other.execute(b"SET", b"k", bytes(MB // 4))
+        async with Http2Client.connected(running.api.address.port, NO_WINDOW) as client:
+            # The first call of a connection is never plain.
+            client.send(call(1, method, request_bytes))
+            assert not (await client.next_of(HEADERS, 1)).flags & END_STREAM
+            client.send(b"".join(call(stream, method, request_bytes) for stream in range(3, 21, 2)))
+            begun: list[int] = []
+            for _ in range(9):
+                while (found := await client.read()) is not None and found.kind != HEADERS:
+                    pass
+                assert found is not None
+                if not found.flags & END_STREAM:
+                    begun.append(found.stream)
+            assert len(begun) == 3, "four answers wait, and the other calls have ended"
+
+            write = kv_pb2.SetRequest(key=b"new", value=b"v").SerializeToString()
+            client.send(call(21, "Set", write))
+            await client.end_of(21)
+            assert not (await other.kv.Get(kv_pb2.GetRequest(key=b"new"))).HasField("value")
+
+            # One answer is read, and one is given up: two more find room.
+            window = MB.to_bytes(4, "big")
+            client.send(frame(WINDOW_UPDATE, 0, 0, window) + frame(WINDOW_UPDATE, 0, 1, window))
+            await client.end_of(1)
+            client.send(frame(RST_STREAM, 0, begun[0], bytes(4)))
+            for stream in (23, 25):
+                client.send(call(stream, method, request_bytes))
+                assert not (await client.next_of(HEADERS, stream)).flags & END_STREAM
+
+
+@needs_front
+async def test_a_client_that_does_not_read_is_told_whether_its_call_ran(node: Node) -> None:
+    running, client = node
+    await client.execute(b"SET", b"k", bytes(10_000))
+    running.log.is_held = True
+    taken = asyncio.ensure_future(failure_of(client.execute(b"GETDEL", b"k")))
+    await until(lambda: running.service.node.proposals_pending > 0)
+    front_of(running).unsent_bytes_max = 0
+    running.log.release()
+    dropped, refused = await taken, await failure_of(client.execute(b"PING"))
+    assert (dropped.reason, dropped.outcome) == ("REPLY_TOO_LARGE", "unknown")
+    assert (refused.reason, refused.outcome) == ("OVERLOADED", "not_applied")
+    assert "output-buffer-bytes-max" in dropped.message
+    assert "output-buffer-bytes-max" in refused.message
 
 
 @needs_front
