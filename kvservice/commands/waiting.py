@@ -8,6 +8,8 @@ In the log:
                                                 its reply, or 0 and the command that is to wait
     REDAN.UNWAIT <reason> <wait> …              ends waits, and answers how many there were
     REDAN.UNWAIT.DOUBT <wait> …                 ends none, and answers how many there are; others will never begin
+    REDAN.UNWAIT.EXPIRED <key> …                runs the commands of those who cannot wait without these keys again:
+                                                they end with their error if a key is gone
     REDAN.UNWAIT.NODE <start> <index>           ends the waits of a node that is gone, whose names begin with that, and
                                                 gives back what they got behind an entry
     REDAN.GIVE.BACK <reply> <command …>         gives back what one client got that had left
@@ -35,6 +37,7 @@ PREFIX: Final = b"REDAN.WAIT."
 LOOK: Final = b"REDAN.LOOK."
 UNWAIT: Final = b"REDAN.UNWAIT"
 DOUBT: Final = b"REDAN.UNWAIT.DOUBT"
+EXPIRED: Final = b"REDAN.UNWAIT.EXPIRED"
 UNWAIT_NODE: Final = b"REDAN.UNWAIT.NODE"
 GIVE_BACK: Final = b"REDAN.GIVE.BACK"
 TOGETHER: Final = b"REDAN.TOGETHER"
@@ -57,6 +60,14 @@ def doubt(context: Context, args: Args) -> Reply:
         if name not in table:
             table.refuse(name)
     return sum([name in table for name in args[1:]])
+
+
+def expired(context: Context, args: Args) -> Reply:
+    """Let those who wait for some keys look whether these are still there."""
+    table = context.tables.of(WaitTable)
+    for key in args[1:]:
+        table.lost(context.db.index, bytes(key))
+    return OK
 
 
 def together(context: Context, _args: Args) -> Reply:
@@ -148,6 +159,7 @@ def rows(table: CommandTable) -> list[Command]:
     ] + _looking_rows(table) + [
         Command("redan.unwait", unwait, -3, flags("write"), level=2),
         Command("redan.unwait.doubt", doubt, -2, flags("write"), level=2),
+        Command("redan.unwait.expired", expired, -2, flags("write"), level=2),
         Command("redan.unwait.node", unwait_node, 3, flags("write"), level=2),
         Command("redan.together", together, 1, flags("write"), level=2),
         Command("redan.give.back", give_back, -3, flags("write"), level=2),

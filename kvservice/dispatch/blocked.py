@@ -29,6 +29,7 @@ from kvservice.commands import once
 from kvservice.commands.waiting import DOUBT, GIVE_BACK, LOOK, PREFIX, TOGETHER, UNWAIT, UNWAIT_NODE, WAITS
 from kvservice.dispatch.batch import Batch
 from kvservice.dispatch.gone_nodes import GoneNodes
+from kvservice.dispatch.needed_keys import NeededKeys
 from kvservice.errors import LeadershipLost, OutcomeUnknownError
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.waits import LEFT, NEVER_MS, WaitTable, is_null
@@ -78,6 +79,7 @@ class Blocked:
         self._late: dict[bytes, Reply] = {}
         """Replies of the log that wait until this node has applied all that it knows to be committed."""
         self._gone = GoneNodes(service)
+        self._needed = NeededKeys(service)
         self._armed_ms = NEVER_MS
         """When the timer of the first deadline is due."""
         self._table = table = service.machine.context.tables.of(WaitTable)
@@ -92,6 +94,8 @@ class Blocked:
         """Run a blocking command of a client; the reply comes when there is something for it, or its time is over."""
         client = BlockedClient(session, row, args, self._service.forwarder.now())
         self._by_session[session] = client
+        if row.blocking is not None and row.blocking.needs_key:
+            self._needed.add(session, row.blocking.keys(args))
         if row.blocking is not None and row.blocking.fixed is not None:
             self._look(client)
         else:
@@ -107,6 +111,7 @@ class Blocked:
         client = self._by_session.pop(session, None)
         if client is not None:
             client.has_left = True
+            self._needed.remove(session)
             if client.is_in_log:
                 self._end(client.name, b"TIMEOUT")
 
@@ -237,6 +242,7 @@ class Blocked:
 
     def _answer_to(self, client: BlockedClient, reply: Reply) -> None:
         del self._by_session[client.session]
+        self._needed.remove(client.session)
         client.pending.resolve(reply)
 
     def _give_back(self, client: BlockedClient, reply: Reply) -> None:
@@ -270,7 +276,8 @@ class Blocked:
     # -- nodes that are gone ------------------------------------------------------------------------------------------
 
     def tidy(self) -> None:
-        """End the waits of clients whose node is gone."""
+        """End the waits of clients whose node is gone, and of those whose stream has expired."""
+        self._needed.look()
         for life, index in self._gone.among(self._table.lives):
             self._end_life(life, index)
 

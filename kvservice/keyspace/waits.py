@@ -8,7 +8,7 @@ all nodes. From then on it ends in one of these ways, each by an entry, so every
                 that filled the key, and takes its reply along
     timed out   the log's time has passed its deadline; any entry brings time, an empty one if there is no other
     ended       its client has left, CLIENT UNBLOCK names it, or its node is gone; XREADGROUP also ends with an error
-                at the end of an entry that took away its stream
+                at the end of an entry that took away its stream, or said that it has expired (dispatch/needed_keys)
 
 Nobody sends a reply with an entry: every node is told here (``on_end``) as it applies the log, and the one that has the
 client answers it. So a new leader, or one that died, changes nothing for who waits.
@@ -157,6 +157,10 @@ class WaitTable:
     def key_count(self) -> int:
         """How many keys somebody waits for."""
         return len(self._by_place)
+
+    def is_awaited(self, place: Place) -> bool:
+        """Tell whether somebody waits for a key."""
+        return place in self._by_place
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
