@@ -130,6 +130,8 @@ class Blocked:
     def _refuse_forbidden(self) -> None:
         """End the waits of clients that have lost the right to what they wait for."""
         for session, client in [*self._by_session.items()]:
+            # The session of a gRPC or HTTP call still has the rights with which it began.
+            self._service.this_node.rights.represent(session, session.user)
             if session.forbids is not None and (error := session.forbids(client.row, client.args)) is not None:
                 self.left(session)
                 client.pending.resolve(ErrorReply(error))
