@@ -2,12 +2,13 @@
 
 Guarantees: what no request id helps (reads, commands that the service will refuse) passes as it is.
 Leaves to the caller: nothing; the answer, first or remembered, is an answer like any other.
-Reference: commands/once, keyspace/once; google.aip.dev/155 (request identification).
+Reference: commands/once, commands/waiting_once, keyspace/once; google.aip.dev/155 (request identification).
 """
 
 from __future__ import annotations
 
 from kvservice.api.status import InvalidField
+from kvservice.commands import waiting_once
 from kvservice.commands.once import wrapped
 from kvservice.errors import RequestError
 from kvservice.keyspace.once import ID_BYTES_MAX
@@ -28,6 +29,7 @@ def once(table: CommandTable, command: Args, request_id: str, field: str = "requ
         row = leaf(row, command)
     except RequestError:
         return command
-    if row.blocking is not None and row.blocking.may_wait(command):
-        raise InvalidField(field, f"cannot go together with waiting: '{row.name}' is not remembered")
-    return wrapped(encoded, row, command) if row.is_write and row.is_data else command
+    if not (row.is_write and row.is_data):
+        return command
+    may_wait = row.blocking is not None and row.blocking.may_wait(command)
+    return (waiting_once.wrapped if may_wait else wrapped)(encoded, row, command)

@@ -26,6 +26,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from kvservice.commands import waiting_once
 from kvservice.errors import Unblocked, WrongType
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.waits import NEVER_MS, Wait, WaitTable, is_null
@@ -114,7 +115,7 @@ def rows(table: CommandTable) -> list[Command]:
             return NULL_ARRAY
         row = table.row_for(command)
         reply: Reply = row.run(context, command)
-        if not is_null(reply):
+        if not is_null(reply) or waiting_once.is_answered(context, command):
             waits.on_end(name, reply)
             return reply
         blocking = row.blocking
@@ -149,14 +150,15 @@ def rows(table: CommandTable) -> list[Command]:
                 return_to_key(context, given.wait.command, given.reply)
         return OK
 
+    with_request_id = waiting_once.rows(table)
     return [
         Command(
             f"redan.wait.{row.name}", run, -(COMMAND_AT + 2), row.flags - {"blocking", "readonly"} | {"write"},
             group=row.group, find_keys=_keys_behind(COMMAND_AT, table), level=row.level, quick=False, counts_as=row,
         )
-        for row in table.rows
+        for row in (*table.rows, *with_request_id)
         if row.blocking is not None
-    ] + _looking_rows(table) + [
+    ] + with_request_id + _looking_rows(table) + [
         Command("redan.unwait", unwait, -3, flags("write"), level=2),
         Command("redan.unwait.doubt", doubt, -2, flags("write"), level=2),
         Command("redan.unwait.expired", expired, -2, flags("write"), level=2),

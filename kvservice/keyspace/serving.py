@@ -35,7 +35,7 @@ class Serving:
     def begin_entry(self, stamp_ms: int) -> None:
         """End the waits whose time is over."""
         if self.waits.due_ms <= stamp_ms:
-            self.waits.time_out(stamp_ms)
+            self.waits.time_out(stamp_ms, self._context.once)
 
     def end_entry(self) -> None:
         """Serve those who wait for what scripts have filled, and end the waits that have lost their key."""

@@ -16,6 +16,9 @@ client answers it. So a new leader, or one that died, changes nothing for who wa
 What was given to a wait is kept for a while. If its node turns out to have gone before it can have passed it on, it is
 given back, and the next in turn gets it.
 
+A wait with a request id is remembered when it is served or has timed out (commands/waiting_once). Its repetitions that
+wait then end with the same reply.
+
 Guarantees: who waits longest for a key is served first, alike on every node. Who does not wait pays nothing: databases
 tell of keys only while somebody waits (``Database.waits``).
 Leaves to the caller: telling when a command, EXEC or script has ended (keyspace/machine), proposing time when a
@@ -34,6 +37,7 @@ import google_crc32c
 
 from kvservice.errors import Overloaded
 from kvservice.keyspace.kinds import kind_of
+from kvservice.keyspace.once import OnceTable, digest_of
 from kvservice.keyspace.state_tables import Form, Record, register
 from kvservice.keyspace.watches import SEPARATOR
 from kvservice.protocol.reply import NULL_ARRAY, Reply, Status
@@ -56,6 +60,9 @@ GIVEN_MS: Final = 10_000
 """So many replies are kept, for so long: a node that is gone is missed within two seconds."""
 REFUSED_MAX: Final = 10_000
 """More than all clients of a node that has lost its leader. What is refused may come late, but only by some ms."""
+
+ONCE: Final = b"REDAN.ONCE.WAITING."
+"""What the names of commands begin with that wait and have a request id."""
 
 Place = tuple[int, bytes]
 """Database and key."""
@@ -88,6 +95,11 @@ class Wait(NamedTuple):
         return self.name[: self.name.rindex(SEPARATOR) + 1]
 
     @property
+    def request_id(self) -> bytes:
+        """Of its command; empty if that has none."""
+        return self.command[1] if self.command[0].startswith(ONCE) else b""
+
+    @property
     def cost(self) -> int:
         """Bytes that it is counted with."""
         return WAIT_BYTES + sum(map(len, self.command))
@@ -118,6 +130,7 @@ class WaitTable:
         self.lives: dict[bytes, int] = {}
         """How many waits of each start of a node there are or have got something, by what their names begin with."""
         self._by_place: dict[Place, OrderedDict[bytes, Wait]] = {}
+        self._by_request: dict[bytes, dict[bytes, Wait]] = {}
         self._deadlines: list[tuple[int, bytes]] = []
         """A heap; some of its waits have ended."""
         self._given: deque[Given] = deque()
@@ -176,6 +189,8 @@ class WaitTable:
         self._waits[wait.name] = wait
         for key in wait.keys:
             self._by_place.setdefault((wait.db, key), OrderedDict())[wait.name] = wait
+        if wait.request_id:
+            self._by_request.setdefault(wait.request_id, {})[wait.name] = wait
         if wait.due_ms != NEVER_MS:
             heappush(self._deadlines, (wait.due_ms, wait.name))
             self._find_due()
@@ -200,6 +215,10 @@ class WaitTable:
             # A key may stand twice in the command.
             if waits is not None and waits.pop(name, None) is not None and not waits:
                 del self._by_place[place]
+        if request_id := wait.request_id:
+            del self._by_request[request_id][name]
+            if not self._by_request[request_id]:
+                del self._by_request[request_id]
         self._count(wait, -1)
         self.bytes_used -= wait.cost
         self.digest -= wait.digest
@@ -212,6 +231,13 @@ class WaitTable:
         self.on_end(name, reply)
         return True
 
+    def _end_with_repetitions(self, wait: Wait, reply: Reply) -> None:
+        """End a wait, and those that are the same request."""
+        self.end(wait.name, reply)
+        for other in [*self._by_request.get(wait.request_id, {}).values()]:
+            if (other.db, other.command) == (wait.db, wait.command):
+                self.end(other.name, reply)
+
     def _find_due(self) -> None:
         """Find the first deadline of a wait that has not ended."""
         deadlines = self._deadlines
@@ -222,10 +248,13 @@ class WaitTable:
             self.due_ms = due_ms
             self.on_due()
 
-    def time_out(self, stamp_ms: int) -> None:
+    def time_out(self, stamp_ms: int, once: OnceTable) -> None:
         """End the waits whose deadline is not after a time."""
         while self.due_ms <= stamp_ms:
-            self.end(self._deadlines[0][1], NULL_ARRAY)
+            wait = self._waits[self._deadlines[0][1]]
+            if wait.request_id and not once.knows(wait.request_id):
+                once.remember(wait.request_id, digest_of(wait.db, wait.command[2:]), NULL_ARRAY)
+            self._end_with_repetitions(wait, NULL_ARRAY)
 
     def refuse(self, name: bytes) -> None:
         """Let a wait never begin that is not there: whoever sent it asks whether it was lost."""
@@ -285,7 +314,7 @@ class WaitTable:
                         continue
                     replies.append(reply)
                     self._keep(Given(index, stamp_ms, wait, reply))
-                    self.end(wait.name, reply)
+                    self._end_with_repetitions(wait, reply)
         context.db = db
         given = self._given
         while given and (len(given) > GIVEN_MAX or given[0].stamp_ms < stamp_ms - GIVEN_MS):
@@ -323,7 +352,7 @@ class WaitTable:
             yield first
             if first.name in waits:
                 # It stays, and so may others: they wait for something else at this key.
-                yield from [*waits.values()][1:]
+                yield from (wait for wait in [*waits.values()][1:] if wait.name in waits)
                 return
 
     # -- nodes that are gone ------------------------------------------------------------------------------------------
@@ -377,7 +406,7 @@ class WaitTable:
     def take(self, other: WaitTable) -> None:
         """Hold what another table holds."""
         self._waits, self._by_place, self.lives = other._waits, other._by_place, other.lives
-        self._given, self._refused = other._given, other._refused
+        self._given, self._refused, self._by_request = other._given, other._refused, other._by_request
         self._deadlines, self.due_ms = other._deadlines, other.due_ms
         self.digest, self.bytes_used = other.digest, other.bytes_used
         self.on_use()

@@ -138,11 +138,6 @@ async def test_nothing_is_taken_for_a_caller_that_has_gone(node: LocalNode, clie
     assert await content(client, b"l") == [b"1"]
 
 
-async def test_what_waits_has_no_request_id(client: Client) -> None:
-    request = kv_pb2.ListPopRequest(keys=[b"l"], wait=LONG, request_id="one")
-    assert "request_id" in (await failure_of(client.kv.ListPop(request))).fields
-
-
 async def test_what_is_wrong_is_named(client: Client) -> None:
     assert "values" in (await failure_of(push(client, b"l"))).fields
     assert "keys" in (await failure_of(client.kv.ListPop(kv_pb2.ListPopRequest()))).fields
