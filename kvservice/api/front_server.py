@@ -39,7 +39,6 @@ ACCEPTS_MAX: Final = 100
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 PARTING_SECONDS: Final = 0.5
 """What clients get to read their last answers, beside the time that calls have."""
-
 UNREAD: Final = "too many answers of this connection have not been read (output-buffer-bytes-max)"
 
 log = Log("grpc")

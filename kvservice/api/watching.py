@@ -8,9 +8,9 @@ States of one who watches::
 
 Whoever is live is given the responses of its feed, which are made once for all who watch the same keys. Responses are
 given in rounds, and a round of many is followed by a longer pause: so a thousand who watch get fewer and longer
-responses, and the node has time for others. Those who are behind read one after the other, each as far as it can. In
-turns they would all stay behind while keys change quickly. Whoever is behind further than the history goes is told
-COMPACTED.
+responses, and the node has time for others. Those who are behind read one after the other, each as far as it can. If
+each read only a little at a time, none would catch up while keys change quickly. Whoever is behind further than the
+history goes is told COMPACTED.
 
 Guarantees: each change is told once, in the order of the log, if the client resumes with ``next`` of the last response.
 Leaves to the caller: decoding, admission, errors as status (kvservice.api.calls).
@@ -43,11 +43,13 @@ from redan.kv.v1 import kv_pb2
 GIVEN_TOGETHER: Final = 32
 """So many clients are given their responses in one turn of the event loop: sending them takes 3 ms."""
 ROUND_SECONDS_MIN: Final = 0.001
-SECONDS_A_RESPONSE: Final = 0.0001
-"""A round begins no sooner than so long after the one before, for each response of that: 0.1 s for a thousand."""
+SECONDS_A_WATCHER: Final = 0.0001
+"""A round begins no sooner than so long after the one before, for each watcher of that: 0.1 s for a thousand."""
 READ_BYTES: Final = BYTES_WAITING_MAX // 2
 READ_TURNS_MAX: Final = 100
 """A client that is behind reads so much of the history, in so many turns of the event loop, before the next one may."""
+SHARED_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Of responses from the history that are kept for others who are behind."""
 RENEWED_SECONDS: Final = 600.0
 """How often the log is told that somebody still watches."""
 LOOK_SECONDS: Final = 0.002
@@ -102,6 +104,11 @@ class Watching:
         self._next_round_s = 0.0
         self._reading = Lock()
         """Held by the one who reads the history: in each turn of the event loop only one does."""
+        self._readers = 0
+        """How many hold that or wait for it."""
+        self._shared: dict[tuple[Feed, Position], Packet] = {}
+        """What they were given, by its start: after a failover many go on at the same place."""
+        self._shared_bytes = 0
         self._renewal: TimerHandle | None = None
         edge.service.this_node.rights.on_change.append(self._rights_changed)
 
@@ -221,8 +228,7 @@ class Watching:
                 watcher.is_forbidden = False
                 return self._packet(Draft(watcher.next))
             if not watcher.is_live:
-                async with self._reading:
-                    await self._catch_up(watcher)
+                await self._catch_up(watcher)
                 continue
             watcher.woken = self._loop.create_future()
             timer = self._loop.call_later(pause_seconds, watcher.wake)
@@ -237,21 +243,39 @@ class Watching:
 
     async def _catch_up(self, watcher: Watcher) -> None:
         """Give a client that is behind some of the history; at its end it is live. Raise Compacted."""
-        self._check(watcher)
-        for _ in range(READ_TURNS_MAX):
-            self._read(watcher)
-            await sleep(0)
-            # What it was given is sent before it is told COMPACTED.
-            if watcher.is_live or watcher.bytes_waiting >= READ_BYTES or watcher.next < self._history.first:
-                return
+        self._readers += 1
+        try:
+            async with self._reading:
+                self._check(watcher)
+                for _ in range(READ_TURNS_MAX):
+                    self._read(watcher)
+                    await sleep(0)
+                    # What it was given is sent before it is told COMPACTED.
+                    if watcher.is_live or watcher.bytes_waiting >= READ_BYTES or watcher.next < self._history.first:
+                        return
+        finally:
+            self._readers -= 1
+            if not self._readers:
+                self._shared, self._shared_bytes = {}, 0
 
     def _read(self, watcher: Watcher) -> None:
-        """Give a client that is behind one response of the history, if there is anything for it in the next changes."""
+        """Give a client that is behind the responses that others got from its place on, and one more of the history."""
+        while (packet := self._shared.get((watcher.feed, watcher.next))) is not None:
+            watcher.give(packet)
+            if watcher.bytes_waiting >= READ_BYTES:
+                return
         changes = self._history.since(watcher.next, CHANGES_TOGETHER)
         if its := watcher.feed.scope.among(changes):
             draft = Draft(watcher.next)
             its = draft.fill(its, with_previous=watcher.feed.with_previous)
-            watcher.give(self._packet(draft))
+            if not its:
+                draft.end = changes[-1].behind
+            packet = self._packet(draft)
+            watcher.give(packet)
+            # A short one from the end of the history would give each who follows one more response.
+            if (its or len(changes) == CHANGES_TOGETHER) and self._shared_bytes < SHARED_BYTES_MAX:
+                self._shared[watcher.feed, packet.start] = packet
+                self._shared_bytes += len(packet.encoded)
         if its:
             return
         if len(changes) == CHANGES_TOGETHER:
@@ -306,7 +330,8 @@ class Watching:
             its[-1].end = self._passed
             given += [(watcher, packet) for packet in map(self._packet, its) for watcher in feed.watchers]
         self._given = iter(given)
-        self._next_round_s = self._loop.time() + max(ROUND_SECONDS_MIN, len(given) * SECONDS_A_RESPONSE)
+        watchers = sum([len(feed.watchers) for feed in drafts])
+        self._next_round_s = self._loop.time() + max(ROUND_SECONDS_MIN, watchers * SECONDS_A_WATCHER)
         self._give(self._passed)
 
     def _give(self, end: Position) -> None:

@@ -5,14 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import Mock
 
 import grpc
 import pytest
 import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 
-from kvservice.api import watching
-from kvservice.api.changes import CHANGES_TOGETHER
+from kvservice.api import feeds, watching
+from kvservice.api.changes import CHANGES_TOGETHER, encoded
 from kvservice.api.feeds import RESPONSE_BYTES
 from kvservice.commands.key_ranges import behind_prefix
 from kvservice.settings.config import MB
@@ -266,17 +267,39 @@ async def test_a_client_that_is_far_behind_gets_each_change_once_in_responses_of
         await client.execute(b"MSET", *[b"other:%d" % (number // 2) for number in range(2 * CHANGES_TOGETHER + 2)])
         keys = [b"k:%d" % number for number in range(12)]
         await client.execute(b"MSET", *[part for key in keys for part in (key, bytes(RESPONSE_BYTES // 4))])
-        late = await watch(client, prefix=b"k", start=start)
-        for stream in (live, late):
+        late = await asyncio.gather(*(watch(client, prefix=b"k", start=start) for _ in range(3)))
+        for stream in (live, *late):
             responses = [await stream.read() for _ in range(3)]
             assert [[change.key for change in changes] for changes in responses] == [keys[:4], keys[4:8], keys[8:]]
         await client.execute(b"SET", b"k:last", b"v")
-        assert told(await live.take(1)) == told(await late.take(1)) == [("set", b"k:last")]
+        for stream in (live, *late):
+            assert told(await stream.take(1)) == [("set", b"k:last")]
+
+
+async def test_those_who_go_on_at_one_place_together_share_responses_if_they_watch_alike(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running, client = node
+    first = await watch(client, key=b"none")
+    keys = [b"k:%d" % number for number in range(95)]
+    await client.execute(b"MSET", *[part for key in keys for part in (key, b"v")])
+    monkeypatch.setattr(watching, "CHANGES_TOGETHER", 10)
+    encoding = Mock(wraps=encoded)
+    monkeypatch.setattr(feeds, "encoded", encoding)
+    watchers = running.machine.news.history.on_restart.__self__  # type: ignore[attr-defined]
+    async with watchers._reading:
+        streams = [await watch(client, prefix=prefix, start=first.next) for prefix in (b"k", b"k:9", b"k", b"k")]
+        await until(lambda: watchers._readers == 4)
+    for stream, expected in zip(streams, (keys, [keys[9], *keys[90:]], keys, keys), strict=True):
+        assert [change.key for change in await stream.take(len(expected))] == expected
+    made = sum(len(call.args[0]) for call in encoding.call_args_list)
+    assert made == 95 + 6 + 5 + 5, "only the end of the history is encoded for each"
+    await until(lambda: not watchers._shared)
 
 
 async def test_changes_that_come_behind_a_round_wait_for_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     running, client = node
-    monkeypatch.setattr(watching, "SECONDS_A_RESPONSE", 3600.0)
+    monkeypatch.setattr(watching, "SECONDS_A_WATCHER", 3600.0)
     stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))
     await client.execute(b"SET", b"k", b"1")
     await stream.take(1)
