@@ -7,9 +7,11 @@ from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
+import grpc
 import pytest
 import redis
 
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import REDIS_ERRORS, ClusterNode, ClusterProcesses
 from tests.harness.process import NodeProcess
 from tests.harness.served_clients import ServedClients
@@ -129,3 +131,23 @@ def test_all_who_wait_for_news_get_each_entry_once_through_a_death_of_the_leader
         assert not any(reader.error for reader in readers)
         client.close()
         other.close()
+
+
+def test_a_pop_with_a_request_id_that_waited_at_a_node_that_died_is_repeated_at_another(tmp_path: Path) -> None:
+    """The first job is given to the wait of the dead node, or to the repetition if that wait has ended before."""
+    request = kv_pb2.ListPopRequest(keys=[b"jobs"], wait={"seconds": 600}, request_id="one")
+    with ClusterProcesses(tmp_path, 3, *CALM) as cluster:
+        killed, living = cluster.followers()
+        with (
+            grpc.insecure_channel(killed.grpc_endpoint) as first,
+            grpc.insecure_channel(living.grpc_endpoint) as second,
+            cluster.leader().client() as leader,
+        ):
+            lost = kv_pb2_grpc.KVServiceStub(first).ListPop.future(request, wait_for_ready=True)
+            cluster.until(lambda: "cmdstat_blmpop" in leader.info("commandstats"), "the pop to wait")
+            killed.kill()
+            leader.rpush("jobs", 1, 2)
+            assert lost.exception(60) is not None
+            stub = kv_pb2_grpc.KVServiceStub(second)
+            assert [stub.ListPop(request, timeout=60).values for _ in range(2)] == [[b"1"], [b"1"]]
+            assert leader.lrange("jobs", 0, -1) == [b"2"]

@@ -1,0 +1,28 @@
+"""The watchers of the benchmark notice a change that is missing, comes twice or is out of order."""
+
+from __future__ import annotations
+
+from bench.watch_streams import WatchStream
+from redan.kv.v1 import kv_pb2
+
+
+def summary_of(*responses: str, frame_bytes: int = 1000) -> tuple[int, int]:
+    """Return what a stream keeps of responses; each letter is the key of a change."""
+    stream, sent = WatchStream(), b""
+    for index, keys in enumerate(responses):
+        head = kv_pb2.WatchResponse(header={"index": index}, next={"index": index})
+        changes = kv_pb2.WatchResponse(changes=[{"key": key.encode()} for key in keys])
+        message = head.SerializeToString() + changes.SerializeToString()
+        sent += b"\0" + len(message).to_bytes(4, "big") + message
+    for at in range(0, len(sent), frame_bytes):
+        stream.take(sent[at : at + frame_bytes])
+    assert stream.responses == len(responses)
+    return stream.summary
+
+
+def test_the_same_changes_have_one_summary_however_they_are_cut() -> None:
+    assert summary_of("abc") == summary_of("", "a", "bc") == summary_of("ab", "", "c", frame_bytes=3)
+
+
+def test_other_changes_have_another_summary() -> None:
+    assert len({summary_of(*responses) for responses in (["abc"], ["ac"], ["ab", "bc"], ["acb"])}) == 4
