@@ -8,6 +8,8 @@ In the log:
                                                 its reply, or 0 and the command that is to wait
     REDAN.UNWAIT <reason> <wait> …              ends waits, and answers how many there were
     REDAN.UNWAIT.DOUBT <wait> …                 ends none, and answers how many there are; others will never begin
+    REDAN.UNWAIT.EXPIRED <key> …                runs the commands of those who cannot wait without these keys again:
+                                                they end with their error if a key is gone
     REDAN.UNWAIT.NODE <start> <index>           ends the waits of a node that is gone, whose names begin with that, and
                                                 gives back what they got behind an entry
     REDAN.GIVE.BACK <reply> <command …>         gives back what one client got that had left
@@ -24,6 +26,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from kvservice.commands import waiting_once
 from kvservice.errors import Unblocked, WrongType
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.waits import NEVER_MS, Wait, WaitTable, is_null
@@ -35,6 +38,7 @@ PREFIX: Final = b"REDAN.WAIT."
 LOOK: Final = b"REDAN.LOOK."
 UNWAIT: Final = b"REDAN.UNWAIT"
 DOUBT: Final = b"REDAN.UNWAIT.DOUBT"
+EXPIRED: Final = b"REDAN.UNWAIT.EXPIRED"
 UNWAIT_NODE: Final = b"REDAN.UNWAIT.NODE"
 GIVE_BACK: Final = b"REDAN.GIVE.BACK"
 TOGETHER: Final = b"REDAN.TOGETHER"
@@ -57,6 +61,14 @@ def doubt(context: Context, args: Args) -> Reply:
         if name not in table:
             table.refuse(name)
     return sum([name in table for name in args[1:]])
+
+
+def expired(context: Context, args: Args) -> Reply:
+    """Let those who wait for some keys look whether these are still there."""
+    table = context.tables.of(WaitTable)
+    for key in args[1:]:
+        table.lost(context.db.index, bytes(key))
+    return OK
 
 
 def together(context: Context, _args: Args) -> Reply:
@@ -103,7 +115,7 @@ def rows(table: CommandTable) -> list[Command]:
             return NULL_ARRAY
         row = table.row_for(command)
         reply: Reply = row.run(context, command)
-        if not is_null(reply):
+        if not is_null(reply) or waiting_once.is_answered(context, command):
             waits.on_end(name, reply)
             return reply
         blocking = row.blocking
@@ -138,16 +150,18 @@ def rows(table: CommandTable) -> list[Command]:
                 return_to_key(context, given.wait.command, given.reply)
         return OK
 
+    with_request_id = waiting_once.rows(table)
     return [
         Command(
             f"redan.wait.{row.name}", run, -(COMMAND_AT + 2), row.flags - {"blocking", "readonly"} | {"write"},
             group=row.group, find_keys=_keys_behind(COMMAND_AT, table), level=row.level, quick=False, counts_as=row,
         )
-        for row in table.rows
+        for row in (*table.rows, *with_request_id)
         if row.blocking is not None
-    ] + _looking_rows(table) + [
+    ] + with_request_id + _looking_rows(table) + [
         Command("redan.unwait", unwait, -3, flags("write"), level=2),
         Command("redan.unwait.doubt", doubt, -2, flags("write"), level=2),
+        Command("redan.unwait.expired", expired, -2, flags("write"), level=2),
         Command("redan.unwait.node", unwait_node, 3, flags("write"), level=2),
         Command("redan.together", together, 1, flags("write"), level=2),
         Command("redan.give.back", give_back, -3, flags("write"), level=2),
