@@ -28,7 +28,7 @@ RUNS ?= 1000
 HOURS ?= 0.1
 
 # What can differ between the compiled modules and Python is tested with both. Tests of persistence see to it themselves.
-TESTS_OF_BOTH = $(addprefix tests/kvservice/,api commands dispatch gateway keyspace snapshots migration/test_import_files.py) \
+TESTS_OF_BOTH = $(addprefix tests/kvservice/,api commands dispatch gateway keyspace snapshots types migration/test_import_files.py) \
 	tests/security/test_tls.py tests/simulation/test_seeds.py::test_nothing_goes_wrong_whatever_fails \
 	$(patsubst %,tests/system/test_%.py,any_node_serves conversations durability hostile server_plane)
 

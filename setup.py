@@ -18,12 +18,15 @@ except ImportError:
 
 # Each has a twin in Python that gives the same answers; persistence/compiled.py chooses.
 MODULES = (
+    "kvservice.api.changes_compiled",
     "kvservice.api.front",
     "kvservice.commands.collections_compiled",
     "kvservice.commands.lzf_compiled",
     "kvservice.commands.rdb_compiled",
     "kvservice.gateway.front",
+    "kvservice.keyspace.answers_compiled",
     "kvservice.keyspace.database_compiled",
+    "kvservice.keyspace.history_compiled",
     "kvservice.keyspace.plain",
     "kvservice.keyspace.row_table",
     "kvservice.protocol.bulk_strings",
@@ -32,6 +35,7 @@ MODULES = (
     "kvservice.types.geo.grid_compiled",
     "kvservice.types.hyperloglog.registers_compiled",
     "kvservice.types.streams.adding_compiled",
+    "kvservice.types.streams.groups_compiled",
     "kvservice.types.strings.bits_compiled",
     "kvservice.types.usual_compiled",
     "persistence.durable",

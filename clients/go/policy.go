@@ -15,6 +15,8 @@ func mayPass(err *Error) bool {
 		return false
 	case "REPLY_NOT_KEPT": // the write was done, and its long reply is gone
 		return false
+	case "SCRIPT_FAILED_AFTER_WRITES": // a repetition gets the same error
+		return false
 	}
 	switch err.outcome {
 	case ErrNotApplied:

@@ -71,6 +71,8 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             return future
         self.waiting.append((len(commands), future))
         self._service.submit(self, commands, None)
+        if self.held:
+            self._service.this_node.held_calls.add(self)
         if self.held and self.due_s < inf and self._service.holds.has(self):
             self._loop.call_later(self.due_s - self._service.forwarder.now(), self._end_hold)
         return future
@@ -102,4 +104,5 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             future.cancel()
         self.waiting.clear()
         self.collected.clear()
+        self._service.this_node.held_calls.discard(self)
         self._service.left(self)

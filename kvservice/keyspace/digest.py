@@ -39,6 +39,7 @@ from kvservice.keyspace.values import Value
 from kvservice.protocol.marks import end_of_mark
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Status
 from kvservice.protocol.table import Args, Command
+from persistence.compiled import load
 
 CHECKPOINTS_MAX: Final = 600
 """Ten minutes of seconds in which something was written: a peer further behind takes a snapshot anyway."""
@@ -71,6 +72,7 @@ Found = tuple[bytes, Value, int]
 _ENTRY: Final = Struct("<QQQIIQ").pack
 _CHECKPOINT: Final = Struct("<QQQQ").pack
 _KEY: Final = Struct("<QIIII").pack
+_compiled: Final = load("kvservice.keyspace.answers_compiled")
 _pack: Final = msgspec.msgpack.Encoder().encode
 _crc: Final[Callable[[bytes], int]] = google_crc32c.value
 _extend: Final[Callable[[int, bytes], int]] = google_crc32c.extend
@@ -146,7 +148,7 @@ class StateDigests:
             if type(reply) is int:
                 self._answers += reply
             elif reply is not OK:
-                self._answers += _sum_of(reply)
+                self._answers += _sum_of(reply) if _compiled is None else _compiled.sum_of(reply, _sum_of)
 
     def add(self, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
         """Take in an entry that was applied; hot."""

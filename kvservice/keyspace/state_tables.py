@@ -56,8 +56,6 @@ class Form(NamedTuple):
     """Names the table in a snapshot; never reused for another one."""
     level: int
     """The feature level from which on it may have content: that of the rows which change it."""
-    changes_on_forks: bool = True
-    """False if no command that runs on a fork changes it. A fork then shares the table and needs no copy."""
 
 
 FORMS: Final[dict[type, Form]] = {}
@@ -100,17 +98,6 @@ class StateTables:
     def digest(self) -> int:
         """A number that differs when any table differs; 0 while all are empty."""
         return sum([table.digest * (2 * FORMS[its_class].code + 1) for its_class, table in self._tables.items()])
-
-    def copied(self) -> StateTables:
-        """Return tables with the same content, which a fork may change."""
-        fresh = StateTables()
-        for its_class, table in self._tables.items():
-            if not FORMS[its_class].changes_on_forks:
-                fresh._tables[its_class] = table
-                continue
-            for record in table.records():
-                fresh._tables[its_class].load(record)
-        return fresh
 
     def records(self) -> list[tuple[int, Iterable[Record]]]:
         """Return the content as it is now: the code of each table, and its records."""

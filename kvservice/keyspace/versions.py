@@ -224,4 +224,4 @@ def _due_ms(noted: Noted) -> int:
     return noted.noted_ms + RENEWED_MS + KEPT_MS
 
 
-register(VersionTable, Form("versions of keys", 13, level=2, changes_on_forks=False))
+register(VersionTable, Form("versions of keys", 13, level=2))

@@ -86,7 +86,7 @@ def hello(call: ServerCall, args: Args) -> Reply | Pending:
         else:
             raise RequestError(f"Syntax error in HELLO option '{args[at].decode('utf-8', 'surrogateescape')}'")
     # All options were read. Only now the connection changes, so that a HELLO with an error leaves it as it was.
-    if login is not None and not call.node.rights.log_in(session, *login):
+    if login is not None and not call.node.rights.log_in(session, *login, b"HELLO"):
         return refused(call)
     if not session.authenticated:
         raise NoAuthentication(

@@ -184,10 +184,10 @@ class Rights:
             return False
         return user.needs_no_password or any(hmac.compare_digest(digest, known) for known in user.passwords)
 
-    def log_in(self, session: Session, name: bytes, password: bytes) -> bool:
-        """Let a caller in as a user; tell whether the password was right."""
+    def log_in(self, session: Session, name: bytes, password: bytes, command: bytes = b"AUTH") -> bool:
+        """Let a caller in as a user by a command; tell whether the password was right."""
         if not self.knows(name, password):
-            self.note_failure(session, session.address, name)
+            self.note_failure(session, session.address, name, command)
             return False
         session.user = name
         session.authenticated = True
@@ -195,11 +195,11 @@ class Rights:
         self._limit(session)
         return True
 
-    def note_failure(self, session: Session | None, address: str, name: bytes) -> None:
+    def note_failure(self, session: Session | None, address: str, name: bytes, command: bytes = b"AUTH") -> None:
         """Note a wrong password."""
         log.warning(Event.AUTHENTICATION_FAILED, address=address)
         client = f"addr={address}" if session is None else self._describe(session)
-        self.log.note(AUTH, "toplevel", b"AUTH", name, client)
+        self.log.note(AUTH, "toplevel", command, name, client)
         host = address.rpartition(":")[0]
         count, last_s = self._failures.get(host, (0, 0.0))
         now_s = monotonic()

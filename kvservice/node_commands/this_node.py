@@ -64,6 +64,8 @@ class ThisNode:
         self.snapshots: SnapshotsPort = StartingSnapshots()
         self.sessions: dict[int, Session] = {}
         """Connected callers by id."""
+        self.held_calls: set[Session] = set()
+        """Calls of gRPC and HTTP that had to wait for something. They are not among ``sessions``."""
         users = machine.context.tables.of(UserTable)
         self.rights = Rights(config, table, users, self.sessions, lambda each: describe(each, monotonic(), table, []))
         """Who the callers are, and what they may do."""
@@ -111,12 +113,15 @@ class ThisNode:
     @property
     def blocked_clients(self) -> int:
         """Callers that wait for a reply of the server plane, or for the end of a pause."""
-        return self._count_held() + sum(session.awaited is not None for session in self.sessions.values())
+        return self._count_held() + len(self._awaited())
 
     @property
     def timed_clients(self) -> int:
         """Callers that wait with a limit to their wait."""
-        return sum(session.awaited is not None and session.awaited.is_timed for session in self.sessions.values())
+        return sum(awaited.is_timed for awaited in self._awaited())
+
+    def _awaited(self) -> list[Pending]:
+        return [each.awaited for each in {*self.sessions.values(), *self.held_calls} if each.awaited is not None]
 
     async def take_snapshot(self) -> None:
         """Write a snapshot and wait until it is on disk. Raises RedanError."""

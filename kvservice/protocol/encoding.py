@@ -111,6 +111,10 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
             _encode_into(reply, out, protocol, null)
         elif type(reply) is Encoded:
             append(reply)
+        elif type(reply) is MapReply and len(reply) == 2 and (texts := compiled and compiled.encoded([*reply], null)):
+            # XREAD and XREADGROUP of one stream.
+            append(b"%1\r\n" if protocol == 3 else b"*1\r\n*2\r\n")
+            append(texts)
         else:
             _encode_rare(reply, out, protocol, null)
 

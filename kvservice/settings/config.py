@@ -300,8 +300,8 @@ class Config(BaseModel):
         mutable=True, aliases=("client-query-buffer-limit",), ge=MB, le=16 * GB,
     )  # fmt: skip
     output_buffer_bytes_max: Size = _clients(
-        256 * MB, "Most bytes of replies not yet read, of one connection; beyond, it is closed.", unit="bytes",
-        mutable=True, ge=MB, le=16 * GB,
+        256 * MB, "Most bytes of replies not yet read, of one connection; beyond, it is closed. The compiled gRPC "
+        "server refuses its calls instead.", unit="bytes", mutable=True, ge=MB, le=16 * GB,
     )  # fmt: skip
     pubsub_buffer_bytes_max: Size = _clients(
         32 * MB, "Most bytes of messages not yet read, of one subscriber; beyond, it is closed. 0 = no limit.",

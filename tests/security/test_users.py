@@ -207,3 +207,8 @@ def test_a_user_and_a_dry_run_are_answered_in_the_bytes_of_redis_7_2(ours: Conne
     )
     assert user.startswith(b"*12\r\n$5\r\nflags\r\n*3\r\n$2\r\non\r\n$6\r\nnopass\r\n$16\r\nsanitize-payload\r\n")
     assert unknown == b"-ERR Command 'config' not found\r\n"
+
+
+def test_the_log_of_refusals_names_the_command_that_had_a_wrong_password(ours: Connection) -> None:
+    _, _, newest = ours.send([line.split() for line in (b"ACL LOG RESET", b"HELLO 2 AUTH nobody? x", b"ACL LOG 1")])
+    assert b"$6\r\nobject\r\n$5\r\nHELLO\r\n" in newest

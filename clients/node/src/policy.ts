@@ -9,8 +9,8 @@ import { NotAppliedError, OutcomeUnknownError, RedanError } from './errors.js';
 const LOST_CALL = new Set(['UNAVAILABLE', 'DEADLINE_EXCEEDED', 'CANCELLED', 'INTERNAL', 'UNKNOWN']);
 /** Reasons for which another node is asked next. */
 const NODE_AT_FAULT = new Set(['NO_LEADER', 'LOADING', 'SHUTTING_DOWN', 'SESSION_ENDED', 'NOT_LEADER']);
-/** What does not pass by itself; the second says that the write was done, and that its long reply is gone. */
-const LASTING = new Set(['OUT_OF_MEMORY', 'REPLY_NOT_KEPT']);
+/** What does not pass by itself. With the last two the write was done, and a repetition gets the same error. */
+const LASTING = new Set(['OUT_OF_MEMORY', 'REPLY_NOT_KEPT', 'SCRIPT_FAILED_AFTER_WRITES']);
 
 /** What only the command itself answers, when it runs. The cluster remembers it for the request id: so the first attempt
  * came to the same. Any other refusal may precede the look at the request id, and tells nothing of the first attempt. */

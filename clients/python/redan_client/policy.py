@@ -16,8 +16,8 @@ from typing import Final
 
 from redan_client.errors import NotAppliedError, OutcomeUnknownError, RedanError
 
-LASTING: Final = frozenset(("OUT_OF_MEMORY", "REPLY_NOT_KEPT"))
-"""What does not pass by itself; the second says that the write was done, and that its long reply is gone."""
+LASTING: Final = frozenset(("OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES"))
+"""What does not pass by itself. With the last two the write was done, and a repetition gets the same error."""
 LOST_CALL: Final = frozenset(("UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "INTERNAL", "UNKNOWN"))
 """How a call ends, without details, when the node or the way to it breaks."""
 NODE_AT_FAULT: Final = frozenset(("NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER"))

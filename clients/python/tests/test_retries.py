@@ -140,6 +140,11 @@ async def test_a_read_never_has_an_unknown_outcome(node: Node, failure: Refusal)
             OutcomeUnknownError,
             "REPLY_NOT_KEPT",
         ),
+        (
+            Refusal(grpc.StatusCode.INVALID_ARGUMENT, "SCRIPT_FAILED_AFTER_WRITES", outcome="unknown"),
+            OutcomeUnknownError,
+            "SCRIPT_FAILED_AFTER_WRITES",
+        ),
         (Refusal(grpc.StatusCode.UNIMPLEMENTED), RequestError, ""),
         (Refusal(grpc.StatusCode.RESOURCE_EXHAUSTED), OutcomeUnknownError, ""),
     ],

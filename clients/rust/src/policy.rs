@@ -19,8 +19,8 @@ use crate::{
 
 /// Another node is asked next for these reasons.
 const NODE_AT_FAULT: [&str; 5] = ["NO_LEADER", "LOADING", "SHUTTING_DOWN", "SESSION_ENDED", "NOT_LEADER"];
-/// These do not pass by themselves. The second says that the write was done, and that its long reply is gone.
-const LASTING: [&str; 2] = ["OUT_OF_MEMORY", "REPLY_NOT_KEPT"];
+/// These do not pass by themselves. With the last two the write was done, and a repetition gets the same error.
+const LASTING: [&str; 3] = ["OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES"];
 /// Only the command itself answers these, when it runs. The cluster remembers the answer for the request id: so the first
 /// attempt came to the same. Any other refusal may precede the look at the request id, and tells nothing of that attempt.
 const FIRST_ANSWER: [&str; 5] = ["WRONG_TYPE", "KEY_EXISTS", "LEASE_NOT_FOUND", "LEASE_FULL", "RANGE_TOO_LONG"];

@@ -123,6 +123,16 @@ async def test_a_pop_waits_for_a_value(node: LocalNode, client: Client) -> None:
     assert await content(client, b"b") == [b"2", b"3"]
 
 
+async def test_a_call_that_waits_is_a_blocked_client(node: LocalNode, client: Client) -> None:
+    waiting = asyncio.ensure_future(client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"l"], wait=LONG)))
+    await waits(node, 1)
+    assert b"blocked_clients:1\r" in (await client.execute(b"INFO", b"clients")).verbatim.text
+    await push(client, b"l", b"1")
+    await waiting
+    assert b"blocked_clients:0\r" in (await client.execute(b"INFO", b"clients")).verbatim.text
+    assert not node.service.this_node.held_calls
+
+
 async def test_a_wait_ends_without_a_value(client: Client) -> None:
     short = Duration(nanos=20_000_000)
     popped = await client.kv.ListPop(kv_pb2.ListPopRequest(keys=[b"none"], wait=short))

@@ -12,6 +12,7 @@ from kvservice.commands.functions import OPCODE_BEFORE_7, sources_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.libraries import Libraries
 from kvservice.keyspace.machine import Machine
+from kvservice.keyspace.state_tables import StateTables
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Verbatim
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.harness.resp2 import bulk_of
@@ -74,7 +75,10 @@ def test_every_node_and_every_snapshot_has_the_libraries(bench: Bench) -> None:
     ask(bench, "FUNCTION", "DELETE", "one")
     ask(bench, "FUNCTION", "LOAD", "REPLACE", TWO)
     twin, ours = replica_of(bench).tables, bench.machine.tables
-    copied = ours.copied()
+    copied = StateTables()
+    for code, records in ours.records():
+        for record in records:
+            copied.load(code, record)
     assert twin.digest == ours.digest == copied.digest != 0
     assert twin.of(Libraries).all() == ours.of(Libraries).all() == copied.of(Libraries).all()
     ask(bench, "FUNCTION", "FLUSH")

@@ -18,10 +18,11 @@ import java.util.function.DoubleSupplier;
  */
 final class Attempts {
   /**
-   * What does not pass by itself; the second says that the write was done, and that its long reply
-   * is gone.
+   * What does not pass by itself. With the last two the write was done, and a repetition gets the
+   * same error.
    */
-  private static final Set<String> LASTING = Set.of("OUT_OF_MEMORY", "REPLY_NOT_KEPT");
+  private static final Set<String> LASTING =
+      Set.of("OUT_OF_MEMORY", "REPLY_NOT_KEPT", "SCRIPT_FAILED_AFTER_WRITES");
 
   /** How a call ends, without details, when the node or the way to it breaks. */
   private static final Set<Status.Code> LOST_CALL =

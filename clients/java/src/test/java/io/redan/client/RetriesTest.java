@@ -94,6 +94,7 @@ class RetriesTest {
     "UNAUTHENTICATED, WRONG_PASSWORD, rejected, AuthenticationException",
     "RESOURCE_EXHAUSTED, OUT_OF_MEMORY, not_applied, NotAppliedException",
     "RESOURCE_EXHAUSTED, REPLY_NOT_KEPT, unknown, OutcomeUnknownException",
+    "INVALID_ARGUMENT, SCRIPT_FAILED_AFTER_WRITES, unknown, OutcomeUnknownException",
     "OUT_OF_RANGE, COMPACTED, rejected, CompactedException",
   })
   void whatWillNotPassIsNotRepeated(Status.Code code, String reason, String outcome, String kind) {

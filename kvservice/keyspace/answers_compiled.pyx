@@ -1,0 +1,29 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
+"""The number that says what a write answered, for replies of many texts such as those of XREADGROUP.
+
+The twin is ``_sum_of`` in digest.py.
+
+Guarantees: the same lowest 64 bits as the twin, which are all that the digest takes.
+"""
+
+from binascii import crc32
+
+from cpython.bytes cimport PyBytes_CheckExact
+from cpython.list cimport PyList_CheckExact
+from cpython.long cimport PyLong_AsUnsignedLongLongMask
+from libc.stdint cimport uint64_t
+
+from kvservice.protocol.reply import MapReply
+
+
+cpdef uint64_t sum_of(object reply, object twin) except? 0:
+    """Return the number of a reply; ``twin`` is asked about all but texts, plain lists and maps."""
+    cdef uint64_t total = 0, place = 0
+    if PyBytes_CheckExact(reply):
+        return crc32(reply)
+    if not PyList_CheckExact(reply) and type(reply) is not MapReply:
+        return PyLong_AsUnsignedLongLongMask(twin(reply))
+    for one in <list>reply:
+        place += 1
+        total += place * sum_of(one, twin)
+    return total
