@@ -11,6 +11,11 @@ from kvservice.keyspace.database_compiled cimport Found, find, is_unheard
 
 from kvservice.errors import WrongType
 
+cdef enum State:
+    MISSING
+    FOUND
+    UNUSUAL
+
 cdef object _read, _found, _opened, _closed
 
 
@@ -37,10 +42,10 @@ cdef object changeable(object db, bytes key, object wanted):
     return None
 
 
-cdef int account(object db, bytes key, object value, object cost_before, Py_ssize_t changes) except -1:
+cdef int account(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1:
     """Account for a collection of ``changeable`` that has changed and is not empty."""
     db.changes += changes
-    db.bytes_used += value.cost - cost_before
+    db.bytes_used += growth_bytes
     if db.waits is not None:
         db.waits.filled(db.index, key)
     return 0
@@ -92,6 +97,6 @@ def closed(ctx, bytes key, value, cost_before, changes=1):
     """Account for a collection of ``opened`` that has changed."""
     cdef object db = ctx.db
     if len(value) and changeable(db, key, type(value)) is value:
-        account(db, key, value, cost_before, changes)
+        account(db, key, value.cost - cost_before, changes)
     else:
         _closed(ctx, key, value, cost_before, changes)

@@ -164,7 +164,7 @@ def _hset(twin):
             return twin(ctx, args)
         cost = fields.cost
         added = fields.put_all(args, 2)
-        account(db, args[1], fields, cost, len(args) // 2 - 1)
+        account(db, args[1], fields.cost - cost, len(args) // 2 - 1)
         return added
 
     return run
@@ -180,7 +180,7 @@ def _push(bint left, twin):
         if <int>items.form == SMALL_LIST:
             before_growth(ctx, items, args[2:])
         items.push(args, 2, left)
-        account(db, args[1], items, cost, len(args) - 2)
+        account(db, args[1], items.cost - cost, len(args) - 2)
         return len(items)
 
     return run
@@ -197,7 +197,7 @@ def _pop(bint left, twin):
         text = items.remove(0 if left else length - 1)
         if length <= SMALL_LIST_MAX and <int>items.form == LARGE_LIST:
             after_shrinking(ctx, items)
-        account(db, args[1], items, cost, 1)
+        account(db, args[1], items.cost - cost, 1)
         return text
 
     return run
@@ -212,7 +212,7 @@ def _sadd(twin):
         cost = members.cost
         added = members.put_all(args, 2)
         if added:
-            account(db, args[1], members, cost, added)
+            account(db, args[1], members.cost - cost, added)
         return added
 
     return run
@@ -227,7 +227,7 @@ def _spop(twin):
         cost = members.cost
         name = members.at(ctx.chance.randrange(0, len(members)))
         members.remove(name)
-        account(db, args[1], members, cost, 1)
+        account(db, args[1], members.cost - cost, 1)
         ctx.effect = (POPPED, args[1], name)
         return name
 
@@ -254,7 +254,7 @@ def _zadd(twin):
             return 0
         cost = members.cost
         members.put(args[3], score)
-        account(db, args[1], members, cost, 1)
+        account(db, args[1], members.cost - cost, 1)
         return 1 if current is None else 0
 
     return run
@@ -273,7 +273,7 @@ def _zpop(bint highest, twin):
             return twin(ctx, args)
         cost = members.cost
         (taken,) = members.take(len(members) - 1 if highest else 0, 1)
-        account(db, args[1], members, cost, 1)
+        account(db, args[1], members.cost - cost, 1)
         return list(taken)
 
     return run

@@ -7,8 +7,7 @@ Guarantees: the same replies, streams and accounts as the twin.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from cpython.object cimport PyObject
-from kvservice.commands.collections_compiled cimport FOUND, look
+from kvservice.commands.collections_compiled cimport account, changeable
 from kvservice.structures.entries_compiled cimport Id, id_of, measured, number_of, packed, shown
 from libc.stdint cimport uint64_t
 
@@ -32,19 +31,16 @@ def take_twin(xadd):
 def xadd(ctx, args):
     """Add an entry to a stream, and trim it if that is asked for; answer the entry's id."""
     global _tables, _settings
-    cdef PyObject *value = NULL
     cdef object db = ctx.db, stream, entries, node, entry_id
     cdef bytes mark = args[2]
     cdef list texts, blocks
-    cdef Py_ssize_t count = len(args), size = 0, cost, had, node_bytes, entries_max, bytes_max
+    cdef Py_ssize_t count = len(args), size = 0, growth, had, node_bytes, entries_max, bytes_max
     cdef Id last, entry
-    if (
-        count < 5 or not count % 2 or PyBytes_GET_SIZE(mark) != 1 or PyBytes_AS_STRING(mark)[0] != c"*"
-        or look(db, args[1], &value) != FOUND or type(<object>value) is not Stream
-        or db.saver is not None or db.waits is not None or ctx.on_event is not None
-    ):
+    if count < 5 or not count % 2 or PyBytes_GET_SIZE(mark) != 1 or PyBytes_AS_STRING(mark)[0] != c"*":
         return _xadd(ctx, args)
-    stream = <object>value
+    stream = changeable(db, args[1], Stream)
+    if stream is None or ctx.on_event is not None:
+        return _xadd(ctx, args)
     entries = stream.entries
     blocks = entries._blocks
     texts = list(args[3:])
@@ -76,8 +72,7 @@ def xadd(ctx, args):
     node.last_id = stream.last_id = entry_id
     entries.n += 1
     stream.added += 1
-    cost = _entry_bytes + PyBytes_GET_SIZE(body)
-    stream.heap += cost
-    db.changes += 1
-    db.bytes_used += cost
+    growth = _entry_bytes + PyBytes_GET_SIZE(body)
+    stream.heap += growth
+    account(db, args[1], growth, 1)
     return shown(entry)
