@@ -92,6 +92,11 @@ def measure(value_class: type[Collection], count: int) -> Holds:
     db.set(b"key", filled(value_class, count))
     with holds.step("digest"):
         content_of(db.get(b"key"))  # type: ignore[arg-type]
+    if value_class is List:
+        # Only a change at an end keeps the digest of a list up to date.
+        send(machine, f"LSET key {count // 2} other")
+        with holds.step("digest"):
+            content_of(db.get(b"key"))  # type: ignore[arg-type]
     _snapshot(machine, holds)
     # Each of these drops a collection that has a million elements, the last one its only copy.
     command("COPY key copy")

@@ -138,29 +138,30 @@ cdef class List(Packed):
 
     def digest(self):
         """Return a number over texts and positions. Blocks remember theirs until they change."""
-        cdef uint32_t total = 0, x = 1, h, power, i
-        cdef uint8_t *p
-        cdef const char *s
-        cdef size_t n
+        cdef uint32_t total = 0, x = 1, i
         cdef Block *b
         if self.is_summed:
             return self.total
         for i in range(self.count):
             b = cell(self, i)[0]
-            p = <uint8_t *>(b + 1)
-            power, h = 1, 0
-            for _ in range(b.count):
-                if b.digest == 0:
-                    s = start(p, &n)
-                    h += crc_of(s, n) * power
-                    p += width(p)
-                power *= BASE
-            b.digest = b.digest if b.digest else h
-            total += b.digest * x
-            x *= power
+            total += block_digest(b) * x
+            x *= base_to(b.count)
         self.total, self.is_summed = total, True
         return total
 
+
+cdef uint32_t block_digest(Block *b) noexcept:
+    cdef uint8_t *p = <uint8_t *>(b + 1)
+    cdef uint32_t power = 1
+    cdef const char *s
+    cdef size_t n
+    if b.digest == 0:
+        for _ in range(b.count):
+            s = start(p, &n)
+            b.digest += crc_of(s, n) * power
+            p += width(p)
+            power *= BASE
+    return b.digest
 
 cdef uint32_t base_to(uint32_t exponent) noexcept:
     cdef uint32_t x = BASE, power = 1
@@ -171,6 +172,13 @@ cdef uint32_t base_to(uint32_t exponent) noexcept:
         exponent >>= 1
     return power
 
+cdef inline bint is_full(Block *b, uint32_t size) noexcept:
+    """Tell whether a block has no room for a text of so many bytes."""
+    if b.count == RUN_TEXTS or b.used + size > RUN_BYTES:
+        return True
+    # Blocks of Python's allocator lie side by side. Those of the C library have a head each, and gaps between them.
+    return b.count >= RUN_TEXTS // 2 and size_for(b.used + size) > max(size_for(b.used), <uint32_t>POOLED_BYTES)
+
 cdef void insert_text(List t, uint32_t position, bytes text) noexcept:
     cdef uint8_t new[ROW]
     cdef uint8_t none[ROW]
@@ -179,7 +187,9 @@ cdef void insert_text(List t, uint32_t position, bytes text) noexcept:
     if t.count:
         i = locate(t, position, &p)
         b = cell(t, i)[0]
-        if b.count == RUN_TEXTS or b.used + size > RUN_BYTES:
+        if is_full(b, size):
+            # A full block is summed now. Otherwise the first digest behind a change in the middle would read all texts.
+            block_digest(b)
             if p:
                 i += 1
             add_block(t, i)
