@@ -28,10 +28,15 @@ _INFINITY: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 
 def weights_of(texts: list[bytes]) -> list[float]:
     """Return the numbers that texts spell. Raise RequestError. C speed where all are written in the usual way."""
-    if texts and max(map(len, texts)) <= PLAIN_BYTES_MAX and not _STRANGE.search(b",".join(texts)):
+    if texts and max(map(len, texts)) <= PLAIN_BYTES_MAX and _is_usual(b",".join(texts)):
         with suppress(ValueError):
             return list(map(float, texts))
     return [weight_of(text) for text in texts]
+
+
+def _is_usual(joined: bytes) -> bool:
+    # The first look is ten times as fast as the second, and most numbers need no other.
+    return not joined.translate(None, b"0123456789.,-") or not _STRANGE.search(joined)
 
 
 def weight_of(text: bytes) -> float:

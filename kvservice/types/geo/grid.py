@@ -43,7 +43,10 @@ _NEIGHBOURS: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1)
 
 def score_of(longitude: float, latitude: float) -> int:
     """Return the score of a place."""
-    return _Cell.of(longitude, latitude, FINEST).number
+    # The number of its finest ``_Cell``, spelled out: a GEOADD may have very many places.
+    column = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * (1 << FINEST))
+    row = int((latitude + LATITUDE_MAX) / (2 * LATITUDE_MAX) * (1 << FINEST))
+    return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)
 
 
 def place_of(score: float) -> tuple[float, float]:

@@ -19,7 +19,7 @@ from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.structures import SortedSet
-from kvservice.types.sorted_sets.forms import as_stored, may_grow_large, put
+from kvservice.types.sorted_sets.forms import LISTPACK, as_stored, may_grow_large, put
 from kvservice.types.sorted_sets.scores import NOT_A_NUMBER, score_of
 
 WORDS: Final = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
@@ -46,8 +46,10 @@ def zadd(ctx: Context, args: Args) -> Reply:
         return 0
     members = opened(ctx, key, SortedSet)
     cost = members.cost
-    if words or may_grow_large(ctx, members, args[first + 1 :: 2]):
+    if words:
         added, changed = _put_each(ctx, members, zip(args[first + 1 :: 2], scores, strict=True), words)
+    elif may_grow_large(ctx, members, args[first + 1 :: 2]):
+        added, changed = _put_growing(ctx, members, args, first + 1, scores)
     else:
         added, changed = members.put_all(args, first + 1, as_stored(members, scores))
     if changed:
@@ -96,6 +98,18 @@ def _put_each(
             put(ctx, members, member, score, is_new=False)
             changed += 1
     return added, changed
+
+
+def _put_growing(ctx: Context, members: SortedSet, args: Args, first: int, scores: list[float]) -> tuple[int, int]:
+    """Do what ``put_all`` does, but one by one for as long as the sorted set is small."""
+    pairs = zip(args[first::2], scores, strict=True)
+    one_by_one = changed = 0
+    size = len(members)
+    while one_by_one < len(scores) and members.form == LISTPACK:
+        changed += _put_each(ctx, members, [next(pairs)], NO_WORDS)[1]
+        one_by_one += 1
+    changed += members.put_all(args, first + 2 * one_by_one, scores[one_by_one:])[1]
+    return len(members) - size, changed
 
 
 def _may_become(current: float, score: float, words: frozenset[bytes]) -> bool:
