@@ -1,6 +1,8 @@
-"""Reads of large collections, some elements at a time: DUMP, and the digests of DEBUG.
+"""Reads of large collections, some elements at a time.
 
-Such a read is a generator that yields after each piece of work, of half a millisecond at most, and returns the reply.
+A read that answers many elements returns a ``LongReply`` (``later``), and its row is made by ``sliced``. DUMP and the
+digests of DEBUG answer one text. Each of those is a generator that yields after each piece of work, of half a
+millisecond at most, and returns the reply (``LongRead``).
 
 Guarantees: the reply is that of the moment at which the read began: it is made of a copy, which shares its memory with
 the collection (kvservice/structures).
@@ -8,25 +10,99 @@ the collection (kvservice/structures).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Sequence
-from typing import Final, TypeVar, cast
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Final, TypeVar, cast
 
+from kvservice.keyspace.context import Context
 from kvservice.keyspace.values import STRING_TYPES, Value
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply
-from kvservice.structures import Collection
+from kvservice.protocol.table import Args, Command
+from kvservice.structures import Collection, List, Members
 
 LONG_FROM: Final = 2000
 """From so many elements on a collection is read some at a time: one to five milliseconds."""
 FREED_BLOCKS: Final = 1000
 """Of a copy, at a time: 0.2 ms."""
+PIECE: Final = 250
+"""Elements of a long reply that are made and encoded at a time: 0.05 to 1 ms."""
+COPY_SHARE: Final = 200
+"""To read an element takes at least as long as to copy so many."""
+HEAVY_BYTES: Final = 1024
+"""Elements that cost more on average are long texts."""
 
 Result = TypeVar("Result")
+Copied = TypeVar("Copied", bound=Collection)
 Steps = Generator[None, None, Result]
 
 
 def is_long(value: Value | None) -> bool:
     """Tell whether a value takes long to read."""
     return value is not None and type(value) not in STRING_TYPES and len(cast("Collection", value)) >= LONG_FROM
+
+
+def is_long_part(count: int, size: int) -> bool:
+    """Tell whether reading some elements takes long, and longer than a copy of all ``size`` does."""
+    return count >= LONG_FROM and count * COPY_SHARE >= size
+
+
+def sliced(row: Command) -> Command:
+    """Return the row of a read whose function may return a ``LongReply``. Its ``run`` makes all of that at once."""
+    start = row.run
+
+    def run(ctx: Context, args: Args) -> Reply:
+        reply = start(ctx, args)
+        return reply.whole() if type(reply) is LongReply else reply
+
+    return replace(row, run=run, start=start)
+
+
+def later(kind: type, value: Copied, pieces_of: Callable[[Copied], Iterator[list[Any]]]) -> LongReply:
+    """Return the reply whose elements come from a copy of a collection, which is made now."""
+    return later_of_all(kind, [value], lambda copies: pieces_of(copies[0]))
+
+
+def later_of_all(
+    kind: type, values: Sequence[Copied], pieces_of: Callable[[list[Copied]], Iterator[list[Any]]]
+) -> LongReply:
+    """Do what ``later`` does with several collections. One that is named twice is copied once."""
+    distinct = {id(value): value for value in values}
+    copies = {place: cast("Copied", value.copy()) for place, value in distinct.items()}
+    reply = LongReply(kind, pieces_of([copies[id(value)] for value in values]))
+    reply.copies += copies.values()
+    reply.is_heavy = any(value.cost > HEAVY_BYTES * (len(value) + 1) for value in distinct.values())
+    return reply
+
+
+def spans(first: int, count: int, backwards: bool = False) -> Iterator[tuple[int, int]]:
+    """Yield the first position and the length of each piece of a range; ``backwards`` begins with the last piece."""
+    for done in range(0, count, PIECE):
+        length = min(PIECE, count - done)
+        yield first + count - done - length if backwards else first + done, length
+
+
+def items_of(members: Members) -> Iterator[list[Any]]:
+    """Yield all items by position, some at a time."""
+    return (members.items(*span) for span in spans(0, len(members)))
+
+
+def texts_of(copy: List, first: int, count: int, backwards: bool = False) -> Iterator[list[bytes]]:
+    """Yield a range of a list, some texts at a time, and use the list up: its ends are found faster than its middle."""
+    copy.drop(len(copy) - first - count if backwards else first, left=not backwards)
+    for _first, length in spans(0, count):
+        yield copy.items(len(copy) - length, length)[::-1] if backwards else copy.items(0, length)
+        copy.drop(length, left=not backwards)
+
+
+def part_of(pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[list[Result]]:
+    """Yield up to ``count`` elements of some pieces, from a position on."""
+    end = first + count
+    for piece in pieces:
+        yield piece[max(first, 0) : end]
+        first, end = first - len(piece), end - len(piece)
+        if end <= 0:
+            return
 
 
 def at_once(steps: Steps[Result]) -> Result:

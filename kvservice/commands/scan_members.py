@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 
 from kvservice.commands.collections import read
 from kvservice.commands.glob import matcher
+from kvservice.commands.long_values import is_long_part, later, spans
 from kvservice.commands.scan import options_of, parse_cursor
 from kvservice.keyspace.context import Context
 from kvservice.protocol.reply import Reply
@@ -46,21 +47,32 @@ def scan_members(
         return [b"0", []]
     count, pattern, _type_name = options_of(args, 3, has_type=False)
     items = whole(members)
-    if items is None:
-        cursor, items = page(members, cursor, count)
-    else:
-        cursor = 0
-    if pattern is not None:
-        matches = matcher(pattern)
-        items = list(filter(matches, items)) if wanted is Set else [item for item in items if matches(item[0])]
-    return [b"%d" % cursor, texts(items)]
+    if items is not None:
+        return [b"0", texts(_matching(items, pattern, wanted))]
+    first, count = page(len(members), cursor, count)
+    if not is_long_part(count, len(members)):
+        return [b"%d" % first, texts(_matching(members.items(first, count), pattern, wanted))]
+    reply = later(
+        list,
+        members,
+        lambda copy: (texts(_matching(copy.items(*span), pattern, wanted)) for span in spans(first, count)),
+    )
+    reply.cursor = b"%d" % first
+    return reply
 
 
-def page(members: Collection, cursor: int, count: int) -> tuple[int, Sequence[Any]]:
-    """Return the cursor behind the next ``count`` items, 0 at the end, and these items."""
-    end = min(cursor or len(members), len(members))
+def _matching(items: Sequence[Any], pattern: bytes | None, wanted: type) -> Sequence[Any]:
+    if pattern is None:
+        return items
+    matches = matcher(pattern)
+    return list(filter(matches, items)) if wanted is Set else [item for item in items if matches(item[0])]
+
+
+def page(size: int, cursor: int, count: int) -> tuple[int, int]:
+    """Return the first position of the next ``count`` items, which is also the next cursor, and how many they are."""
+    end = min(cursor or size, size)
     first = max(0, end - count)
-    return first, members.items(first, end - first)
+    return first, end - first
 
 
 def in_their_places(before: Iterable[bytes], after: dict[bytes, Kept]) -> dict[bytes, Kept]:

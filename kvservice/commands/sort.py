@@ -5,18 +5,20 @@ what is there, ``GET`` answers it.
 
 Guarantees: the order is the same on every node, also of elements that weigh the same.
 Departs from Redis: members of a set BY a pattern without a star come in the order in which they were added, also in
-scripts; ALPHA compares all bytes, also behind a zero byte.
+scripts. ALPHA goes by bytes, as Redis does in the locale C.
 Reference: the Redis command pages of SORT and SORT_RO; redis/src/sort.c.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, cast
 
 from kvservice.commands.collections import dropped
 from kvservice.commands.list_forms import settle
+from kvservice.commands.long_values import LONG_FROM, is_long_part, later, part_of, sliced, spans, texts_of
+from kvservice.commands.merging import Merger
 from kvservice.commands.options import SYNTAX_ERROR, integer
 from kvservice.commands.rows import Family
 from kvservice.commands.weights import weights_of
@@ -123,20 +125,70 @@ def sorted_texts(ctx: Context, value: Sortable, wish: Wish) -> list[bytes]:
     texts = _texts_of(value)
     if wish.by is not None and wish.is_alpha:
         # An element that finds nothing comes first.
-        keys = [(text is not None, text or b"") for text in wish.by.found(ctx, texts)]
+        compared = _up_to_zero if wish.target is None else bytes
+        keys = [(text is not None, compared(text or b"")) for text in wish.by.found(ctx, texts)]
         places = sorted(range(len(texts)), key=keys.__getitem__, reverse=wish.descending)
         return [texts[at] for at in places[first : first + count]]
     if wish.is_alpha:
-        texts.sort(reverse=wish.descending)
+        is_cut = wish.target is None and any(b"\0" in text for text in texts)
+        texts.sort(key=_up_to_zero if is_cut else None, reverse=wish.descending)
         return texts[first : first + count]
     weights = weights_of(texts if wish.by is None else [text or b"0" for text in wish.by.found(ctx, texts)])
-    pairs = sorted(zip(weights, texts, strict=True), reverse=wish.descending)
-    return [text for _, text in pairs[first : first + count]]
+    # Numbers alone are compared several times as fast as pairs. Texts decide only among equal weights.
+    places = list(range(len(texts)))
+    if len(set(weights)) < len(weights):
+        places.sort(key=texts.__getitem__, reverse=wish.descending)
+    places.sort(key=weights.__getitem__, reverse=wish.descending)
+    return [texts[at] for at in places[first : first + count]]
+
+
+def _up_to_zero(text: bytes) -> bytes:
+    """Return what ALPHA compares of a text. Redis looks behind a zero byte only if it stores the result."""
+    return text.partition(b"\0")[0]
+
+
+def _is_long(value: Sortable, wish: Wish) -> bool:
+    """Tell whether a read is to be answered in slices. One that looks at other keys has no copy of those."""
+    if wish.gets or (wish.is_sorted and wish.by is not None) or (type(value) is Set and value.form == INTSET):
+        return False
+    return len(value) >= LONG_FROM if wish.is_sorted else is_long_part(wish.part_of(len(value))[1], len(value))
+
+
+def _sorted_later(value: Sortable, wish: Wish) -> Reply:
+    """Return what ``sorted_texts`` does as a long reply."""
+    first, count = wish.part_of(len(value))
+    if not wish.is_sorted:
+        return later(list, value, lambda copy: _in_pieces(copy, first, count, wish.descending))
+    merger = Merger()
+
+    def pieces_of(copy: Sortable) -> Iterator[list[bytes]]:
+        pieces = _in_pieces(copy, 0, len(copy), descending=False)
+        if wish.is_alpha:
+            return merger.in_order(pieces, _up_to_zero, wish.descending)
+        weighed = (list(zip(weights_of(texts), texts, strict=True)) for texts in pieces)
+        return ([text for _, text in pairs] for pairs in merger.in_order(weighed, None, wish.descending))
+
+    reply = later(list, value, pieces_of)
+    # With a count of 0 an element that is no number is still an error, so one element is asked for.
+    reply.pieces = part_of(reply.pieces, first, count) if count else ([] for _ in part_of(reply.pieces, 0, 1))
+    reply.copies.append(merger)
+    return reply
+
+
+def _in_pieces(copy: Sortable, first: int, count: int, descending: bool) -> Iterator[list[bytes]]:
+    """Yield a range of elements as they stand, some at a time. A set has no direction."""
+    if isinstance(copy, Set):
+        return (copy.items(*span) for span in spans(first, count))
+    if descending:
+        first = len(copy) - first - count
+    if isinstance(copy, List):
+        return texts_of(copy, first, count, descending)
+    return (copy.names(*span)[:: -1 if descending else 1] for span in spans(first, count, descending))
 
 
 def _texts_of(value: Sortable) -> list[bytes]:
     if type(value) is SortedSet:
-        return [member for member, _ in value.range(0, len(value))]
+        return value.names(0, len(value))
     return cast("list[bytes]", value.items())
 
 
@@ -166,6 +218,8 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
         value = List()
     if type(value) not in (List, Set, SortedSet):
         raise WrongType
+    if not may_store and _is_long(cast("Sortable", value), wish):
+        return _sorted_later(cast("Sortable", value), wish)
     texts = sorted_texts(ctx, cast("Sortable", value), wish)
     if wish.gets:
         columns = [Pattern(pattern).found(ctx, texts) for pattern in wish.gets]
@@ -174,7 +228,7 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
         answers = cast("list[bytes | None]", texts)
     if wish.target is None:
         return cast("Reply", answers)
-    return stored(ctx, wish.target, [text or b"" for text in answers])
+    return stored(ctx, wish.target, [text or b"" for text in answers] if wish.gets else texts)
 
 
 def stored(ctx: Context, key: bytes, texts: list[bytes]) -> int:
@@ -232,9 +286,9 @@ ROWS: Final = [
         )
     ),
     _for_all(
-        _row(
+        sliced(_row(
             "sort_ro", sort_ro, -2, "readonly", ONE_KEY, "7.0.0", "Sorts a list, set or sorted set.",
             _OF_SORTED, find_keys=lambda args: args[1:2],
-        )
+        ))
     ),
 ]  # fmt: skip

@@ -17,6 +17,7 @@ from typing import Final, cast
 
 import hiredis
 
+from kvservice.protocol.long_reply import EncodedPart, LongReply, Unrolled
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import (
     OK,
@@ -52,6 +53,9 @@ _NEXT_MULTIBULK_HEADS: Final = tuple(b"\r\n*%d" % length for length in range(_TA
 _LINE_ENDS: Final = bytes.maketrans(b"\r\n", b"  ")
 _INTEGRAL_DOUBLE_MAX: Final = float(1 << 62)
 """Up to half of what 64 bits hold Redis prints a whole number as an integer."""
+_PLAIN_DOUBLE_MIN: Final = 1e-3
+_PLAIN_DOUBLE_MAX: Final = 1e4
+"""Between these two, Redis and Python print a fraction alike. Above, they do if it has six decimals at most."""
 _END_MARK: Final = 1
 _MARKS: Final = {SetReply: b"~", PushReply: b">", MapReply: b"%"}
 """How lists begin in RESP3 that are no arrays."""
@@ -109,7 +113,10 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
         elif type(reply) is list:
             append(b"*%d\r\n" % len(reply))
             _encode_into(reply, out, protocol, null)
-        elif type(reply) is Encoded:
+        elif type(reply) is float:
+            text = format_double(reply)
+            append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
+        elif type(reply) is Encoded or type(reply) is EncodedPart:
             append(reply)
         else:
             _encode_rare(reply, out, protocol, null)
@@ -118,8 +125,10 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
 def _encode_rare(reply: Reply | ArrayHead, out: list[bytes], protocol: int, null: bytes) -> None:
     """Append the encoding of a reply that is none of the hot kinds; raises TypeError for what is no reply."""
     match reply:
-        case Several():
+        case Several() | Unrolled():
             _encode_into(reply, out, protocol, null)
+        case LongReply():
+            _encode_into([reply.whole()], out, protocol, null)
         case ErrorReply():
             out.append(b"-%b\r\n" % reply.text.translate(_LINE_ENDS))
         case Status():
@@ -128,8 +137,8 @@ def _encode_rare(reply: Reply | ArrayHead, out: list[bytes], protocol: int, null
             out.append(b"*%d\r\n" % reply.count)
         case bool():
             out.append((b"#t\r\n" if reply else b"#f\r\n") if protocol == 3 else b":%d\r\n" % reply)
-        case float():
-            text = format_double(reply)
+        case Coordinate():
+            text = reply.text
             out.append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
         case dict():
             out.append(b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply)))
@@ -159,14 +168,19 @@ def format_double(value: float) -> bytes:
     """
     if type(value) is Coordinate:
         return value.text
+    if value.is_integer():
+        if value and abs(value) <= _INTEGRAL_DOUBLE_MAX:
+            return b"%d" % value
+    elif _PLAIN_DOUBLE_MIN <= abs(value) < math.inf:
+        shortest = b"%r" % value
+        if abs(value) < _PLAIN_DOUBLE_MAX or b"." in shortest[-7:]:
+            return shortest
     if math.isnan(value):
         return b"nan"
     if math.isinf(value):
         return b"inf" if value > 0 else b"-inf"
     if value == 0:
         return b"-0" if math.copysign(1.0, value) < 0 else b"0"
-    if value.is_integer() and abs(value) <= _INTEGRAL_DOUBLE_MAX:
-        return b"%d" % int(value)
     sign = "-" if value < 0 else ""
     mantissa, _, power_text = repr(abs(value)).partition("e")
     whole, _, fraction = mantissa.partition(".")

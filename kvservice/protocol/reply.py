@@ -1,7 +1,8 @@
 """The values that commands answer with; the edges encode them as RESP2, RESP3 or protobuf.
 
 A reply is one of ``bytes`` (bulk string), ``int``, ``float`` (RESP3 double), ``bool`` (RESP3 boolean), ``None`` (null),
-``list`` (array), ``dict`` (RESP3 map, flat array in RESP2), or one of the classes below.
+``list`` (array), ``dict`` (RESP3 map, flat array in RESP2), or one of the classes below. Only a row's ``start``
+and another node answer with a ``LongReply`` (protocol/long_reply).
 
 Guarantees: a reply never aliases a mutable value of the keyspace, so that it may be encoded after later commands ran.
 Leaves to the caller: encoding (protocol/encoding, api/convert).
@@ -11,9 +12,12 @@ Reference: RESP3 specification.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeAlias, Union
+from typing import TYPE_CHECKING, Final, TypeAlias, Union
 
 from kvservice.errors import RedanError
+
+if TYPE_CHECKING:
+    from kvservice.protocol.long_reply import LongReply
 
 
 class Status:
@@ -164,9 +168,10 @@ class Pending:
             self._on_resolved(reply)
 
 
-Reply: TypeAlias = Union[  # noqa: UP007 - the alias names itself, and X | "Reply" is no type at run time
-    bytes, int, float, bool, Status, ErrorReply, Verbatim, NullArray, list["Reply"], dict["Reply", "Reply"], None
-]
+Reply: TypeAlias = Union[
+    bytes, int, float, bool, Status, ErrorReply, Verbatim, NullArray, list["Reply"], dict["Reply", "Reply"],
+    "LongReply", None,
+]  # fmt: skip
 
 OK: Final = Status(b"OK")
 PONG: Final = Status(b"PONG")

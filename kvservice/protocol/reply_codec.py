@@ -3,12 +3,14 @@
 Layout: a MessagePack array, one element a reply: nil, boolean, integer, float, bin = bulk string, str = status, array =
 array; extension 1 = status that is no UTF-8, 2 = error, 3 = verbatim string, 4 = set, 5 = push, 6 = integer beyond 64
 bits in decimal, 7 = map as an array of keys and values in turn, 8 = null that stands for an array, 9 = pairs as a flat
-array, 10 = the same of a map in which keys may come twice, 11 = coordinate in hexadecimal digits. An error is an array
-of bin: name of its class, name of the nearest class in the error tree, RESP prefix, gRPC status, reason, text: so that
-an error of a class that the reader does not know is answered as the writer meant it.
+array, 10 = the same of a map in which keys may come twice, 11 = coordinate in hexadecimal digits, 12 = long reply as
+an array of its kind, its cursor and its encoded pieces. An error is an array of bin: name of its class, name of the
+nearest class in the error tree, RESP prefix, gRPC status, reason, text: so that an error of a class that the reader
+does not know is answered as the writer meant it.
 
 Guarantees: ``decode_replies(encode_replies(replies))`` are equal replies of equal classes, for every reply value; any
-other bytes decode to replies or raise ``RepliesDamaged``.
+other bytes decode to replies or raise ``RepliesDamaged``. ``PackedPieces`` come back as a ``LongReply``, whose pieces
+are decoded when they are asked for.
 Leaves to the caller: bounding sizes (an encoding is at most 4 GiB).
 Reference: the MessagePack specification.
 """
@@ -24,6 +26,7 @@ import msgspec
 
 from kvservice import errors
 from kvservice.errors import RedanError
+from kvservice.protocol.long_reply import KINDS, LongReply, PackedPieces
 from kvservice.protocol.reply import (
     NULL_ARRAY,
     OK,
@@ -46,7 +49,7 @@ _INTEGER: Final = 6
 _MAP: Final = 7
 _NULL_ARRAY: Final = 8
 _COORDINATE: Final = 11
-_LISTS: Final = {SetReply: 4, PushReply: 5, PairsReply: 9, MapReply: 10}
+_LISTS: Final = {SetReply: 4, PushReply: 5, PairsReply: 9, MapReply: 10, PackedPieces: 12}
 
 _TREE: Final = {
     name: kind for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, RedanError)
@@ -99,11 +102,10 @@ def _pack(reply: Reply) -> Packed:
     if kind in _PLAIN:
         return cast("Packed", reply)
     match reply:
+        case LongReply():
+            return _pack(reply.whole())
         case Status():
-            try:
-                return reply.text.decode("utf-8")
-            except UnicodeDecodeError:
-                return msgspec.msgpack.Ext(_STATUS, reply.text)
+            return _pack_status(reply.text)
         case ErrorReply():
             return msgspec.msgpack.Ext(_ERROR, _encode(_pack_error(reply.cause)))
         case NullArray():
@@ -112,7 +114,7 @@ def _pack(reply: Reply) -> Packed:
             return msgspec.msgpack.Ext(_VERBATIM, reply.text)
         case Coordinate():
             return msgspec.msgpack.Ext(_COORDINATE, reply.hex().encode())
-        case SetReply() | PushReply() | PairsReply() | MapReply():
+        case SetReply() | PushReply() | PairsReply() | MapReply() | PackedPieces():
             return msgspec.msgpack.Ext(_LISTS[type(reply)], encode_replies(reply))
         case list():
             if set(map(type, reply)) <= _TEXTS:
@@ -122,6 +124,13 @@ def _pack(reply: Reply) -> Packed:
             return msgspec.msgpack.Ext(_MAP, encode_replies(list(chain.from_iterable(reply.items()))))
         case _:
             raise TypeError(f"{kind.__name__} is no reply")
+
+
+def _pack_status(text: bytes) -> Packed:
+    try:
+        return text.decode("utf-8")
+    except UnicodeDecodeError:
+        return msgspec.msgpack.Ext(_STATUS, text)
 
 
 def _unpack(packed: Packed) -> Reply:
@@ -165,8 +174,17 @@ def _extension(code: int, content: memoryview) -> Reply:
             return MapReply(decode_replies(encoded))
         case 11:
             return Coordinate.fromhex(encoded.decode())
+        case 12:
+            return _unpack_long(encoded)
         case _:
             raise RepliesDamaged(f"extension {code} is unknown")
+
+
+def _unpack_long(encoded: bytes) -> LongReply:
+    kind, cursor, *pieces = _decode(encoded)
+    if kind not in range(len(KINDS)) or type(cursor) not in _TEXTS or not set(map(type, pieces)) <= {bytes}:
+        raise RepliesDamaged("a long reply is not a kind, a cursor and pieces")
+    return LongReply(KINDS[kind], map(decode_replies, pieces), cursor)
 
 
 def _pack_error(error: RedanError) -> list[bytes]:

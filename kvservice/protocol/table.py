@@ -146,6 +146,8 @@ class Command:
     """Begins what ``run`` does at once, where that would take long; returns None where it does not."""
     begins_from: int = 0
     """``begin`` is asked from so many arguments on, the name among them."""
+    start: Handler | None = None
+    """Does what ``run`` does, but returns a ``LongReply`` where a read has very many elements."""
     inside: Callable[[Args], list[Args]] | None = None
     """Returns the commands that it runs, if it is made of others. Its reply has what reads answer, in which nodes may
     differ (DBSIZE), so the digest of the state takes in what each write inside answers instead."""

@@ -9,17 +9,20 @@ Reference: the Redis command pages of GEOSEARCH, GEOSEARCHSTORE and GEORADIUS.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
 from operator import itemgetter
 from typing import Final
 
 from kvservice.commands.collections import read
+from kvservice.commands.long_values import LONG_FROM, is_long_part, later, part_of, sliced
+from kvservice.commands.merging import Merger
 from kvservice.commands.options import SYNTAX_ERROR, integer
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import ONE_KEY, Args, Handler, KeySpec
 from kvservice.structures import SortedSet
@@ -120,6 +123,11 @@ class _Wish:
         """Whether every node runs the command, and has to find the same."""
         return self._may_store or self.store_key is not None
 
+    @property
+    def is_sorted(self) -> bool:
+        """Whether members come by distance. COUNT takes the nearest ones, unless it takes any."""
+        return self.from_farthest is not None or (self.count > 0 and b"ANY" not in self.words)
+
     def shape(self) -> Shape:
         """Return where to search."""
         assert self.middle is not None
@@ -153,14 +161,19 @@ class _SearchWish(_Wish):
         return super()._take_rare(word, args, first)
 
 
-def _inside(members: SortedSet, shape: Shape, is_exact: bool) -> Iterator[Found]:
-    """Yield the members that lie in a shape."""
-    around = shape.scaled(MARGIN) if is_exact else shape
+def _ranks_around(members: SortedSet, shape: Shape, is_exact: bool) -> Iterator[range]:
+    """Yield the ranks of the members that may lie in a shape."""
     for first, last in ranges_around(shape, EXACT if is_exact else QUICK):
-        begin, end = members.below(first), members.below(last)
-        for rank in range(begin, end, PIECE):
-            found = found_in(around, members.range(rank, min(PIECE, end - rank)))
-            yield from _exactly(shape, found) if is_exact else found
+        yield range(members.below(first), members.below(last))
+
+
+def _inside(members: SortedSet, shape: Shape, near: Iterable[range], is_exact: bool) -> Iterator[list[Found]]:
+    """Yield the members of some ranks that lie in a shape, some at a time."""
+    around = shape.scaled(MARGIN) if is_exact else shape
+    for ranks in near:
+        for rank in ranks[::PIECE]:
+            found = found_in(around, members.range(rank, min(PIECE, ranks.stop - rank)))
+            yield list(_exactly(shape, found)) if is_exact else found
 
 
 def _exactly(shape: Shape, found: list[Found]) -> Iterator[Found]:
@@ -171,21 +184,51 @@ def _exactly(shape: Shape, found: list[Found]) -> Iterator[Found]:
             yield distance_m, member, score, place
 
 
-def _found(members: SortedSet, wish: _Wish) -> Sequence[Found]:
+def _found(pieces: Iterator[list[Found]], wish: _Wish) -> Sequence[Found]:
     """Return the members that a command asks for."""
-    takes_any = b"ANY" in wish.words
-    inside = _inside(members, wish.shape(), wish.is_write)
-    found = list(islice(inside, wish.count) if takes_any else inside)
-    # COUNT takes the nearest ones, unless it takes any.
-    if wish.from_farthest is not None or (wish.count and not takes_any):
+    inside = chain.from_iterable(pieces)
+    found = list(islice(inside, wish.count) if b"ANY" in wish.words else inside)
+    if wish.is_sorted:
         found.sort(key=itemgetter(0), reverse=bool(wish.from_farthest))
     return found[: wish.count] if wish.count else found
+
+
+def _found_later(members: SortedSet, near: Iterable[range], wish: _Wish) -> Reply:
+    """Return the reply of a read that has very many members to look at."""
+    merger = Merger()
+
+    def pieces_of(copy: SortedSet) -> Pieces:
+        pieces = _inside(copy, wish.shape(), near, is_exact=False)
+        if b"ANY" in wish.words:
+            pieces = part_of(pieces, 0, wish.count)
+        if wish.is_sorted:
+            # The garbage collector would look several times at tuples that have a tuple in them.
+            flat = (
+                [(distance_m, member, score, *place) for distance_m, member, score, place in some] for some in pieces
+            )
+            merged = merger.in_order(flat, itemgetter(0), bool(wish.from_farthest))
+            pieces = ([(each[0], each[1], each[2], each[3:]) for each in some] for some in merged)
+        for piece in part_of(pieces, 0, wish.count) if wish.count else pieces:
+            yield [_told(each, wish) for each in piece]
+
+    reply = later(list, members, pieces_of)
+    reply.copies.append(merger)
+    return reply
 
 
 def _answer(ctx: Context, members: SortedSet | None, wish: _Wish) -> Reply:
     """Search, and tell what was found or store it."""
     wish.check()
-    found = [] if members is None else _found(members, wish)
+    found: Sequence[Found] = []
+    if members is not None:
+        shape = wish.shape()
+        near: Iterable[range] = _ranks_around(members, shape, wish.is_write)
+        ends_early = b"ANY" in wish.words and wish.count < LONG_FROM
+        if not (wish.is_write or ends_early) and len(members) >= LONG_FROM:
+            near = list(near)
+            if is_long_part(sum(map(len, near)), len(members)):
+                return _found_later(members, near, wish)
+        found = _found(_inside(members, shape, near, wish.is_write), wish)
     if wish.store_key is None:
         return [_told(each, wish) for each in found]
     pairs = [
@@ -270,7 +313,9 @@ _row = Family("geo", "geo", COLLECTIONS_LEVEL).row
 _AROUND: Final = "O(N+log(M)) where N is the number of members near the shape and M that of all"
 
 ROWS: Final = [
-    _row("geosearch", geosearch, -7, "readonly", ONE_KEY, "6.2.0", "Answers the members in a circle or box.", _AROUND),
+    sliced(_row(
+        "geosearch", geosearch, -7, "readonly", ONE_KEY, "6.2.0", "Answers the members in a circle or box.", _AROUND
+    )),
     _row(
         "geosearchstore", geosearchstore, -8, "write denyoom", KeySpec(1, 2), "6.2.0",
         "Stores the members in a circle or box.", _AROUND,
@@ -279,16 +324,16 @@ ROWS: Final = [
         "georadius", _around_place(True), -6, "write denyoom", ONE_KEY, "3.2.0",
         "Answers or stores the members in a circle (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
     ),
-    _row(
+    sliced(_row(
         "georadius_ro", _around_place(False), -6, "readonly", ONE_KEY, "3.2.10",
         "Answers the members in a circle (GEOSEARCH's old form).", _AROUND,
-    ),
+    )),
     _row(
         "georadiusbymember", _around_member(True), -5, "write denyoom", ONE_KEY, "3.2.0",
         "Answers or stores the members around one of them (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
     ),
-    _row(
+    sliced(_row(
         "georadiusbymember_ro", _around_member(False), -5, "readonly", ONE_KEY, "3.2.10",
         "Answers the members around one of them (GEOSEARCH's old form).", _AROUND,
-    ),
+    )),
 ]  # fmt: skip

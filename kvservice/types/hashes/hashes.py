@@ -6,11 +6,14 @@ Reference: the Redis command pages of the hash group.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import chain
 from typing import Final
 
 from kvservice.commands import picks
 from kvservice.commands.collections import closed, opened, read, tell
+from kvservice.commands.long_picks import are_many, picked_later
+from kvservice.commands.long_values import LONG_FROM, items_of, later, sliced
 from kvservice.commands.options import NOT_A_FLOAT, SYNTAX_ERROR, integer
 from kvservice.commands.rows import Family
 from kvservice.commands.scan_members import scan_members
@@ -144,19 +147,41 @@ def hlen(ctx: Context, args: Args) -> Reply:
 def hgetall(ctx: Context, args: Args) -> Reply:
     """Answer all fields with their values."""
     fields = read(ctx, args[1], Hash)
-    return {} if fields is None else dict(fields.items())
+    if fields is None:
+        return {}
+    return (
+        dict(fields.items())
+        if len(fields) < LONG_FROM
+        else later(dict, fields, lambda copy: map(_flat, items_of(copy)))
+    )
 
 
 def hkeys(ctx: Context, args: Args) -> Reply:
     """Answer all fields."""
     fields = read(ctx, args[1], Hash)
-    return [] if fields is None else [field for field, _value in fields.items()]
+    if fields is None:
+        return []
+    if len(fields) < LONG_FROM:
+        return [field for field, _value in fields.items()]
+    return later(list, fields, lambda copy: map(_names, items_of(copy)))
 
 
 def hvals(ctx: Context, args: Args) -> Reply:
     """Answer all values."""
     fields = read(ctx, args[1], Hash)
-    return [] if fields is None else [value for _field, value in fields.items()]
+    if fields is None:
+        return []
+    if len(fields) < LONG_FROM:
+        return [value for _field, value in fields.items()]
+    return later(list, fields, lambda copy: ([value for _field, value in pairs] for pairs in items_of(copy)))
+
+
+def _flat(pairs: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
+    return list(chain.from_iterable(pairs))
+
+
+def _names(pairs: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
+    return [field for field, _value in pairs]
 
 
 def hrandfield(ctx: Context, args: Args) -> Reply:
@@ -173,19 +198,16 @@ def hrandfield(ctx: Context, args: Args) -> Reply:
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return []
+    if are_many(fields, count):
+        kind, shown = (PairsReply, _flat) if with_values else (list, _names)
+        return picked_later(kind, ctx.read_chance, fields, count, shown)
     pairs = picks.picked(ctx.read_chance, fields, count)
-    return PairsReply(chain.from_iterable(pairs)) if with_values else [field for field, _value in pairs]
+    return PairsReply(chain.from_iterable(pairs)) if with_values else _names(pairs)
 
 
 def hscan(ctx: Context, args: Args) -> Reply:
     """Answer the next cursor and some fields with their values."""
-    return scan_members(
-        ctx,
-        args,
-        Hash,
-        lambda fields: fields.items() if fields.form == LISTPACK else None,
-        lambda pairs: list(chain.from_iterable(pairs)),
-    )
+    return scan_members(ctx, args, Hash, lambda fields: fields.items() if fields.form == LISTPACK else None, _flat)
 
 
 _row = Family("hash", "hash", COLLECTIONS_LEVEL).row
@@ -207,9 +229,11 @@ ROWS: Final = [
     _row("hexists", hexists, 3, _READS, ONE_KEY, "2.0.0", "Tells whether a hash has a field."),
     _row("hstrlen", hstrlen, 3, _READS, ONE_KEY, "3.2.0", "Answers the length of a field's value in bytes."),
     _row("hlen", hlen, 2, _READS, ONE_KEY, "2.0.0", "Counts the fields of a hash."),
-    _row("hgetall", hgetall, 2, "readonly", ONE_KEY, "2.0.0", "Answers all fields of a hash.", _OF_ALL),
-    _row("hkeys", hkeys, 2, "readonly", ONE_KEY, "2.0.0", "Answers the names of all fields.", _OF_ALL),
-    _row("hvals", hvals, 2, "readonly", ONE_KEY, "2.0.0", "Answers the values of all fields.", _OF_ALL),
-    _row("hrandfield", hrandfield, -2, "readonly", ONE_KEY, "6.2.0", "Answers random fields.", _OF_ANSWERED),
-    _row("hscan", hscan, -3, "readonly", ONE_KEY, "2.8.0", "Walks the fields of a hash, some a call.", _OF_ANSWERED),
+    sliced(_row("hgetall", hgetall, 2, "readonly", ONE_KEY, "2.0.0", "Answers all fields of a hash.", _OF_ALL)),
+    sliced(_row("hkeys", hkeys, 2, "readonly", ONE_KEY, "2.0.0", "Answers the names of all fields.", _OF_ALL)),
+    sliced(_row("hvals", hvals, 2, "readonly", ONE_KEY, "2.0.0", "Answers the values of all fields.", _OF_ALL)),
+    sliced(_row("hrandfield", hrandfield, -2, "readonly", ONE_KEY, "6.2.0", "Answers random fields.", _OF_ANSWERED)),
+    sliced(
+        _row("hscan", hscan, -3, "readonly", ONE_KEY, "2.8.0", "Walks the fields of a hash, some a call.", _OF_ANSWERED)
+    ),
 ]

@@ -11,6 +11,7 @@ from typing import Final, cast
 
 from kvservice.commands.collections import closed, found, opened, read, tell
 from kvservice.commands.list_forms import after_shrinking, before_growth
+from kvservice.commands.long_values import LONG_FROM, is_long_part, later, sliced, texts_of
 from kvservice.commands.options import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
@@ -52,7 +53,16 @@ def lrange(ctx: Context, args: Args) -> Reply:
     """Answer the texts from a first to a last position, both included."""
     first, last = integer(args[2]), integer(args[3])
     items = read(ctx, args[1], List)
-    return [] if items is None else cast("Reply", items.items(*span_of(first, last, len(items))))
+    if items is None:
+        return []
+    first, count = span_of(first, last, len(items))
+    if count >= LONG_FROM and is_long_part(count, len(items)):
+        return _range_later(items, first, count)
+    return cast("Reply", items.items(first, count))
+
+
+def _range_later(items: List, first: int, count: int) -> Reply:
+    return later(list, items, lambda copy: texts_of(copy, first, count))
 
 
 def ltrim(ctx: Context, args: Args) -> Reply:
@@ -174,7 +184,7 @@ _OF_LIST: Final = "O(N) where N is the length of the list"
 _OF_REMOVED: Final = "O(N) where N is the number of elements removed"
 
 ROWS: Final = [
-    _row("lrange", lrange, 4, "readonly", ONE_KEY, "1.0.0", "Returns a range of elements.", _OF_SPAN),
+    sliced(_row("lrange", lrange, 4, "readonly", ONE_KEY, "1.0.0", "Returns a range of elements.", _OF_SPAN)),
     _row("ltrim", ltrim, 4, "write", ONE_KEY, "1.0.0", "Removes all elements outside a range.", _OF_REMOVED),
     _row("lindex", lindex, 3, "readonly", ONE_KEY, "1.0.0", "Returns an element by its position.", _OF_WAY),
     _row("lset", lset, 4, "write denyoom", ONE_KEY, "1.0.0", "Replaces an element by its position.", _OF_WAY),

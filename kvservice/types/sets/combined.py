@@ -15,6 +15,7 @@ from itertools import chain, filterfalse, islice
 from typing import Final
 
 from kvservice.commands.collections import dropped, read
+from kvservice.commands.long_values import LONG_FROM, part_of, sliced
 from kvservice.commands.options import SYNTAX_ERROR, at_least
 from kvservice.commands.rows import Family, keys_counted_at
 from kvservice.commands.scan_members import in_their_places
@@ -23,9 +24,11 @@ from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import SET
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.keyspace.thresholds import Thresholds
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply, SetReply
 from kvservice.protocol.table import ALL_KEYS, NO_KEYS, Args, Handler
 from kvservice.structures import Set
+from kvservice.types.sets import long_combined
 from kvservice.types.sets.forms import HASHTABLE, INTSET, LISTPACK, are_numbers, arranged, is_short, shown
 
 Combined = tuple[int, list[bytes]]
@@ -88,11 +91,17 @@ def difference(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
     return form, list(filterfalse(gone.__contains__, names))
 
 
-def answering(combine: Callable[[Thresholds, Sequence[Set | None]], Combined]) -> Handler:
-    """Return the command that answers what ``combine`` makes of its keys."""
+def answering(
+    combine: Callable[[Thresholds, Sequence[Set | None]], Combined],
+    begin: Callable[[Thresholds, Sequence[Set | None]], LongReply | None],
+) -> Handler:
+    """Return the command that answers what ``combine`` makes of its keys, or ``begin`` if the sets are large."""
 
     def run(ctx: Context, args: Args) -> Reply:
-        return SetReply(combine(ctx.thresholds, sets_at(ctx, args[1:]))[1])
+        limits, sets = ctx.thresholds, sets_at(ctx, args[1:])
+        if sum(map(len, filter(None, sets))) >= LONG_FROM and (reply := begin(limits, sets)):
+            return reply
+        return SetReply(combine(limits, sets)[1])
 
     return run
 
@@ -131,7 +140,11 @@ def sintercard(ctx: Context, args: Args) -> Reply:
         if options[position].upper() != b"LIMIT" or position + 1 == len(options):
             raise RequestError(SYNTAX_ERROR)
         limit = at_least(0, options[position + 1], "LIMIT can't be negative")
-    names = shared(sets_at(ctx, args[2 : 2 + count]))
+    sets = sets_at(ctx, args[2 : 2 + count])
+    if reply := long_combined.intersection(ctx.thresholds, sets):
+        reply.kind, reply.pieces = int, part_of(reply.pieces, 0, limit) if limit else reply.pieces
+        return reply
+    names = shared(sets)
     return len(list(islice(names, limit) if limit else names))
 
 
@@ -140,23 +153,30 @@ _OF_SMALLEST: Final = "O(N*M) where N is the size of the smallest set and M the 
 _OF_ALL: Final = "O(N) where N is the number of members of all sets"
 
 ROWS: Final = [
-    _row(
-        "sinter", answering(intersection), -2, "readonly", ALL_KEYS, "1.0.0", "Answers what sets share.", _OF_SMALLEST
-    ),
-    _row(
+    sliced(_row(
+        "sinter", answering(intersection, long_combined.intersection), -2, "readonly", ALL_KEYS, "1.0.0",
+        "Answers what sets share.", _OF_SMALLEST,
+    )),
+    sliced(_row(
         "sintercard", sintercard, -3, "readonly movablekeys", NO_KEYS, "7.0.0", "Counts what sets share.", _OF_SMALLEST,
         find_keys=keys_counted_at(1),
-    ),
+    )),
     _row(
         "sinterstore", storing(intersection, b"sinterstore"), -3, "write denyoom", ALL_KEYS, "1.0.0",
         "Stores what sets share.", _OF_SMALLEST,
     ),
-    _row("sunion", answering(union), -2, "readonly", ALL_KEYS, "1.0.0", "Answers what is in any set.", _OF_ALL),
+    sliced(_row(
+        "sunion", answering(union, long_combined.union), -2, "readonly", ALL_KEYS, "1.0.0",
+        "Answers what is in any set.", _OF_ALL,
+    )),
     _row(
         "sunionstore", storing(union, b"sunionstore"), -3, "write denyoom", ALL_KEYS, "1.0.0",
         "Stores what is in any set.", _OF_ALL,
     ),
-    _row("sdiff", answering(difference), -2, "readonly", ALL_KEYS, "1.0.0", "Answers what only one set has.", _OF_ALL),
+    sliced(_row(
+        "sdiff", answering(difference, long_combined.difference), -2, "readonly", ALL_KEYS, "1.0.0",
+        "Answers what only one set has.", _OF_ALL,
+    )),
     _row(
         "sdiffstore", storing(difference, b"sdiffstore"), -3, "write denyoom", ALL_KEYS, "1.0.0",
         "Stores what only one set has.", _OF_ALL,

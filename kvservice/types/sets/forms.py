@@ -10,8 +10,9 @@ Reference: redis/src/t_set.c, setTypeCreate, setTypeAddAux and maybeConvertToInt
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
+from kvservice.commands.long_values import items_of
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.keyspace.values import compact
 from kvservice.structures import Set
@@ -75,3 +76,11 @@ def _stays_short(limits: Thresholds, members: Set, names: Sequence[bytes]) -> bo
 def shown(members: Set) -> list[bytes]:
     """Return all members as Redis shows them."""
     return sorted(members.items(), key=int) if members.form == INTSET else members.items()
+
+
+def shown_in_pieces(members: Set) -> Iterator[list[bytes]]:
+    """Yield what ``shown`` returns, some members at a time. Numbers come at once: a setting bounds how many."""
+    if members.form == INTSET:
+        yield shown(members)
+    else:
+        yield from items_of(members)

@@ -10,6 +10,8 @@ from typing import Final
 
 from kvservice.commands import picks
 from kvservice.commands.collections import closed, found, opened, read, tell
+from kvservice.commands.long_picks import are_many, picked_later
+from kvservice.commands.long_values import LONG_FROM, later, sliced
 from kvservice.commands.options import NOT_POSITIVE, SYNTAX_ERROR, at_least
 from kvservice.commands.rows import Family
 from kvservice.commands.scan_members import scan_members
@@ -20,7 +22,7 @@ from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply, SetReply
 from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, Command, flags
 from kvservice.structures import Set
-from kvservice.types.sets.forms import HASHTABLE, add, shown
+from kvservice.types.sets.forms import HASHTABLE, add, shown, shown_in_pieces
 
 POPPED: Final = b"REDAN.SPOPPED"
 DRAINED: Final = b"REDAN.SDRAINED"
@@ -133,6 +135,8 @@ def srandmember(ctx: Context, args: Args) -> Reply:
     members = read(ctx, args[1], Set)
     if members is None:
         return []
+    if are_many(members, count):
+        return picked_later(list, ctx.read_chance, members, count, list)
     return list(shown(members)) if count >= len(members) else picks.picked(ctx.read_chance, members, count)
 
 
@@ -157,7 +161,9 @@ def smismember(ctx: Context, args: Args) -> Reply:
 def smembers(ctx: Context, args: Args) -> Reply:
     """Answer all members."""
     members = read(ctx, args[1], Set)
-    return SetReply() if members is None else SetReply(shown(members))
+    if members is None:
+        return SetReply()
+    return SetReply(shown(members)) if len(members) < LONG_FROM else later(SetReply, members, shown_in_pieces)
 
 
 def sscan(ctx: Context, args: Args) -> Reply:
@@ -175,12 +181,14 @@ ROWS: Final = [
     _row("srem", srem, -3, "write fast", ONE_KEY, "1.0.0", "Removes members of a set.", _OF_NAMED),
     _row("smove", smove, 4, "write fast", TWO_KEYS, "1.0.0", "Moves a member to another set."),
     _row("spop", spop, -2, "write fast", ONE_KEY, "1.0.0", "Removes and answers random members.", _OF_ANSWERED),
-    _row("srandmember", srandmember, -2, "readonly", ONE_KEY, "1.0.0", "Answers random members.", _OF_ANSWERED),
+    sliced(_row("srandmember", srandmember, -2, "readonly", ONE_KEY, "1.0.0", "Answers random members.", _OF_ANSWERED)),
     _row("scard", scard, 2, "readonly fast", ONE_KEY, "1.0.0", "Counts the members of a set."),
     _row("sismember", sismember, 3, "readonly fast", ONE_KEY, "1.0.0", "Tells whether a set has a member."),
     _row("smismember", smismember, -3, "readonly fast", ONE_KEY, "6.2.0", "Tells which members a set has.", _OF_NAMED),
-    _row("smembers", smembers, 2, "readonly", ONE_KEY, "1.0.0", "Answers all members of a set.", _OF_ALL),
-    _row("sscan", sscan, -3, "readonly", ONE_KEY, "2.8.0", "Walks the members of a set, some a call.", _OF_ANSWERED),
+    sliced(_row("smembers", smembers, 2, "readonly", ONE_KEY, "1.0.0", "Answers all members of a set.", _OF_ALL)),
+    sliced(
+        _row("sscan", sscan, -3, "readonly", ONE_KEY, "2.8.0", "Walks the members of a set, some a call.", _OF_ANSWERED)
+    ),
 ]
 
 INTERNAL: Final = [

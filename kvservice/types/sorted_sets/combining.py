@@ -8,18 +8,20 @@ Reference: the Redis command pages of ZUNION, ZINTER, ZDIFF, their forms that st
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from itertools import islice
+from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
+from kvservice.commands.long_values import LONG_FROM, is_long_part, later_of_all, part_of, sliced, spans
 from kvservice.commands.options import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.rows import Family, keys_counted_at
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
-from kvservice.protocol.reply import Reply
+from kvservice.protocol.long_reply import LongReply, Pieces
+from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, Command, Handler
 from kvservice.structures import Set, SortedSet
-from kvservice.types.sorted_sets.forms import Scored, store, told
+from kvservice.types.sorted_sets.forms import Scored, store, told, told_in_pieces
 from kvservice.types.sorted_sets.scores import score_of
 
 Join = Callable[[float, float], float]
@@ -33,19 +35,25 @@ class Source(NamedTuple):
     members: Set | SortedSet
     weight: float
 
-    def scored(self) -> list[Scored]:
-        """Return all members with their weighted scores."""
-        if isinstance(self.members, Set):
-            return [(member, self.weight) for member in self.members.items()]
-        pairs = self.members.items()
-        return pairs if self.weight == 1 else [(member, _number(score * self.weight)) for member, score in pairs]
+    def scored(self) -> Iterator[list[Scored]]:
+        """Yield all members with their weighted scores, some at a time."""
+        members, weight = self
+        for span in spans(0, len(members)):
+            if isinstance(members, Set):
+                yield [(member, weight) for member in members.items(*span)]
+            elif weight == 1:
+                yield members.items(*span)
+            else:
+                yield [(member, _number(score * weight)) for member, score in members.items(*span)]
 
-    def score(self, member: bytes) -> float | None:
-        """Return the weighted score of a member, which may be NaN, or None."""
-        if isinstance(self.members, Set):
-            return self.weight if self.members.get(member) else None
-        score = self.members.get(member)
-        return None if score is None else score * self.weight
+    def scores_of(self, pairs: list[Scored]) -> Sequence[float | None]:
+        """Return the weighted score that each of some members has here, which may be NaN, or None."""
+        members, weight = self
+        names = [member for member, _score in pairs]
+        if isinstance(members, Set):
+            return [weight if is_there else None for is_there in members.get_all(names, 0)]
+        scores = members.get_all(names, 0)
+        return scores if weight == 1 else [None if score is None else score * weight for score in scores]
 
 
 def _number(score: float) -> float:
@@ -58,47 +66,50 @@ JOINS: Final[dict[bytes, Join]] = {
     b"MIN": min,
     b"MAX": max,
 }
-Combine = Callable[[list[Source], Join], Iterator[Scored]]
-"""Returns the members of the result, in an order that is the same on every node."""
+
+
+class Combination(NamedTuple):
+    """How sources are combined."""
+
+    pieces: Callable[[list[Source], Join], Iterator[list[Scored]]]
+    """Yields members with scores, some at a time. The scores of a member that comes again are still to be joined."""
+    walked: Callable[[list[int]], int]
+    """Returns how many members are gone through, of sources of these sizes."""
 
 
 def _by_size(sources: Sequence[Source]) -> list[Source]:
     return sorted(sources, key=lambda source: len(source.members))
 
 
-def union(sources: list[Source], join: Join) -> Iterator[Scored]:
-    """Return the members of any source."""
-    scores: dict[bytes, float] = {}
+def _of_any(sources: list[Source], _join: Join) -> Iterator[list[Scored]]:
     for source in _by_size(sources):
-        if not scores:
-            scores = dict(source.scored())
-            continue
-        for member, score in source.scored():
-            current = scores.get(member)
-            scores[member] = score if current is None else join(current, score)
-    return iter(scores.items())
+        yield from source.scored()
 
 
-def intersection(sources: list[Source], join: Join) -> Iterator[Scored]:
-    """Return the members that all sources have."""
+def _of_all(sources: list[Source], join: Join) -> Iterator[list[Scored]]:
     first, *others = _by_size(sources)
-    for member, score in first.scored():
-        total = score
+    for piece in first.scored():
+        pairs = piece
         for other in others:
-            found = other.score(member)
-            if found is None:
-                break
-            total = join(total, found)
-        else:
-            yield member, total
+            found = zip(pairs, other.scores_of(pairs), strict=True)
+            pairs = [(member, join(total, score)) for (member, total), score in found if score is not None]
+            yield []
+        yield pairs
 
 
-def difference(sources: list[Source], _join: Join) -> Iterator[Scored]:
-    """Return the members that only the first source has."""
+def _of_first(sources: list[Source], _join: Join) -> Iterator[list[Scored]]:
     first, *others = sources
-    for member, score in first.scored():
-        if all(other.score(member) is None for other in others):
-            yield member, score
+    for piece in first.scored():
+        pairs = piece
+        for other in others:
+            pairs = [pair for pair, score in zip(pairs, other.scores_of(pairs), strict=True) if score is None]
+            yield []
+        yield pairs
+
+
+UNION: Final = Combination(_of_any, sum)
+INTERSECTION: Final = Combination(_of_all, min)
+DIFFERENCE: Final = Combination(_of_first, itemgetter(0))
 
 
 class Options(NamedTuple):
@@ -124,19 +135,16 @@ def _sources(ctx: Context, keys: Sequence[bytes], is_read: bool) -> list[Set | S
     return [NO_MEMBERS if value is None else cast("Set | SortedSet", value) for value in values]
 
 
-def _combined(
-    ctx: Context, args: Args, first: int, words: frozenset[bytes], combine: Combine
-) -> tuple[Iterator[Scored], Options]:
-    """Read ``numkeys key … [options]`` from a position on, of which only some are known; return the result."""
+def _asked(ctx: Context, args: Args, first: int, words: frozenset[bytes]) -> tuple[list[Set | SortedSet], Options]:
+    """Read ``numkeys key … [options]`` from a position on; only some options are known. Raise RequestError."""
     count = integer(args[first])
     if count < 1:
         raise RequestError(f"at least 1 input key is needed for '{args[0].decode().lower()}' command")
     end = first + 1 + count
     if end > len(args):
         raise RequestError(SYNTAX_ERROR)
-    sources = _sources(ctx, args[first + 1 : end], is_read=first == 1)
-    options = _options(args[end:], words, count)
-    return combine([*map(Source, sources, options.weights)], options.join), options
+    values = _sources(ctx, args[first + 1 : end], is_read=first == 1)
+    return values, _options(args[end:], words, count)
 
 
 def _options(texts: Args, words: frozenset[bytes], sources: int) -> Options:
@@ -166,35 +174,83 @@ def _options(texts: Args, words: frozenset[bytes], sources: int) -> Options:
     return options
 
 
-def _ordered(pairs: Iterator[Scored]) -> list[Scored]:
-    """Return members in the order of a sorted set."""
-    return [(member, score) for score, member in sorted([(score, member) for member, score in pairs])]
+def _pieces(combination: Combination, values: list[Set | SortedSet], options: Options) -> Iterator[list[Scored]]:
+    return combination.pieces([*map(Source, values, options.weights)], options.join)
 
 
-def _answering(combine: Combine, words: frozenset[bytes]) -> Handler:
+def _ordered(pieces: Iterator[list[Scored]], join: Join) -> list[Scored]:
+    """Return each member once, in the order of a sorted set."""
+    scores: dict[bytes, float] = {}
+    for piece in pieces:
+        for member, score in piece:
+            current = scores.get(member)
+            scores[member] = score if current is None else join(current, score)
+    # Scores alone are compared several times as fast as pairs. Members decide only among equal scores.
+    pairs = list(scores.items())
+    if len(set(scores.values())) < len(pairs):
+        pairs.sort(key=itemgetter(0))
+    pairs.sort(key=itemgetter(1))
+    return pairs
+
+
+def _is_long(combination: Combination, values: list[Set | SortedSet]) -> bool:
+    sizes = [*map(len, values)]
+    walked = combination.walked(sizes)
+    return walked >= LONG_FROM and is_long_part(walked, sum(sizes))
+
+
+def _told_later(combination: Combination, values: list[Set | SortedSet], options: Options) -> LongReply:
+    """Return a combination as a long reply. A sorted set of its own puts the members in order."""
+    result = SortedSet()
+
+    def pieces_of(copies: list[Set | SortedSet]) -> Pieces:
+        for piece in _pieces(combination, copies, options):
+            for member, score in piece:
+                current = result.get(member)
+                if current == 0:
+                    result.remove(member)  # To ``put``, 0 and -0 are the same score.
+                result.put(member, score if current is None else options.join(current, score))
+            yield []
+        yield from told_in_pieces(result, 0, len(result), from_highest=False, with_scores=options.with_scores)
+
+    reply = later_of_all(PairsReply if options.with_scores else list, values, pieces_of)
+    reply.copies.append(result)
+    return reply
+
+
+def _answering(combination: Combination, words: frozenset[bytes]) -> Handler:
     """Return a command that answers the members of a combination."""
 
     def run(ctx: Context, args: Args) -> Reply:
-        pairs, options = _combined(ctx, args, 1, words, combine)
-        return told(_ordered(pairs), options.with_scores)
+        values, options = _asked(ctx, args, 1, words)
+        if _is_long(combination, values):
+            return _told_later(combination, values, options)
+        return told(_ordered(_pieces(combination, values, options), options.join), options.with_scores)
 
     return run
 
 
-def _storing(combine: Combine, words: frozenset[bytes], event: bytes) -> Handler:
+def _storing(combination: Combination, words: frozenset[bytes], event: bytes) -> Handler:
     """Return a command that stores a combination and answers how many members it has."""
 
     def run(ctx: Context, args: Args) -> Reply:
-        pairs, _options = _combined(ctx, args, 2, words, combine)
-        return store(ctx, args[1], _ordered(pairs), event)
+        values, options = _asked(ctx, args, 2, words)
+        return store(ctx, args[1], _ordered(_pieces(combination, values, options), options.join), event)
 
     return run
 
 
 def zintercard(ctx: Context, args: Args) -> Reply:
     """Answer how many members all sources have, or the limit if that is lower."""
-    pairs, options = _combined(ctx, args, 1, frozenset({b"LIMIT"}), intersection)
-    return sum(1 for _pair in islice(pairs, options.limit or None))
+    values, options = _asked(ctx, args, 1, frozenset({b"LIMIT"}))
+
+    def pieces_of(sources: list[Set | SortedSet]) -> Iterator[list[Scored]]:
+        pieces = _pieces(INTERSECTION, sources, options)
+        return part_of(pieces, 0, options.limit) if options.limit else pieces
+
+    if _is_long(INTERSECTION, values):
+        return later_of_all(int, values, pieces_of)
+    return sum(map(len, pieces_of(values)))
 
 
 _row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
@@ -206,7 +262,7 @@ _OF_DIFFERENCE: Final = "O(N*K+M*log(M)) where N is the size of the first of K s
 
 
 def _reading(name: str, run: Handler, since: str, summary: str, complexity: str) -> Command:
-    return _row(name, run, -3, "readonly", NO_KEYS, since, summary, complexity, find_keys=keys_counted_at(1))
+    return sliced(_row(name, run, -3, "readonly", NO_KEYS, since, summary, complexity, find_keys=keys_counted_at(1)))
 
 
 def _writing(name: str, run: Handler, since: str, summary: str, complexity: str) -> Command:
@@ -218,21 +274,21 @@ def _writing(name: str, run: Handler, since: str, summary: str, complexity: str)
 ROWS: Final = [
     _reading(
         "zunion",
-        _answering(union, _JOINING | _SCORES),
+        _answering(UNION, _JOINING | _SCORES),
         "6.2.0",
         "Answers the members of any of some sorted sets.",
         _OF_UNION,
     ),
     _reading(
         "zinter",
-        _answering(intersection, _JOINING | _SCORES),
+        _answering(INTERSECTION, _JOINING | _SCORES),
         "6.2.0",
         "Answers the members that some sorted sets share.",
         _OF_INTERSECTION,
     ),
     _reading(
         "zdiff",
-        _answering(difference, _SCORES),
+        _answering(DIFFERENCE, _SCORES),
         "6.2.0",
         "Answers the members that only the first of some sorted sets has.",
         _OF_DIFFERENCE,
@@ -240,21 +296,21 @@ ROWS: Final = [
     _reading("zintercard", zintercard, "7.0.0", "Counts the members that some sorted sets share.", _OF_INTERSECTION),
     _writing(
         "zunionstore",
-        _storing(union, _JOINING, b"zunionstore"),
+        _storing(UNION, _JOINING, b"zunionstore"),
         "2.0.0",
         "Stores the members of any of some sorted sets.",
         _OF_UNION,
     ),
     _writing(
         "zinterstore",
-        _storing(intersection, _JOINING, b"zinterstore"),
+        _storing(INTERSECTION, _JOINING, b"zinterstore"),
         "2.0.0",
         "Stores the members that some sorted sets share.",
         _OF_INTERSECTION,
     ),
     _writing(
         "zdiffstore",
-        _storing(difference, frozenset(), b"zdiffstore"),
+        _storing(DIFFERENCE, frozenset(), b"zdiffstore"),
         "6.2.0",
         "Stores the members that only the first of some sorted sets has.",
         _OF_DIFFERENCE,

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import chain
 from operator import itemgetter
-from typing import Final
+from typing import Final, cast
 
 from kvservice.commands.collections import dropped
+from kvservice.commands.long_values import later, spans
 from kvservice.commands.scan_members import in_their_places
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import SORTED_SET
+from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.structures import SortedSet
 
@@ -29,9 +31,25 @@ def _is_large(ctx: Context, members: int, longest: int) -> bool:
     return members > limits.zset_max_listpack_entries or longest > limits.zset_max_listpack_value
 
 
-def told(pairs: Sequence[Scored], with_scores: bool) -> Reply:
+def told(pairs: Sequence[Scored], with_scores: bool) -> list[Reply]:
     """Return members as a reply."""
     return PairsReply(chain.from_iterable(pairs)) if with_scores else [member for member, _score in pairs]
+
+
+def told_in_pieces(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Pieces:
+    """Yield the members of a range of ranks as a reply has them, some at a time."""
+    step = -1 if from_highest else 1
+    for span in spans(first, count, backwards=from_highest):
+        if with_scores:
+            yield list(chain.from_iterable(members.range(*span)[::step]))
+        else:
+            yield cast("list[Reply]", members.names(*span)[::step])
+
+
+def told_later(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Reply:
+    """Return the members of a long range of ranks as a reply."""
+    kind = PairsReply if with_scores else list
+    return later(kind, members, lambda copy: told_in_pieces(copy, first, count, from_highest, with_scores))
 
 
 def as_stored(members: SortedSet, scores: list[float]) -> list[float]:

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from kvservice.commands.collections import read
+from kvservice.commands.long_picks import are_many, picked_later
+from kvservice.commands.long_values import LONG_FROM, sliced
 from kvservice.commands.options import SYNTAX_ERROR
 from kvservice.commands.picks import OUT_OF_RANGE, count_of, picked
 from kvservice.commands.rows import Family
@@ -19,10 +21,10 @@ from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.encoding import format_double
-from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.structures import SortedSet
-from kvservice.types.sorted_sets.forms import LISTPACK, Scored, told
+from kvservice.types.sorted_sets.forms import LISTPACK, Scored, told, told_later
 
 
 def zrandmember(ctx: Context, args: Args) -> Reply:
@@ -40,7 +42,12 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
     if members is None:
         return []
     if count >= len(members):
+        if len(members) >= LONG_FROM:
+            return told_later(members, 0, len(members), from_highest=True, with_scores=with_scores)
         return told(members.range(0, len(members))[::-1], with_scores)
+    if are_many(members, count):
+        kind = PairsReply if with_scores else list
+        return picked_later(kind, ctx.read_chance, members, count, lambda pairs: list(told(pairs, with_scores)))
     return told(picked(ctx.read_chance, members, count), with_scores)
 
 
@@ -64,24 +71,28 @@ def zscan(ctx: Context, args: Args) -> Reply:
 _row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
 
 ROWS: Final = [
-    _row(
-        "zrandmember",
-        zrandmember,
-        -2,
-        "readonly",
-        ONE_KEY,
-        "6.2.0",
-        "Answers members at random.",
-        "O(N) where N is the number of members returned",
+    sliced(
+        _row(
+            "zrandmember",
+            zrandmember,
+            -2,
+            "readonly",
+            ONE_KEY,
+            "6.2.0",
+            "Answers members at random.",
+            "O(N) where N is the number of members returned",
+        )
     ),
-    _row(
-        "zscan",
-        zscan,
-        -3,
-        "readonly",
-        ONE_KEY,
-        "2.8.0",
-        "Walks the members of a sorted set, some a call.",
-        "O(N) where N is COUNT",
+    sliced(
+        _row(
+            "zscan",
+            zscan,
+            -3,
+            "readonly",
+            ONE_KEY,
+            "2.8.0",
+            "Walks the members of a sorted set, some a call.",
+            "O(N) where N is COUNT",
+        )
     ),
 ]

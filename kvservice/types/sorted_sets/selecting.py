@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from kvservice.commands.collections import closed, found, opened, read, tell
+from kvservice.commands.long_values import LONG_FROM, is_long_part, sliced
 from kvservice.commands.options import integer
 from kvservice.commands.rows import Family
 from kvservice.keyspace.context import Context
@@ -17,7 +18,7 @@ from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, Handler
 from kvservice.structures import SortedSet
-from kvservice.types.sorted_sets.forms import store, told
+from kvservice.types.sorted_sets.forms import store, told, told_later
 from kvservice.types.sorted_sets.ranges import SpanOf, by_rank, by_score, by_text, ranks_between, selection_of
 
 
@@ -29,9 +30,13 @@ def _ranging(span_of: SpanOf | None = None, from_highest: bool | None = None) ->
         members = read(ctx, args[1], SortedSet)
         if members is None:
             return []
+        first, count = selection.ranks(members)
+        if count >= LONG_FROM and is_long_part(count, len(members)):
+            return told_later(members, first, count, selection.from_highest, selection.with_scores)
         if selection.with_scores:
-            return told(selection.of(members), with_scores=True)
-        names = members.names(*selection.ranks(members))
+            pairs = members.range(first, count)
+            return told(pairs[::-1] if selection.from_highest else pairs, with_scores=True)
+        names = members.names(first, count)
         return cast("Reply", names[::-1] if selection.from_highest else names)
 
     return run
@@ -49,7 +54,10 @@ def zrange(ctx: Context, args: Args) -> Reply:
     if members is None:
         return []
     begin, end = ranks_between(len(members), start, stop)
-    return cast("Reply", members.names(begin, end - begin)) if begin < end else []
+    count = end - begin
+    if count >= LONG_FROM and is_long_part(count, len(members)):
+        return told_later(members, begin, count, from_highest=False, with_scores=False)
+    return cast("Reply", members.names(begin, count)) if count > 0 else []
 
 
 def _counting(span_of: SpanOf) -> Handler:
@@ -100,27 +108,27 @@ _PART: Final = "O(log(N)+M) where N is the number of members and M that of the r
 _COUNTS: Final = "readonly fast"
 
 ROWS: Final = [
-    _row("zrange", zrange, -4, "readonly", ONE_KEY, "1.2.0", "Answers a range of members.", _PART),
-    _row(
+    sliced(_row("zrange", zrange, -4, "readonly", ONE_KEY, "1.2.0", "Answers a range of members.", _PART)),
+    sliced(_row(
         "zrevrange", _ranging(by_rank, True), -4, "readonly", ONE_KEY, "1.2.0",
         "Answers members by rank, highest first.", _PART,
-    ),
-    _row(
+    )),
+    sliced(_row(
         "zrangebyscore", _ranging(by_score, False), -4, "readonly", ONE_KEY, "1.0.5",
         "Answers the members of a range of scores.", _PART,
-    ),
-    _row(
+    )),
+    sliced(_row(
         "zrevrangebyscore", _ranging(by_score, True), -4, "readonly", ONE_KEY, "2.2.0",
         "Answers the members of a range of scores, highest first.", _PART,
-    ),
-    _row(
+    )),
+    sliced(_row(
         "zrangebylex", _ranging(by_text, False), -4, "readonly", ONE_KEY, "2.8.9",
         "Answers the members of a range of texts.", _PART,
-    ),
-    _row(
+    )),
+    sliced(_row(
         "zrevrangebylex", _ranging(by_text, True), -4, "readonly", ONE_KEY, "2.8.9",
         "Answers the members of a range of texts, last first.", _PART,
-    ),
+    )),
     _row(
         "zrangestore", zrangestore, -5, "write denyoom", TWO_KEYS, "6.2.0",
         "Stores a range of members at another key.", _PART,

@@ -6,19 +6,26 @@ Reference: redis/src/t_stream.c, xrangeGenericCommand.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from kvservice.commands.collections import read
+from kvservice.commands.long_values import LONG_FROM, sliced
 from kvservice.commands.options import SYNTAX_ERROR, integer
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL
+from kvservice.structures.stream_nodes import Entries
 from kvservice.types.streams.ids import answered, first_of, last_of
+
+PIECE: Final = 100
+"""Entries of a long reply that are made at a time. Each has several texts."""
 
 
 def _count_of(args: Args) -> int:
@@ -37,7 +44,10 @@ def xrange(ctx: Context, args: Args) -> Reply:
     stream = read(ctx, args[1], Stream)
     if stream is None:
         return []
-    return answered(stream.entries.between(first, last, count)) if count else NULL_ARRAY
+    found = stream.entries.between(first, last, min(count, LONG_FROM))
+    if len(found) == LONG_FROM:
+        return _later(stream, first, last, count, backwards=False)
+    return answered(found) if count else NULL_ARRAY
 
 
 def xrevrange(ctx: Context, args: Args) -> Reply:
@@ -46,16 +56,40 @@ def xrevrange(ctx: Context, args: Args) -> Reply:
     stream = read(ctx, args[1], Stream)
     if stream is None:
         return []
-    return answered(stream.entries.between_reversed(last, first, count)) if count else NULL_ARRAY
+    found = stream.entries.between_reversed(last, first, min(count, LONG_FROM))
+    if len(found) == LONG_FROM:
+        return _later(stream, first, last, count, backwards=True)
+    return answered(found) if count else NULL_ARRAY
+
+
+def _later(stream: Stream, first: int, last: int, count: int, backwards: bool) -> LongReply:
+    """Return a long range. Only the entries are copied, because the groups may be many."""
+    copy = stream.entries.copy()
+    reply = LongReply(list, _pieces(copy, first, last, count, backwards))
+    reply.copies.append(copy)
+    return reply
+
+
+def _pieces(entries: Entries, first: int, last: int, count: int, backwards: bool) -> Iterator[list[Reply]]:
+    while count and first <= last:
+        length = min(count, PIECE)
+        found = entries.between_reversed(last, first, length) if backwards else entries.between(first, last, length)
+        if not found:
+            return
+        count -= len(found)
+        first, last = (first, found[-1][0] - 1) if backwards else (found[-1][0] + 1, last)
+        yield answered(found)
 
 
 _row = Family("stream", "stream", COLLECTIONS_LEVEL).row
 _OF_RETURNED: Final = "O(N) where N is the number of entries returned"
 
 ROWS: Final = [
-    _row("xrange", xrange, -4, "readonly", ONE_KEY, "5.0.0", "Returns entries within a range of IDs.", _OF_RETURNED),
-    _row(
+    sliced(_row(
+        "xrange", xrange, -4, "readonly", ONE_KEY, "5.0.0", "Returns entries within a range of IDs.", _OF_RETURNED
+    )),
+    sliced(_row(
         "xrevrange", xrevrange, -4, "readonly", ONE_KEY, "5.0.0",
         "Returns entries within a range of IDs, the newest first.", _OF_RETURNED,
-    ),
+    )),
 ]  # fmt: skip

@@ -13,6 +13,12 @@ from kvservice.structures import twin
 packed = pytest.importorskip("kvservice.structures.packed")
 
 
+def paged(members: Any, cursor: int, count: int) -> tuple[int, list[Any]]:
+    """Return the next cursor and the items of a page."""
+    first, length = page(len(members), cursor, count)
+    return first, members.items(first, length)
+
+
 def add(members: Any, name: bytes) -> None:
     """Add a member, whatever the collection has beside it."""
     members.put(name, *{"Hash": (b"value",), "SortedSet": (float(name),)}.get(type(members).__name__, ()))
@@ -34,7 +40,7 @@ def test_a_walk_meets_every_member_that_stays_whatever_happens_meanwhile(kind: s
     met: set[bytes] = set()
     cursor, added = 0, size
     while True:
-        cursor, items = page(members, cursor, chance.choice((1, 2, 10)))
+        cursor, items = paged(members, cursor, chance.choice((1, 2, 10)))
         met.update(names_of(items))
         if cursor == 0:
             break
@@ -65,7 +71,7 @@ def test_a_walk_over_a_still_collection_meets_everything_once() -> None:
     members.extend([b"%d" % number for number in range(1000)])
     cursor, met, calls = 0, [], 0
     while cursor or not calls:
-        cursor, items = page(members, cursor, 10)
+        cursor, items = paged(members, cursor, 10)
         met += items
         calls += 1
     assert sorted(met) == sorted(members.items())
@@ -75,6 +81,6 @@ def test_a_walk_over_a_still_collection_meets_everything_once() -> None:
 def test_a_cursor_of_another_time_does_no_harm() -> None:
     members = packed.Set()
     members.extend([b"a", b"b"])
-    assert page(members, (1 << 64) - 1, 10) == (0, [b"a", b"b"])
-    assert page(members, 1, 1 << 62) == (0, [b"a"])
-    assert page(packed.Set(), 5, 10) == (0, [])
+    assert paged(members, (1 << 64) - 1, 10) == (0, [b"a", b"b"])
+    assert paged(members, 1, 1 << 62) == (0, [b"a"])
+    assert paged(packed.Set(), 5, 10) == (0, [])

@@ -1,0 +1,86 @@
+"""A long reply in the form in which its caller takes it, made piece by piece.
+
+A Redis client gets it encoded, another node gets it packed, and any other caller gets the values.
+
+Guarantees: each form says what ``LongReply.whole`` says. Long texts are not copied before they leave.
+Leaves to the caller: doing other things between the steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Final
+
+from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.protocol.long_reply import KINDS, EncodedPart, LongReply, PackedPieces, Unrolled
+from kvservice.protocol.reply import PairsReply, Reply, SetReply
+from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.session import Session
+
+PART_BYTES: Final = 2048
+"""A connection may write 1,024 parts at once. Parts of this size keep that at a millisecond or two."""
+
+Making = Generator[None, None, Reply]
+
+
+def takes_resp(session: Session) -> bool:
+    """Tell whether a caller is a Redis client. No other caller has a socket of its own."""
+    return session.fd >= 0
+
+
+def made_for(session: Session, reply: LongReply) -> Making:
+    """Make a reply for a caller, one piece a step."""
+    if reply.kind is int:
+        return _counted(reply)
+    if takes_resp(session):
+        return _encoded(reply, session.protocol)
+    return _packed(reply) if session.kind == "remote" and not reply.is_heavy else _values(reply)
+
+
+def _counted(reply: LongReply) -> Making:
+    count = 0
+    for piece in reply.pieces:
+        count += len(piece)
+        yield
+    return count
+
+
+def _values(reply: LongReply) -> Making:
+    elements: list[Reply] = []
+    for piece in reply.pieces:
+        elements += piece
+        yield
+    return reply.shaped(elements)
+
+
+def _packed(reply: LongReply) -> Making:
+    packed = PackedPieces([KINDS.index(reply.kind), reply.cursor])
+    for piece in reply.pieces:
+        if piece:
+            packed.append(encode_replies(piece))
+        yield
+    return packed
+
+
+def _encoded(reply: LongReply, protocol: int) -> Making:
+    encode = encode_resp2 if protocol == 2 else encode_resp3
+    parts = Unrolled()
+    count = 0
+    for piece in reply.pieces:
+        elements = PairsReply(piece).pairs() if reply.kind is PairsReply and protocol == 3 else piece
+        count += len(elements)
+        if reply.is_heavy:
+            parts += elements
+        else:
+            text = encode(elements)
+            parts += [EncodedPart(text[at : at + PART_BYTES]) for at in range(0, len(text), PART_BYTES)]
+        yield
+    scanned = b"" if reply.cursor is None else b"*2\r\n" + encode([reply.cursor])
+    parts.insert(0, EncodedPart(scanned + _head(reply.kind, count, protocol)))
+    return parts
+
+
+def _head(kind: type, count: int, protocol: int) -> bytes:
+    if protocol == 3 and kind is dict:
+        return b"%%%d\r\n" % (count // 2)
+    return b"%b%d\r\n" % (b"~" if protocol == 3 and kind is SetReply else b"*", count)
