@@ -10,6 +10,8 @@ from kvservice.protocol.reply import Reply
 
 SLICE_REPLIES_MAX: Final = 1024
 """So many replies are encoded at once."""
+TURN_BYTES: Final = 1024 * 1024
+"""A client that reads as fast as it is written to gets about so much in one turn of the event loop."""
 
 
 def is_long(reply: Reply) -> bool:
