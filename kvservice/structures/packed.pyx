@@ -61,7 +61,7 @@ cdef enum:
     PARTS = 256
     RUN_TEXTS = 64  # in a block of a list
     RUN_BYTES = 2048
-    POOLED_BYTES = 512  # the most that Python's allocator takes from its own pools
+    POOLED_BYTES = 480  # Python's allocator pools up to 512 bytes; blocks of this size leave the least of a pool unused
     FAN = 128  # members in a leaf, and children in a page, of a sorted set
     LONG = 255  # length byte of a text that stays a Python object, so that it is copied neither in nor out
     ROW = 512  # bytes that hold any row, and a leaf of ROWS members
