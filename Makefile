@@ -21,7 +21,7 @@ SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/web/test_guards.
 FAILOVERS ?= 200
 KILLS ?= 200
 # So many times 8,600 generated conversations are held with a redis-server too.
-CONVERSATIONS ?= 4
+CONVERSATIONS ?= 7
 # So many simulated runs, from this seed on, and so many virtual hours each.
 SEED ?= 1000
 RUNS ?= 1000
@@ -188,7 +188,7 @@ nightly: install ## What takes too long for each change; FAILOVERS=200 KILLS=200
 	TEST_KILLS=$(KILLS) $(BIN)/python -m pytest -s tests/system/test_crash.py
 	$(BIN)/python -m tests.simulation.planted_bugs
 	TEST_CONVERSATIONS=$(CONVERSATIONS) $(BIN)/python -m pytest $(SIDE_BY_SIDE) --hypothesis-profile=new-examples \
-		tests/kvservice/commands/test_differential.py
+		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_inside.py
 
 .PHONY: core-coverage
 core-coverage: install ## Do the tests of the consensus core alone take every branch of it?

@@ -12,6 +12,7 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.batch import Group
+from kvservice.dispatch.long_replies import LongReplies
 from kvservice.keyspace.machine import Machine
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
@@ -32,6 +33,7 @@ class GroupRunner:
         stats: Stats,
         wall_clock_ms: Callable[[], int],
         count_failures: Callable[[], None],
+        long_replies: LongReplies,
     ) -> None:
         self.read_again: Callable[[Session, bytes], None] = _unexpected
         """Takes reads, in RESP, that have to wait for an entry that moves time."""
@@ -39,6 +41,7 @@ class GroupRunner:
         self._stats = stats
         self._wall_clock_ms = wall_clock_ms
         self._count_failures = count_failures
+        self._long_replies = long_replies
         by_name = machine.table.by_name
         self.rows = [by_name[name] for name in NAMES if name in by_name]
         """What the front may gather, or answer; those of ``NAMES`` come first."""
@@ -53,7 +56,8 @@ class GroupRunner:
         for session, text in rest:
             commands: list[Args] = list(decode_commands(text))
             rows = [machine.table.by_name[args[0].upper()] for args in commands]
-            session.deliver(machine.execute(0, rows, commands))
+            replies = self._long_replies.execute_mixed(session, rows, commands)
+            session.deliver(replies)
         if group.answers:
             machine.digests.answered(group.answers)
         self._count_group(group, started_ns)

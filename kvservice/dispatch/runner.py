@@ -15,9 +15,11 @@ from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, Found, shared_out
 from kvservice.dispatch.groups import GroupRunner
 from kvservice.dispatch.long_reads import LongReads
+from kvservice.dispatch.long_replies import LongReplies
 from kvservice.errors import OutcomeUnknownError
 from kvservice.keyspace.machine import Machine
 from kvservice.observability.stats import Stats
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import NO_LANE, Session
 from kvservice.protocol.table import Args, Command
@@ -44,7 +46,8 @@ class Runner:
         self._release = release
         """Told a session that was held until its pending writes were answered."""
         self._slow_us = self.watched_ns = 0
-        self.groups = GroupRunner(machine, stats, lambda: self.wall_clock_ms(), self._count_failures)
+        self._long = LongReplies(machine, self.settle, self._count_long, call_later)
+        self.groups = GroupRunner(machine, stats, lambda: self.wall_clock_ms(), self._count_failures, self._long)
         """Runs what the front gathered of many callers."""
         self.long_reads = LongReads(machine, self.answer_long, self._note_use, call_later)
         self.touch: Callable[[Call], None] | None = None
@@ -112,7 +115,10 @@ class Runner:
             return self.read_call(Call(session, session.db, [row] * count, commands, arrived_ns, row))
         machine = self.machine
         machine.begin_read(0 if self.is_stale and session.is_stale is None else self.wall_clock_ms())
-        replies = machine.execute_alike(session.db, row, commands)
+        if row.start is None:
+            replies = machine.execute_alike(session.db, row, commands)
+        else:
+            replies = self._long.execute(session, session.db, row, commands)
         spent_ns = perf_counter_ns() - arrived_ns
         self.stats.ran(row, len(replies), spent_ns, spent_ns // 1000)
         if spent_ns >= self.watched_ns:
@@ -288,6 +294,13 @@ class Runner:
             self.note_slow(call.rows[0], call.commands[0], spent_ns // 1000, call.session)
         self.answer(call, [reply])
 
+    def _count_long(self, row: Command, args: Args, spent_ns: int, session: Session) -> None:
+        """Count the slices of a long reply."""
+        self.stats.ran(row, 0, spent_ns, 0)
+        if spent_ns >= self.watched_ns:
+            self.note_slow(row, args, spent_ns // 1000, session)
+        self._count_failures()
+
     def answer_forwarded(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that another node ran, and count it as answered here."""
         latency_us = (perf_counter_ns() - call.arrived_ns) // 1000
@@ -310,6 +323,8 @@ class Runner:
                     stats.failed(row, reply.cause)
                 if isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
+            elif type(reply) is LongReply:
+                self._long.expect(session, row, None, reply)
             elif was_in_doubt and row.is_write:
                 # What the leader refused is no write of its log.
                 session.is_in_doubt = False
@@ -370,7 +385,10 @@ class Runner:
         if count > 1 and (row is None or not row.is_quick or self._slow_us < ONE_BY_ONE_BELOW_US):
             return self._run_one_by_one(call)
         row = call.rows[0]
-        replies = self.machine.execute_alike(call.db, row, call.commands)
+        if row.start is None:
+            replies = self.machine.execute_alike(call.db, row, call.commands)
+        else:
+            replies = self._long.execute(call.session, call.db, row, call.commands)
         ended_ns = perf_counter_ns()
         spent_ns = ended_ns - started_ns
         if row is not ANSWERED:
@@ -400,7 +418,9 @@ class Runner:
                 while end < count and rows[end].is_quick and rows[end] is not ANSWERED:
                     end += 1
             started_ns = perf_counter_ns()
-            if end - position == 1:
+            if row.start is not None:
+                got = self._long.execute(call.session, call.db, row, [commands[position]])
+            elif end - position == 1:
                 got = machine.execute_alike(call.db, row, [commands[position]])
             else:
                 got = machine.execute(call.db, rows[position:end], commands[position:end])

@@ -21,7 +21,7 @@ from typing import Final, cast
 
 from kvservice.dispatch.service import Service
 from kvservice.errors import RequestError
-from kvservice.gateway.long_replies import SLICE_REPLIES_MAX, is_long, unrolled
+from kvservice.gateway.long_replies import SLICE_REPLIES_MAX, TURN_BYTES, is_long, unrolled
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
 from kvservice.gateway.parting import part
@@ -272,7 +272,7 @@ class Connection(Session, asyncio.Protocol):
             replies = self._kept(replies)
         if len(replies) == 1 and is_long(replies[0]):
             replies = unrolled(cast("list[Reply]", replies[0]))
-        if len(replies) > self._slice or self._is_write_paused:
+        if len(replies) > self._slice or self._is_write_paused or self._waiting:
             self._waiting.extend(replies)
             if not self._is_write_paused:
                 self._send_waiting()
@@ -359,10 +359,18 @@ class Connection(Session, asyncio.Protocol):
             self._transport.write(encoded)
 
     def _send_waiting(self) -> None:
-        waiting = self._waiting
+        waiting, stats = self._waiting, self._service.stats
+        end = stats.net_output_bytes + TURN_BYTES
         while waiting and not self._is_write_paused and self._transport is not None:
+            if stats.net_output_bytes > end:
+                self._loop.call_soon(self._send_more)
+                return
             count = min(self._slice, len(waiting))
             self._write([waiting.popleft() for _ in range(count)])
+
+    def _send_more(self) -> None:
+        if not (self._is_write_paused or self.is_closed):
+            self.resume_writing()
 
     def _kept(self, replies: list[Reply]) -> list[Reply]:
         """Drop what CLIENT REPLY has switched off; pushes always go."""

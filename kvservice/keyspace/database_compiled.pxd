@@ -1,10 +1,10 @@
 """What compiled commands and loops share of a database: slots, stored forms, and the usual change of one key."""
 
-from cpython.bytearray cimport PyByteArray_CheckExact, PyByteArray_GET_SIZE
+from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_CheckExact, PyByteArray_GET_SIZE
 from cpython.bytes cimport PyBytes_CheckExact, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_CheckExact
 from cpython.object cimport PyObject
-from libc.stdint cimport uint32_t
+from libc.stdint cimport uint8_t, uint32_t
 
 
 cdef struct Found:
@@ -34,3 +34,10 @@ cdef inline Py_ssize_t string_cost(PyObject* value) noexcept:
     if PyByteArray_CheckExact(<object>value):
         return 64 + ((PyByteArray_GET_SIZE(<object>value) + 16) & -16)
     return -1
+
+
+cdef inline const uint8_t* bytes_of(object text) except NULL:
+    """Return where the bytes of a bytes or a bytearray lie. A typed memoryview takes seconds more to compile."""
+    if PyByteArray_CheckExact(text):
+        return <const uint8_t*>PyByteArray_AS_STRING(text)
+    return <bytes?>text

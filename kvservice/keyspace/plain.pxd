@@ -22,7 +22,7 @@ cdef class Plain:
     cdef Py_ssize_t hits
     cdef Py_ssize_t misses
     cdef object _access
-    cdef uint32_t[::1] _cells
+    cdef Py_buffer _cells  # of ``_access``, while that is not None
     cdef uint32_t _mask
     cdef uint32_t _step
     cdef uint32_t _minute

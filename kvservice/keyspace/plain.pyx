@@ -14,6 +14,7 @@ caller is told where it stopped, or `Database.set` is called (the first key of a
 Leaves to the caller: reads whose deadline has passed on the wall clock alone, and all that is not plain.
 """
 
+from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_Contains, PyDict_DelItem, PyDict_GetItemWithError, PyDict_SetItem, PyDict_Size
 from cpython.list cimport PyList_GET_ITEM
@@ -201,7 +202,7 @@ cdef class Plain:
         cdef Py_ssize_t key_count = self._db.key_count
         if access.is_short_of(key_count):
             access.reserve(key_count)
-        self._cells = access.cells
+        PyObject_GetBuffer(access.cells, &self._cells, PyBUF_WRITABLE)
         self._mask = access.mask
         cdef long long since_ms = wall_clock_ms - <long long>access.origin_ms
         self._step = <uint32_t>(since_ms >> 6)
@@ -224,7 +225,7 @@ cdef class Plain:
         if self._bytes_added:
             db.bytes_used += self._bytes_added
         if self._access is not None:
-            self._cells = None
+            PyBuffer_Release(&self._cells)
             self._access = None
         self._db = self._saver = self._interest = self._news = self._values = self._expires = None
         return 0
@@ -401,10 +402,11 @@ cdef class Plain:
         """Note the use of a key as keyspace/access does."""
         cdef uint32_t cell, counter, idle_minutes
         cdef uint32_t place = crc32_at(key, size) & self._mask
+        cdef uint32_t* cells = <uint32_t*>self._cells.buf
         if not self._counts_use:
-            self._cells[place] = self._step
+            cells[place] = self._step
             return
-        cell = self._cells[place]
+        cell = cells[place]
         counter = 5
         if cell:
             counter = cell & 0xFF
@@ -413,7 +415,7 @@ cdef class Plain:
                 counter -= min(counter, idle_minutes // self._decay_minutes)
             if counter < 255 and _fraction() * ((counter - 5 if counter > 5 else 0) * self._log_factor + 1) < 1:
                 counter += 1
-        self._cells[place] = self._minute << 8 | counter
+        cells[place] = self._minute << 8 | counter
 
 
 # -- what Python calls ---------------------------------------------------------------------------------------------

@@ -18,6 +18,7 @@ from libc.string cimport memcmp, memcpy
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import StampNeeded
 from kvservice.protocol.encoding import encode_resp2, encode_resp3, format_double
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import OK
 
 cdef extern from *:
@@ -328,7 +329,7 @@ cdef class RowTable:
             row.is_write = command.is_write
             row.key_step = 0 if command.keys.last == 1 else max(1, command.keys.step)
             row.may_wait = command.blocking is not None
-            run = command.run
+            run = command.start or command.run
             self._kept.append((name, run, command))
             row.name_object, row.run, row.command = <PyObject*>name, <PyObject*>run, <PyObject*>command
             self.rows.count += 1
@@ -383,7 +384,7 @@ cdef class RowTable:
         if row.is_write:
             if reply is not OK:
                 self._answers.append(reply)
-        elif isinstance(reply, (list, dict)) and len(reply) > ELEMENTS_MAX:
+        elif type(reply) is LongReply or (isinstance(reply, (list, dict)) and len(reply) > ELEMENTS_MAX):
             context.hits, context.misses = hits, misses
             return False
         self._put_reply(reply, out, protocol)

@@ -8,6 +8,7 @@ Guarantees: the same strings and numbers as the twin.
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from kvservice.keyspace.database_compiled cimport bytes_of
 from libc.stdint cimport uint8_t, uint16_t, uint64_t
 from libc.string cimport memcpy, memmove, memset
 
@@ -277,10 +278,10 @@ def with_registers(text, bytes registers, Py_ssize_t sparse_bytes_max):
     return raised.taken()
 
 
-def united(bytes registers, const uint8_t[::1] text):
+def united(bytes registers, text):
     """Return the higher one of each two registers, of which one side is a string; None if that is damaged."""
     cdef bytes higher = PyBytes_FromStringAndSize(PyBytes_AS_STRING(registers), REGISTERS)
-    return higher if _unite(<uint8_t*>PyBytes_AS_STRING(higher), &text[0], text.shape[0]) else None
+    return higher if _unite(<uint8_t*>PyBytes_AS_STRING(higher), bytes_of(text), len(text)) else None
 
 
 def histogram(bytes registers) -> list:

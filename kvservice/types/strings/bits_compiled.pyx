@@ -11,7 +11,7 @@ from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from libc.stdint cimport int64_t, uint8_t, uint64_t
 from libc.stdlib cimport free, malloc
 from libc.string cimport memcpy, memset
-from kvservice.keyspace.database_compiled cimport spells_integer
+from kvservice.keyspace.database_compiled cimport bytes_of, spells_integer
 
 cdef extern from *:
     """
@@ -42,9 +42,10 @@ cdef struct Operation:
     long long operand
 
 
-def count_ones(const uint8_t[::1] text) -> int:
+def count_ones(source) -> int:
     """Return how many bits are set."""
-    cdef Py_ssize_t at = 0, size = text.shape[0]
+    cdef const uint8_t* text = bytes_of(source)
+    cdef Py_ssize_t at = 0, size = len(source)
     cdef uint64_t word
     cdef long long count = 0
     while at + 8 <= size:
@@ -57,11 +58,11 @@ def count_ones(const uint8_t[::1] text) -> int:
     return count
 
 
-def combine_into(bytearray result, const uint8_t[::1] source, int operation) -> None:
+def combine_into(bytearray result, source, int operation) -> None:
     """Combine a string with what the result has: AND 0, OR 1, XOR 2. A shorter one is padded with zeros."""
     cdef uint8_t* out = <uint8_t*>PyByteArray_AS_STRING(result)
-    cdef Py_ssize_t at = 0, size = len(result), shared = min(size, source.shape[0])
-    cdef const uint8_t* text = &source[0] if source.shape[0] else NULL
+    cdef Py_ssize_t at = 0, size = len(result), shared = min(size, len(source))
+    cdef const uint8_t* text = bytes_of(source)
     cdef uint64_t ours, theirs
     while at + 8 <= shared:
         memcpy(&ours, out + at, 8)
@@ -146,7 +147,7 @@ cdef class Operations:
     def __dealloc__(self):
         free(self._operations)
 
-    def run(self, const uint8_t[::1] text, bytearray buffer, bint is_longer):
+    def run(self, text, bytearray buffer, bint is_longer):
         """Run all on a string, or on a buffer that has room; return the replies and how many integers have changed."""
         cdef uint8_t* out = NULL if buffer is None else <uint8_t*>PyByteArray_AS_STRING(buffer)
         cdef const uint8_t* raw = out
@@ -156,8 +157,8 @@ cdef class Operations:
         cdef long long changes = 0
         cdef list replies = []
         if buffer is None:
-            size = text.shape[0]
-            raw = &text[0] if size else NULL
+            size = len(text)
+            raw = bytes_of(text)
         for at in range(self.count):
             operation = &self._operations[at]
             old = _field_at(raw, size, operation)

@@ -1,0 +1,86 @@
+"""Long replies reach Redis clients whole and in order, from the leader and through a node that follows."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+
+import grpc
+import pytest
+
+from kvservice.protocol.encoding import encode_commands, encode_resp2, encode_resp3
+from redan.kv.v1 import kv_pb2, kv_pb2_grpc
+from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
+from tests.harness.inprocess import InProcess
+from tests.harness.oracle import Connection
+from tests.kvservice.commands.long_calls import IN_ANY_ORDER, IN_ORDER, filling
+
+NO_ELECTIONS = ("--election-timeout-ms", "2000")
+"""On a machine that is busy with other tests, a write would be UNKNOWN for no fault of long replies."""
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+    with ClusterProcesses(tmp_path_factory.mktemp("nodes"), 3, *NO_ELECTIONS) as running:
+        with running.leader().connect() as peer:
+            assert not [reply for reply in Connection(peer).send(filling()) if reply.startswith(b"-")]
+        yield running
+
+
+@pytest.fixture(scope="module")
+def model() -> InProcess:
+    made = InProcess()
+    made.send(filling())
+    return made
+
+
+@pytest.fixture(params=["leader", "follower"])
+def node(cluster: ClusterProcesses, request: pytest.FixtureRequest) -> ClusterNode:
+    return cluster.leader() if request.param == "leader" else cluster.followers()[0]
+
+
+def answered(node: ClusterNode, lines: list[str]) -> bytes:
+    """Send commands at once, and return their replies."""
+    with node.connect() as peer:
+        peer.sendall(encode_commands([line.encode().split() for line in [*lines, "QUIT"]]))
+        return everything(peer).removesuffix(b"+OK\r\n")
+
+
+def everything(peer: socket.socket) -> bytes:
+    """Return what comes until the other side closes."""
+    return b"".join(iter(lambda: peer.recv(1 << 16), b""))
+
+
+def test_long_replies_stand_in_their_places_among_others(node: ClusterNode, model: InProcess) -> None:
+    lines = [line for read in IN_ORDER + IN_ANY_ORDER for line in (read, "LLEN list")]
+    assert answered(node, lines) == encode_resp2([model.say(line) for line in lines])
+    assert answered(node, ["HELLO 3", *lines]).endswith(encode_resp3([model.say(line) for line in lines]))
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [["HGETALL hash"], ["HSET hash new 1", "HGETALL hash", "HDEL hash new", "HGETALL hash", "HLEN hash"]],
+)
+def test_a_long_read_sees_the_writes_before_it_and_none_behind_it(
+    node: ClusterNode, model: InProcess, lines: list[str]
+) -> None:
+    assert answered(node, lines) == encode_resp2([model.say(line) for line in lines])
+
+
+def test_a_client_that_has_closed_its_side_gets_its_reply_and_the_end(
+    cluster: ClusterProcesses, model: InProcess
+) -> None:
+    with cluster.followers()[0].connect() as peer:
+        peer.sendall(encode_commands([[b"HGETALL", b"hash"]]))
+        peer.shutdown(socket.SHUT_WR)
+        assert everything(peer) == encode_resp2([model.say("HGETALL hash")])
+
+
+def test_a_grpc_client_gets_a_long_reply_whole(node: ClusterNode, model: InProcess) -> None:
+    with grpc.insecure_channel(node.grpc_endpoint) as channel:
+        response = kv_pb2_grpc.KVServiceStub(channel).HashGetAll(kv_pb2.HashGetAllRequest(key=b"hash"), timeout=60)
+    assert {entry.field: entry.value for entry in response.entries} == model.say("HGETALL hash")
+
+
+def test_a_long_reply_that_is_skipped_counts_as_one(node: ClusterNode) -> None:
+    assert answered(node, ["CLIENT REPLY SKIP", "HGETALL hash", "PING"]) == b"+PONG\r\n"
