@@ -336,6 +336,7 @@ class Service:
     def release(self, session: Session) -> None:
         """Let a session's held commands go, until one of them holds it again."""
         session.held = False
+        self.tracking.answered(session)
         backlog = session.backlog
         while backlog and not session.held and not session.is_closed:
             self.submit(session, backlog.popleft(), None)

@@ -6,9 +6,11 @@ log. What changes while the client still waits for an answer stays in the table,
 A key that was read is told once, until it is read again. Clients in broadcast mode hear of all keys with a prefix, and
 cost readers nothing.
 
-Guarantees: a change is told behind the reply of whoever made it. Where changes may have been missed, because the state
-was replaced by a snapshot, clients are told to forget all that they have.
-Leaves to the caller: telling which commands a client sends (dispatch/service), and who changes a key (dispatch/runner).
+Guarantees: a change is told behind the reply of whoever made it, and behind all replies that the client waits for: these
+may be older than the change. Where changes may have been missed, because the state was replaced by a snapshot, clients
+are told to forget all that they have.
+Leaves to the caller: telling which commands a client sends, and when it has its replies (dispatch/service); telling who
+changes a key (dispatch/runner).
 Reference: Redis ``tracking.c``.
 """
 
@@ -51,6 +53,8 @@ class Tracking:
         """Keys that clients in broadcast mode are still to hear of, and who changed them."""
         self._news: dict[tuple[Session, bytes | None], None] = {}
         """What is to be told, once: a client and a key, or None for all keys."""
+        self._owed: dict[Session, list[Reply]] = {}
+        """What clients are told when they have their replies. They are held until then, so that this moment comes."""
         service.machine.on_replaced = self.forget_all
 
     # -- who wants to hear --------------------------------------------------------------------------------------------
@@ -65,6 +69,7 @@ class Tracking:
         if mode is None:
             # What it has read is forgotten as it comes up.
             self.sessions.pop(session, None)
+            self._owed.pop(session, None)
         else:
             self.sessions[session] = None
             for prefix in mode.prefixes:
@@ -183,8 +188,21 @@ class Tracking:
                 if changed_keys:
                     news.append((session, [*changed_keys]))
         for session, keys in news:
-            if session.tracking is not None:
+            if session.tracking is None:
+                continue
+            if session.pending:
+                session.held = True
+                self._owed.setdefault(session, []).append(keys)
+            else:
                 self._send_to(session, session.tracking, keys)
+
+    def answered(self, session: Session) -> None:
+        """Learn that a client which was held has all its replies."""
+        if session.tracking is not None and session in self._owed:
+            for keys in self._owed.pop(session):
+                self._send_to(session, session.tracking, keys)
+            # A connection that is closing looks at each delivery whether it may end, and it was held at the last one.
+            session.deliver([])
 
     def _send_to(self, session: Session, mode: TrackingMode, keys: Reply) -> None:
         hearer = session

@@ -513,6 +513,9 @@ cdef class Front:
             return self._lose(transport)
         transport._unread.size = 0
         self._served += 1
+        if transport._waits_for_round:
+            # A read of the round may turn out to be the Connection's, which must get it before all that came later.
+            return self._hold(transport, self._chunk, self._chunk + had + got)
         if got == 0:
             return self._end(transport)
         return self._take(transport, self._chunk, self._chunk + had + got, got)
@@ -569,7 +572,7 @@ cdef class Front:
             last_row = command.row
             place = command.end
         if place > at:
-            if transport._waits_for_round or transport._waiting >= WAITING_MAX:
+            if transport._waiting >= WAITING_MAX:
                 return self._hold(transport, at, end)
             if writes:
                 if not self._may_write:
@@ -718,7 +721,8 @@ cdef class Front:
 
     cdef int _hold(self, Transport transport, const char* at, const char* end) except -1:
         """Keep bytes until the client has the replies that it waits for."""
-        put(&transport._unread, at, end - at)
+        if at < end:
+            put(&transport._unread, at, end - at)
         transport._is_held = True
         return self._watch(transport)
 

@@ -67,13 +67,30 @@ def test_a_long_read_sees_the_writes_before_it_and_none_behind_it(
     assert answered(node, lines) == encode_resp2([model.say(line) for line in lines])
 
 
-def test_a_client_that_has_closed_its_side_gets_its_reply_and_the_end(
-    cluster: ClusterProcesses, model: InProcess
-) -> None:
-    with cluster.followers()[0].connect() as peer:
+def test_a_client_that_has_closed_its_side_gets_its_reply_and_the_end(node: ClusterNode, model: InProcess) -> None:
+    with node.connect() as peer:
         peer.sendall(encode_commands([[b"HGETALL", b"hash"]]))
         peer.shutdown(socket.SHUT_WR)
         assert everything(peer) == encode_resp2([model.say("HGETALL hash")])
+
+
+def test_what_is_sent_while_a_long_read_waits_for_its_round_is_answered_behind_it(
+    cluster: ClusterProcesses, model: InProcess
+) -> None:
+    leader, others = cluster.leader(), cluster.followers()
+    with leader.connect() as peer, leader.connect() as witness:
+        peer.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        for node in others:
+            node.pause()
+        try:
+            for command in ([b"HGETALL", b"hash"], [b"QUIT"]):
+                peer.sendall(encode_commands([command]))
+                # The node has read the command when it answers a later one of another client.
+                assert Connection(witness).send([[b"PING"]]) == [b"+PONG\r\n"]
+        finally:
+            for node in others:
+                node.resume()
+        assert everything(peer) == encode_resp2([model.say("HGETALL hash")]) + b"+OK\r\n"
 
 
 def test_a_grpc_client_gets_a_long_reply_whole(node: ClusterNode, model: InProcess) -> None:

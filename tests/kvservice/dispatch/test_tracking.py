@@ -46,3 +46,23 @@ def test_keys_are_remembered_when_all_are_flushed_before_the_answer(bench: Bench
     peer.pending = 0
     bench.service.tracking.forget_all()
     assert bench.service.tracking.counts()[0] == 0
+
+
+@pytest.mark.parametrize("is_broadcast", [False, True])
+def test_a_change_is_told_behind_a_reply_that_is_older(bench: Bench, is_broadcast: bool) -> None:
+    """The other way round, the client would cache the old value until the next change."""
+    writer, peer = bench.peer(), bench.peer()
+    bench.run(writer, "RPUSH list" + " old" * 3000)
+    mode = TrackingMode()
+    mode.is_broadcast, mode.prefixes = is_broadcast, {b"": None} if is_broadcast else {}
+    peer.protocol = 3
+    replies_before: list[int] = []
+    peer.push = lambda _encoded: replies_before.append(len(peer.taken()))
+    bench.service.track(peer, mode)
+    assert bench.run(peer, "LRANGE list 0 -1") == [], "a long reply takes its time"
+    assert bench.run(writer, "DEL list") == [1]
+    for _ in range(100):
+        bench.fire_timers()
+        bench.turn()
+    assert replies_before == [1]
+    assert bench.run(peer, "LLEN list") == [0]
