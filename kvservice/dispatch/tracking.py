@@ -6,9 +6,9 @@ log. What changes while the client still waits for an answer stays in the table,
 A key that was read is told once, until it is read again. Clients in broadcast mode hear of all keys with a prefix, and
 cost readers nothing.
 
-Guarantees: a change is told behind the reply of whoever made it, and behind all replies that the client waits for: these
-may be older than the change. Where changes may have been missed, because the state was replaced by a snapshot, clients
-are told to forget all that they have.
+Guarantees: a change is told behind the reply of whoever made it, and behind all replies that the client waits for:
+these may be older than the change. Where changes may have been missed, because the state was replaced by a snapshot,
+clients are told to forget all that they have.
 Leaves to the caller: telling which commands a client sends, and when it has its replies (dispatch/service); telling who
 changes a key (dispatch/runner).
 Reference: Redis ``tracking.c``.
@@ -24,6 +24,7 @@ from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.subscriptions import CHANNEL
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply import PushReply, Reply
+from kvservice.protocol.reply_forms import takes_resp
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
 from kvservice.protocol.tracking_mode import TrackingMode
@@ -201,8 +202,9 @@ class Tracking:
         if session.tracking is not None and session in self._owed:
             for keys in self._owed.pop(session):
                 self._send_to(session, session.tracking, keys)
-            # A connection that is closing looks at each delivery whether it may end, and it was held at the last one.
-            session.deliver([])
+            if takes_resp(session):
+                # A connection that is closing looks at each delivery whether it may end, and was held at the last one.
+                session.deliver([])
 
     def _send_to(self, session: Session, mode: TrackingMode, keys: Reply) -> None:
         hearer = session

@@ -3511,8 +3511,8 @@ type ListPopRequest struct {
 	// At most how many; 1 if left out.
 	Count uint32 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
 	// How long to wait if there is nothing; greater than zero, and not at all if left out. Who came first is served first.
-	// The deadline of the call has to be later. What waits cannot have a request_id: nothing is taken for a caller that has
-	// gone meanwhile, but what is taken while the answer is under way is lost with it.
+	// The deadline of the call has to be later. Without a request_id nothing is taken for a caller that has gone, but what
+	// is taken while the answer is under way is lost with it. With one, the same request sent again gets what was taken.
 	Wait *durationpb.Duration `protobuf:"bytes,5,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Identity of this write, of at most 64 bytes; a random UUID does. See request ids above.
 	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -3670,8 +3670,8 @@ type ListMoveRequest struct {
 	// Where to put it; the tail if left out.
 	DestinationEnd ListEnd `protobuf:"varint,5,opt,name=destination_end,json=destinationEnd,proto3,enum=redan.kv.v1.ListEnd" json:"destination_end,omitempty"`
 	// How long to wait if there is nothing; greater than zero, and not at all if left out. Who came first is served first.
-	// The deadline of the call has to be later. What waits cannot have a request_id: nothing is taken for a caller that has
-	// gone meanwhile, but what is taken while the answer is under way is lost with it.
+	// The deadline of the call has to be later. Without a request_id nothing is taken for a caller that has gone, but what
+	// is taken while the answer is under way is lost with it. With one, the same request sent again gets what was taken.
 	Wait *durationpb.Duration `protobuf:"bytes,6,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Identity of this write, of at most 64 bytes; a random UUID does. See request ids above.
 	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -6569,8 +6569,8 @@ type SortedSetPopRequest struct {
 	// At most how many; 1 if left out.
 	Count uint32 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
 	// How long to wait if there is nothing; greater than zero, and not at all if left out. Who came first is served first.
-	// The deadline of the call has to be later. What waits cannot have a request_id: nothing is taken for a caller that has
-	// gone meanwhile, but what is taken while the answer is under way is lost with it.
+	// The deadline of the call has to be later. Without a request_id nothing is taken for a caller that has gone, but what
+	// is taken while the answer is under way is lost with it. With one, the same request sent again gets what was taken.
 	Wait *durationpb.Duration `protobuf:"bytes,5,opt,name=wait,proto3" json:"wait,omitempty"`
 	// Identity of this write, of at most 64 bytes; a random UUID does. See request ids above.
 	RequestId     string `protobuf:"bytes,15,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`

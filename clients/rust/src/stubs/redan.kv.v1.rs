@@ -628,8 +628,8 @@ pub struct ListPopRequest {
     #[prost(uint32, tag = "4")]
     pub count: u32,
     /// How long to wait if there is nothing; greater than zero, and not at all if left out. Who came first is served first.
-    /// The deadline of the call has to be later. What waits cannot have a request_id: nothing is taken for a caller that has
-    /// gone meanwhile, but what is taken while the answer is under way is lost with it.
+    /// The deadline of the call has to be later. Without a request_id nothing is taken for a caller that has gone, but what
+    /// is taken while the answer is under way is lost with it. With one, the same request sent again gets what was taken.
     #[prost(message, optional, tag = "5")]
     pub wait: ::core::option::Option<::prost_types::Duration>,
     /// Identity of this write, of at most 64 bytes; a random UUID does. See request ids above.
@@ -668,8 +668,8 @@ pub struct ListMoveRequest {
     #[prost(enumeration = "ListEnd", tag = "5")]
     pub destination_end: i32,
     /// How long to wait if there is nothing; greater than zero, and not at all if left out. Who came first is served first.
-    /// The deadline of the call has to be later. What waits cannot have a request_id: nothing is taken for a caller that has
-    /// gone meanwhile, but what is taken while the answer is under way is lost with it.
+    /// The deadline of the call has to be later. Without a request_id nothing is taken for a caller that has gone, but what
+    /// is taken while the answer is under way is lost with it. With one, the same request sent again gets what was taken.
     #[prost(message, optional, tag = "6")]
     pub wait: ::core::option::Option<::prost_types::Duration>,
     /// Identity of this write, of at most 64 bytes; a random UUID does. See request ids above.
@@ -1285,8 +1285,8 @@ pub struct SortedSetPopRequest {
     #[prost(uint32, tag = "4")]
     pub count: u32,
     /// How long to wait if there is nothing; greater than zero, and not at all if left out. Who came first is served first.
-    /// The deadline of the call has to be later. What waits cannot have a request_id: nothing is taken for a caller that has
-    /// gone meanwhile, but what is taken while the answer is under way is lost with it.
+    /// The deadline of the call has to be later. Without a request_id nothing is taken for a caller that has gone, but what
+    /// is taken while the answer is under way is lost with it. With one, the same request sent again gets what was taken.
     #[prost(message, optional, tag = "5")]
     pub wait: ::core::option::Option<::prost_types::Duration>,
     /// Identity of this write, of at most 64 bytes; a random UUID does. See request ids above.
