@@ -167,7 +167,8 @@ def pause(call: ServerCall, args: Args) -> Reply:
     if timeout_ms < 0:
         raise RequestError("timeout is negative")
     if len(args) > 4:
-        raise RequestError(SYNTAX_ERROR)
+        name = args[1].decode()
+        raise RequestError(f"unknown subcommand or wrong number of arguments for '{name}'. Try CLIENT HELP.")
     mode = args[3].upper() if len(args) == 4 else b"ALL"
     if mode not in (b"WRITE", b"ALL"):
         raise RequestError("CLIENT PAUSE mode must be WRITE or ALL")

@@ -2,8 +2,8 @@
 
 Callers are threads. Each has one connection at a time, to any node, and one command under way. Two kinds of keys:
 
-cells      of the simulator's ledger: few keys at a time on which all callers meet. Each short history is judged for
-           linearizability when it ends (kvservice/simulation/ledger).
+cells      of the simulator's ledger: strings, lists, hashes, sets and sorted sets, few at a time, on which all callers
+           meet. Each short history is judged for linearizability when it ends (kvservice/simulation/ledger).
 journals   one line of keys a caller, which only it appends numbers to and everybody reads. They live as long as the
            load, so a node that answers from a state of long ago is found out, as is a write that is repeated.
 
@@ -29,9 +29,11 @@ from typing import Final, NamedTuple, Protocol
 import hiredis
 
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError
+from kvservice.simulation.answers import answers_of
 from kvservice.simulation.history import Answer, encode_operation
 from kvservice.simulation.ledger import Asked, Cell, Ledger
 from kvservice.simulation.rules import RuleBroken
+from kvservice.simulation.workloads import WORKLOADS
 from tests.harness.process import POLL_S, ROOT, TIMEOUT_S
 from tests.harness.resp2 import encode_command
 
@@ -54,6 +56,8 @@ NOT_APPLIED: Final = {
     *(each.resp_prefix for each in NotAppliedError.__subclasses__() if each.resp_prefix != RedanError.resp_prefix),
 }
 UNKNOWN: Final = {OutcomeUnknownError.resp_prefix}
+ERRORS_OF_MODELS: Final = ("not an integer or out of range", "no such key")
+"""Of INCR and LSET."""
 
 
 class Refused(Exception):  # noqa: N818 - says what is the case
@@ -101,7 +105,7 @@ class Connection:
                 raise Refused(str(reply))
             if prefix in UNKNOWN:
                 raise Lost(str(reply), is_connected=True)
-            if prefix != "ERR" or "not an integer" not in str(reply):
+            if prefix != "ERR" or not str(reply).endswith(ERRORS_OF_MODELS):
                 raise RuleBroken("no other errors", f"{b' '.join(args)!r} was answered {reply}")
             return b"ERR"
         return reply  # type: ignore[no-any-return]
@@ -117,7 +121,7 @@ class KeptLedger(Ledger):
     def __init__(self, name: str, random: Random) -> None:
         self.lock = threading.Lock()
         self._name = name
-        super().__init__(random)
+        super().__init__(random, [*WORKLOADS.values()])
 
     def _judge(self, cell: Cell) -> None:
         try:
@@ -374,9 +378,8 @@ class Caller(threading.Thread):
             with ledger.lock:
                 ledger.lost(asked)
         else:
-            answers = answer if isinstance(answer, list) else [answer] * len(asked.commands)
             with ledger.lock:
-                ledger.answered(asked, answers)
+                ledger.answered(asked, [answer] if answer == b"ERR" else answers_of(asked.commands, answer))
                 if not asked.is_read:
                     self._load.note_acknowledged()
 
