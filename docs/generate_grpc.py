@@ -184,7 +184,8 @@ def _reasons() -> Iterator[str]:
             import_module(module.name)
     by_reason: dict[str, list[type[RedanError]]] = {}
     for found in _classes(RedanError):
-        if "reason" in vars(found) and found.__module__.startswith("kvservice."):
+        # A process that has run scripts, or heard of another node's errors, has made classes that no module declares.
+        if "reason" in vars(found) and getattr(import_module(found.__module__), found.__name__, None) is found:
             by_reason.setdefault(found.reason, []).append(found)
     for reason, classes in sorted(by_reason.items()):
         if reason == RedanError.reason:

@@ -12,6 +12,7 @@ import pytest
 
 from docs import generate_grpc, generate_watch
 from docs.generate_commands import PAGE, page
+from kvservice.errors import RequestError
 from kvservice.node_commands.figures import metrics
 from kvservice.node_commands.registry import TABLE
 from kvservice.observability.logs import Event
@@ -83,6 +84,7 @@ def test_the_command_reference_is_what_the_table_says() -> None:
 
 
 def test_the_reference_of_grpc_is_what_its_sources_and_errors_say() -> None:
+    _made_at_run_time = type("Foreign", (RequestError,), {"reason": "FOREIGN", "__module__": RequestError.__module__})
     assert generate_grpc.PAGE.read_text(encoding="utf-8") == generate_grpc.page(), "run: python docs/generate_grpc.py"
 
 

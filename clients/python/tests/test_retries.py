@@ -148,7 +148,7 @@ async def test_a_read_never_has_an_unknown_outcome(node: Node, failure: Refusal)
         (Refusal(grpc.StatusCode.UNIMPLEMENTED), RequestError, ""),
         (Refusal(grpc.StatusCode.RESOURCE_EXHAUSTED), OutcomeUnknownError, ""),
     ],
-    ids=["rejected", "wrong password", "out of memory", "reply not kept", "no such call", "message too long"],
+    ids=["rejected", "wrong password", "out of memory", "reply not kept", "script", "no such call", "message too long"],
 )
 def test_what_will_not_pass_is_not_repeated(node: Node, failure: Refusal, kind: type[RedanError], reason: str) -> None:
     node.answers = [failure]
