@@ -17,10 +17,12 @@ from kvservice.protocol.reply import MapReply
 
 
 cpdef uint64_t sum_of(object reply, object twin) except? 0:
-    """Return the number of a reply; ``twin`` is asked about all but texts, plain lists and maps."""
+    """Return the number of a reply; ``twin`` is asked about all but texts, scores, plain lists and maps."""
     cdef uint64_t total = 0, place = 0
     if PyBytes_CheckExact(reply):
         return crc32(reply)
+    if type(reply) is float:
+        return crc32(repr(reply).encode())
     if not PyList_CheckExact(reply) and type(reply) is not MapReply:
         return PyLong_AsUnsignedLongLongMask(twin(reply))
     for one in <list>reply:

@@ -260,13 +260,14 @@ cdef void order_insert(SortedSet t, uint32_t at) noexcept:
         refresh(top, 1)
         t.root = top
 
-cdef void remove_below(SortedSet t, Node **place, double score, const char *s, size_t n) noexcept:
+cdef void remove_below(SortedSet t, Node **place, uint32_t at, double score, const char *s, size_t n) noexcept:
     cdef Node *d = own_node(place)
     cdef Node **left
     cdef Node *child
-    cdef uint32_t i = upto(t, d, score, s, n, 1) - 1, m
+    # Queues take the first member, which needs no search.
+    cdef uint32_t i = 0 if item(d, 0).pos == at else upto(t, d, score, s, n, 1) - 1, m
     if d.level:
-        remove_below(t, &item(d, i).child, score, s, n)
+        remove_below(t, &item(d, i).child, at, score, s, n)
         child = item(d, i).child
         if child.n and (i == 0 or child.n + item(d, i - 1).child.n > FAN / 2):
             refresh(d, i)
@@ -285,7 +286,7 @@ cdef void order_remove(SortedSet t, uint32_t at) noexcept:
     cdef size_t n
     cdef const char *s = start(row(t, at), &n)
     cdef Node *top
-    remove_below(t, &t.root, score_at(t, at), s, n)
+    remove_below(t, &t.root, at, score_at(t, at), s, n)
     while t.root.level and t.root.n == 1:
         top = t.root
         t.root = item(top, 0).child
