@@ -144,17 +144,19 @@ class Group(Protocol):
     """How many writes there are."""
     arrived_ns: int
     counts: list[tuple[int, int]]
-    """Number of the row (dispatch/groups) and how often it ran, once the group has run."""
+    """Number of the row (dispatch/groups) and how often it ran in the last ``run``."""
     answers: list[Reply]
-    """What writes have answered, once the group has run, the integers as one sum."""
+    """What writes have answered in the last ``run``, the integers as one sum."""
+    has_run: bool
+    """Whether the commands of all callers have had their turn."""
 
     def run(
         self, db: Database, now_ms: int, stamp_ms: int, wall_clock_ms: int
     ) -> tuple[list[tuple[Session, bytes]], list[Session]]:
-        """Run all commands and answer them.
+        """Run the commands and answer them.
 
         Return what could not be run as a plain command, as (caller, RESP), and the callers who counted the group as
-        pending.
+        pending. A group with writes stops at the first such caller, and goes on with the next ``run``.
         """
 
     def unfold(self) -> list[tuple[Session, bytes]]:

@@ -51,17 +51,20 @@ class GroupRunner:
         """Run a group of the entry that is being applied; return the callers that were held and may go on. Hot."""
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
-        started_ns = perf_counter_ns()
-        rest, counted = group.run(machine.databases[0], stamp_ms, stamp_ms, self._wall_clock_ms())
-        for session, text in rest:
-            commands: list[Args] = list(decode_commands(text))
-            rows = [machine.table.by_name[args[0].upper()] for args in commands]
-            replies = self._long_replies.execute_mixed(session, rows, commands)
-            session.deliver(replies)
-        if group.answers:
-            machine.digests.answered(group.answers)
-        self._count_group(group, started_ns)
-        return self._settle(counted)
+        released: list[Session] = []
+        while not group.has_run:
+            started_ns = perf_counter_ns()
+            rest, counted = group.run(machine.databases[0], stamp_ms, stamp_ms, self._wall_clock_ms())
+            for session, text in rest:
+                commands: list[Args] = list(decode_commands(text))
+                rows = [machine.table.by_name[args[0].upper()] for args in commands]
+                replies = self._long_replies.execute_mixed(session, rows, commands)
+                session.deliver(replies)
+            if group.answers:
+                machine.digests.answered(group.answers)
+            self._count_group(group, started_ns)
+            released += self._settle(counted)
+        return released
 
     def read(self, group: Group) -> list[Session]:
         """Run a group of reads whose round has ended; return the callers that were held and may go on. Hot."""

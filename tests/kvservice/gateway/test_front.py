@@ -203,3 +203,24 @@ async def test_a_long_command_within_a_group_stands_in_the_slow_log(tmp_path: Pa
         await reader.readuntil(b"$8\r\nBITCOUNT\r\n$1\r\nk\r\n")
     writer.close()
     assert await node.stopped() == 0
+
+
+@pytest.mark.parametrize("unusual", [[b"GET", b"appended"], [b"LRANGE", b"list", b"0", b"-1"]])
+async def test_writes_behind_a_read_that_is_not_plain_keep_their_place_in_the_log(
+    node: LocalServer, unusual: list[bytes]
+) -> None:
+    (first_reader, first), (second_reader, second) = await node.connect(), await node.connect()
+    filling = [[b"APPEND", b"appended", b"a"]] * 2 + [[b"RPUSH", b"list", *[b"a"] * 3000], [b"ECHO", b"filled"]]
+    first.write(b"".join(map(encode_command, filling)))
+    await first_reader.readuntil(b"filled\r\n")
+    payloads: list[bytes] = []
+    node.server.service.runner.follow = lambda entry: payloads.append(entry.payload)
+    # Both are read in one turn of the event loop, so they are one group.
+    first.write(b"".join(map(encode_command, [[b"SET", b"other", b"1"], unusual, [b"SET", b"key", b"1st"]])))
+    second.write(encode_command([b"SET", b"key", b"2nd"]))
+    await second_reader.readuntil(b"+OK\r\n")
+    await first_reader.readuntil(b"a\r\n+OK\r\n")
+    second.write(encode_command([b"GET", b"key"]))
+    assert await second_reader.readexactly(9) == b"$3\r\n" + b"".join(payloads)[-5:]
+    first.close()
+    second.close()

@@ -1,0 +1,142 @@
+# Commands of many clients that wait together for the log or for a round of reads. Part of front.pyx.
+
+cdef class Group:
+    """Plain commands of many clients that run together, in the order in which they came."""
+
+    cdef Front _front
+    cdef Buffer _commands
+    cdef list _transports
+    cdef Py_ssize_t* _ends
+    cdef Py_ssize_t _room
+    cdef Py_ssize_t _next  # the first caller whose commands have not run
+    cdef readonly bytes payload
+    """The writes, as the log stores them; empty if there are none."""
+    cdef readonly Py_ssize_t callers
+    cdef readonly Py_ssize_t reads
+    cdef readonly Py_ssize_t writes
+    cdef readonly object arrived_ns
+    cdef readonly list counts
+    """(number of the row, how many) of the commands that have run."""
+    cdef readonly list answers
+    """What the writes among them have answered, but for plain SETs."""
+
+    def __dealloc__(self):
+        free(self._commands.content)
+        free(self._ends)
+
+    cdef int _add(self, Transport transport, const char* text, Py_ssize_t size) except -1:
+        if self.callers == self._room:
+            self._room = 2 * self._room + 64
+            ends = <Py_ssize_t*>realloc(self._ends, self._room * sizeof(Py_ssize_t))
+            if ends == NULL:
+                raise MemoryError
+            self._ends = ends
+        put(&self._commands, text, size)
+        self._ends[self.callers] = self._commands.size
+        self.callers += 1
+        self._transports.append(transport)
+        transport._waiting += 1
+        transport._turn = self._front._turn
+        return 0
+
+    cdef int _close(self, object arrived_ns) except -1:
+        """Make the payload: all commands, or the writes among them."""
+        cdef Buffer writes
+        cdef Command command
+        cdef const char* at = self._commands.content
+        cdef const char* end = at + self._commands.size
+        self.arrived_ns = arrived_ns
+        if self.writes and not self.reads:
+            self.payload = PyBytes_FromStringAndSize(at, end - at)
+            return 0
+        self.payload = b""
+        if not self.writes:
+            return 0
+        writes.content = NULL
+        writes.size = writes.room = 0
+        try:
+            while at < end:
+                cut(at, end, &self._front._bounds, &command)
+                if command.is_write:
+                    put(&writes, at, command.end - at)
+                at = command.end
+            self.payload = PyBytes_FromStringAndSize(writes.content, writes.size)
+        finally:
+            free(writes.content)
+        return 0
+
+    @property
+    def has_run(self) -> bool:
+        """Whether the commands of all callers have had their turn."""
+        return self._next == self.callers
+
+    def run(self, db, now_ms: int, stamp_ms: int, wall_clock_ms: int) -> tuple[list, list]:
+        """Run the commands and give the clients their replies; nothing leaves before ``Front.flush``.
+
+        Return the commands that are not plain after all, as (session, their RESP), and the sessions to be ``settled``.
+        A group with writes stops at the first such commands, because the log has them before those of later callers.
+        """
+        cdef Front front = self._front
+        cdef Plain plain = front._plain
+        cdef Transport transport
+        cdef Py_ssize_t at = self._ends[self._next - 1] if self._next else 0, end, stopped
+        cdef list rest = [], lent = []
+        cdef Buffer* out
+        plain.begin(db, now_ms, stamp_ms, wall_clock_ms)
+        try:
+            while self._next < self.callers and not (rest and self.writes):
+                transport = self._transports[self._next]
+                end = self._ends[self._next]
+                self._next += 1
+                stopped = at
+                if not transport._is_answered_there:
+                    if plain.calls is not None:
+                        plain.calls.session = transport._session
+                    out = &front._unheard if transport._is_closed else &transport._out
+                    stopped = front._run(self._commands.content, at, end, out, transport._protocol, False, None)
+                    front._unheard.size = 0
+                    front._mark(transport)
+                if stopped < end:
+                    # What comes behind a reply of the Connection's must be the Connection's as well.
+                    transport._is_other = transport._is_answered_there = True
+                    rest.append((transport._session, self._commands.content[stopped:end]))
+                self._leave(transport, lent)
+                at = end
+        finally:
+            front._finish_plain()
+            self.counts = taken(&front._run_here)
+            self.answers = plain.calls.answers() if self.writes and plain.calls is not None else []
+        if self._next == self.callers:
+            self._transports = []
+        return rest, lent
+
+    cdef int _leave(self, Transport transport, list lent) except -1:
+        transport._waiting -= 1
+        if transport._waiting < transport._lent:
+            transport._lent -= 1
+            lent.append(transport._session)
+        if not transport._waiting:
+            transport._waits_for_round = False
+        if transport._is_held and transport._waiting < WAITING_MAX // 2 and not transport._waits_for_round:
+            self._front._resume(transport)
+        return 0
+
+    def unfold(self) -> list[tuple[object, bytes]]:
+        """Return (session, RESP of its commands) for each caller, who each count as pending from now on."""
+        cdef Transport transport
+        cdef Py_ssize_t place, at = 0
+        cdef list calls = []
+        for place in range(self.callers):
+            transport = self._transports[place]
+            self._front._lend(transport)
+            transport._waiting -= 1
+            transport._lent -= 1
+            transport._is_other = True
+            if not transport._waiting:
+                transport._waits_for_round = False
+            if transport._is_held:
+                self._front._resume(transport)
+            calls.append((transport._session, self._commands.content[at : self._ends[place]]))
+            at = self._ends[place]
+        self._transports = []
+        return calls
