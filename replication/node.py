@@ -17,10 +17,10 @@ that happens meanwhile (a message, a proposal, a report of the log) may restart 
 calls ``on_event`` first, for the ticks up to then to be counted.
 
 Guarantees: an entry is applied once, in order, after it is committed; a promise is sent after what it rests on is
-durable. Nothing is applied while the machine loads a snapshot, or before the entries of earlier runs. Whoever proposes
-or reads is answered for once (replication/waiters). ``pass_ticks(n)`` leaves the same state, entries and messages as n
-calls of ``tick``. No task, future or lock for a proposal. No clock, no thread, no event loop: whatever waits goes
-through a port and comes back as a call.
+durable. Nothing is applied while the machine loads a snapshot or is at a long entry, or before the entries of earlier
+runs. Whoever proposes or reads is answered for once (replication/waiters). ``pass_ticks(n)`` leaves the same state,
+entries and messages as n calls of ``tick``. No task, future or lock for a proposal. No clock, no thread, no event loop:
+whatever waits goes through a port and comes back as a call.
 Leaves to the caller: calling on one thread only (the event loop's), a tick every 10 ms, the content of entries, and
 that messages come from members of the group.
 Reference: etcd-io/raft ``doc.go``, the numbered duties of the caller; Raft thesis, sections 3.8 and 10.2.1, and chapter
@@ -124,6 +124,10 @@ class Node:
         self._replay = Replay(raft, storage, reader, self._apply_replayed)
         self._restoring: InstallSnapshot | None = None
         """The snapshot that the machine is loading."""
+        self._unfinished = 0
+        """Index of the entry that the machine goes on with in later turns; 0: there is none."""
+        self._taken: deque[Entry] = deque()
+        """Entries that the core counts as applied, and that wait behind it."""
         self._is_change_applied = False
         """Whether a change of members was applied that the log has not been told to be committed."""
         self.is_stopped = False
@@ -151,7 +155,7 @@ class Node:
         self._is_advancing = False
         self._is_advance_due = False
         self._restore_next: InstallSnapshot | None = None
-        """A newer one, which came meanwhile."""
+        """A snapshot that came while the machine was at another one, or at a long entry."""
         self._incarnations: dict[str, int] = {}
         """The newest life of each peer that a message came from. Bound: the members."""
         self._purged_before = 0
@@ -182,7 +186,7 @@ class Node:
         self._ticks += 1
         self.raft.stamp_ms = self.log_time.now_ms()
         self.raft.tick()
-        if self._proposals.are_displaced:
+        if self._proposals.are_displaced and not self._unfinished:
             self._refuse(self._proposals.expired(self._ticks))
         self._advance()
 
@@ -269,7 +273,7 @@ class Node:
     @property
     def applied_index(self) -> int:
         """Index of the last entry applied; while entries are being applied, of the last of them."""
-        return self.raft.log.applied
+        return self._unfinished - 1 if self._unfinished else self.raft.log.applied
 
     @property
     def lag_entries(self) -> int | None:
@@ -304,7 +308,7 @@ class Node:
     @property
     def is_replayed(self) -> bool:
         """Whether the entries of earlier runs are applied, as far as they were known to be committed at the start."""
-        return self._replay.remaining == 0
+        return self._replay.remaining == 0 and not self._replay.is_held
 
     @property
     def replay_remaining(self) -> int:
@@ -329,7 +333,8 @@ class Node:
         is to show: everything committed is applied, the no-op of the own term with it.
         """
         log, raft = self._log, self.raft
-        return self.is_leader and log.applied == log.committed >= raft.term_start_index and self._restoring is None
+        is_applied = self.applied_index == log.committed >= raft.term_start_index
+        return self.is_leader and is_applied and self._restoring is None
 
     # -- what clients want ---------------------------------------------------------------------------------------------
 
@@ -610,7 +615,7 @@ class Node:
 
         Hot: everything that is acknowledged goes through here.
         """
-        if self._restoring is not None:
+        if self._restoring is not None or self._unfinished:
             return
         log = self._log
         if log.committed != log.applied:
@@ -619,25 +624,56 @@ class Node:
                 if not replay.remaining:
                     replay.read_part(self._part_replayed)
                 return
-            current, machine, crash_point = self._current, self.machine, self._crash_point
-            for entry in self.raft.take_committed():
-                batch: object | None = None
-                if current and current[0][0] == entry.index:
-                    _, _, size, batch = current.popleft()
-                    self.bytes_pending -= size
-                elif self._proposals.are_displaced:
-                    batch = self._settle(entry)
-                crash_point("applying")
-                if entry.kind == CONFIGURATION:
-                    self._apply_configuration(entry, batch)
-                else:
-                    machine.apply(entry, batch)
-                crash_point("applied")
+            self._taken += self.raft.take_committed()
+            if self._apply_taken():
+                return
             if not self.reads_at_once:
                 self._let_reads_at_once()
         if self._reads.confirmed:
             for batch in self._reads.take(log.applied):
                 self.machine.read(batch)
+
+    def _apply_taken(self) -> bool:
+        """Apply what was taken from the core; tell whether an entry goes on in later turns. Hot."""
+        taken, current, crash_point = self._taken, self._current, self._crash_point
+        while taken:
+            entry = taken.popleft()
+            batch: object | None = None
+            if current and current[0][0] == entry.index:
+                _, _, size, batch = current.popleft()
+                self.bytes_pending -= size
+            elif self._proposals.are_displaced:
+                batch = self._settle(entry)
+            crash_point("applying")
+            if entry.kind == CONFIGURATION:
+                self._apply_configuration(entry, batch)
+            elif self.machine.apply(entry, batch):
+                self._unfinished = entry.index
+                return True
+            crash_point("applied")
+        return False
+
+    def applied(self) -> None:
+        """Learn that the machine has ended the entry that it went on with in later turns."""
+        if self.is_stopped:
+            return
+        self._catch_up()
+        self._crash_point("applied")
+        self._unfinished = 0
+        was_replayed, self._replay.is_held = self._replay.is_held, False
+        # Whatever the machine asks for meanwhile has to wait, as it does in ``_advance``.
+        self._is_advancing = True
+        try:
+            is_unfinished = self._apply_taken()
+        finally:
+            self._is_advancing = False
+        if not is_unfinished and self._restore_next is not None:
+            snapshot, self._restore_next = self._restore_next, None
+            self._restore(snapshot)
+        self._let_reads_at_once()
+        if was_replayed and (self._replay.is_caught_up or not self._replay.remaining):
+            self._campaign_if_alone()
+        self._advance()
 
     def _settle(self, entry: Entry) -> object | None:
         own, refused = self._proposals.settle(entry)
@@ -700,8 +736,10 @@ class Node:
         self._crash_point("applying")
         if entry.kind == CONFIGURATION:
             self._apply_configuration(entry, None)
-        else:
-            self.machine.apply(entry, None)
+        elif self.machine.apply(entry, None):
+            self._unfinished = entry.index
+            self._replay.is_held = True
+            return
         self._crash_point("applied")
 
     def _part_replayed(self, error: StorageError | None) -> None:
@@ -713,8 +751,11 @@ class Node:
         self._advance()
 
     def _restore(self, snapshot: InstallSnapshot) -> None:
-        """Have the machine load a snapshot, after the one that it is loading already."""
+        """Have the machine load a snapshot, after the one that it is loading already, or after a long entry."""
         self._replay.abandon()
+        if self._unfinished:
+            self._restore_next = snapshot
+            return
         # This node leads no more, though nobody was told yet.
         self._proposals.displace(self._ticks + self._outcome_ticks)
         self._refuse(self._proposals.passed_by_snapshot(snapshot.last_index, snapshot.last_term))

@@ -24,11 +24,14 @@ class StateMachine(Protocol):
     def stamp_ms(self) -> int:
         """Stamp of the last applied entry in ms; never decreases."""
 
-    def apply(self, entry: Entry, batch: object | None) -> None:
+    def apply(self, entry: Entry, batch: object | None) -> bool:
         """Change the state by one committed entry, of any kind: only COMMANDS do more than move index, term and time.
 
         ``batch`` is what this node proposed the entry with, or None for an entry read from disk or from a peer; it
         carries the parsed commands and whom to answer.
+
+        Return True if the entry takes long and goes on in later turns. ``Node.applied`` is to be called at its end, and
+        until then the machine gets no entry, read, refused proposal or snapshot.
         """
 
     def read(self, batch: object) -> None:

@@ -36,6 +36,8 @@ class Replay:
         self._known_committed = self._log.committed
         self._last_index = self._log.last_index
         self._is_reading = False
+        self.is_held = False
+        """Set while the machine goes on with an entry in later turns: no other one is applied."""
         self.is_finished = self._log.applied == self._log.last_index
         """Whether no entry is left that is on disk only."""
 
@@ -63,13 +65,13 @@ class Replay:
 
     def some(self, deadline: Callable[[], bool]) -> None:
         """Apply entries that are committed now until ``deadline()`` is true or none is left. Raises StorageError."""
-        if self.is_finished or self.is_caught_up:
+        if self.is_finished or self.is_held or self.is_caught_up:
             return
         if self._entries is None:
             self._entries = self._storage.entries(self._log.applied + 1, self._log.replay_end)
         for entry in self._entries:
             self._one(entry)
-            if deadline():
+            if self.is_held or deadline():
                 return
         self._entries = None
 
@@ -88,7 +90,7 @@ class Replay:
             return
         for entry in found:
             # A snapshot may have gone over them meanwhile.
-            if entry.index == self._log.applied + 1 and entry.index <= self._log.replay_end:
+            if not self.is_held and entry.index == self._log.applied + 1 and entry.index <= self._log.replay_end:
                 self._one(entry)
         done(None)
 

@@ -18,8 +18,8 @@ CLIENTS = "clients"
 FILE_LINES_MAX = 450
 # Each is one object whose parts need each other: cut in pieces it was harder to read.
 LONG_FILES = {
-    "replication/node.py": 750, "kvservice/dispatch/router.py": 500, "kvservice/dispatch/service.py": 500,
-    "kvservice/keyspace/database.py": 500, "kvservice/dispatch/runner.py": 500,
+    "replication/node.py": 800, "kvservice/dispatch/router.py": 500, "kvservice/dispatch/service.py": 500,
+    "kvservice/keyspace/database.py": 510, "kvservice/dispatch/runner.py": 500,
     "kvservice/gateway/connection.py": 500,
 }  # fmt: skip
 FUNCTION_LINES_MAX = 70

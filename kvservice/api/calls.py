@@ -33,7 +33,7 @@ from kvservice.api.convert import ReplyTooLarge
 from kvservice.api.status import status_of
 from kvservice.api.transport_errors import UnknownMethod
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword
-from kvservice.keyspace.machine import InternalError
+from kvservice.keyspace.defects import InternalError
 from kvservice.node_commands.rights import Rights
 from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.settings.config import Config

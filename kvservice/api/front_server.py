@@ -24,7 +24,7 @@ from kvservice.api.convert import ReplyTooLarge
 from kvservice.api.edge import SessionEnded
 from kvservice.api.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
 from kvservice.errors import OutcomeUnknownError
-from kvservice.keyspace.machine import InternalError
+from kvservice.keyspace.defects import InternalError
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes, secured

@@ -145,7 +145,8 @@ class Watching:
     @property
     def _now(self) -> Position:
         """The position behind all that is applied."""
-        return self._machine.index + 1, 0
+        machine = self._machine
+        return self._history.next_in(machine.index) if machine.is_paused else (machine.index + 1, 0)
 
     def _scope_of(self, request: kv_pb2.WatchRequest) -> Scope:
         config = self._edge.config

@@ -289,7 +289,7 @@ class Group:
     def _exchange_digests(self) -> None:
         """Tell the others our newest checkpoint, and compare theirs that were ahead of us."""
         machine = self._service.machine
-        if machine.index == self._index_told:
+        if machine.index == self._index_told and not machine.is_paused:
             machine.digests.mark(machine.index)
         self._index_told = machine.index
         self._service.divergence.compare_again()

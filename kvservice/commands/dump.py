@@ -7,9 +7,8 @@ it restores that; versions up to 11 (Redis 7.2) are read.
 Guarantees: RESTORE accepts or raises RequestError, whatever the payload; no length it names is believed beyond what the
 payload can hold.
 Cost (one core, a million elements): DUMP takes 0.2 to 1.5 s in steps of a millisecond, and 10 to 100 ms at its end,
-when the payload is put together. RESTORE is one step, as every write is, and holds up the node: for elements of some 14
-bytes, 0.1 s of the processor for a list, 0.3 s for a set, 0.4 s for a hash, 0.6 s for a sorted set. Most of that is
-spent in kvservice/structures.
+when the payload is put together. RESTORE pauses too, and takes for elements of some 14 bytes: 0.1 s of the processor
+for a list, 0.3 s for a set, 0.4 s for a hash, 0.6 s for a sorted set. Most of that is spent in kvservice/structures.
 Reference: redis/src/cluster.c, createDumpPayload; CRC-64/Redis.
 """
 
@@ -135,6 +134,7 @@ def dump(ctx: Context, args: Args) -> Reply:
     if value is None:
         ctx.missed(args[1])
         return None
+    ctx.expect(len(cast("Collection", value)) if is_long(value) else 0)
     ctx.hits += 1
     return dumped(value, ctx.thresholds)
 

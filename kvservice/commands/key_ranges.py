@@ -26,6 +26,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.kinds import kind_of
+from kvservice.keyspace.pausing import each_of
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args, Command, CommandTable, flags
@@ -47,7 +48,7 @@ PAGE_BYTES_MAX: Final = 2 * 1024 * 1024
 """Keys and values of a page: it stays under 4 MiB, the longest message clients take by default. A page has one key at
 least, whatever its length."""
 DELETED_MAX: Final = 100_000
-"""Removed in one step: a fifth of a second on a busy node."""
+"""Removed by one entry, behind which all others wait: a fifth of a second on a busy node."""
 AT_ONCE_KEYS: Final = 5_000
 """So many keys are put in order without a break: some ms."""
 ORDERED_SHARE: Final = 8
@@ -132,10 +133,10 @@ def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> lis
     order = db.in_order(ALL if db.key_count <= AT_ONCE_KEYS else db.key_count // ORDERED_SHARE)
     if order is None:
         found: list[bytes] = []
-        for slot, keys in enumerate(db.values):
+        for slot, keys in each_of(enumerate(db.values)):
             if inside := [key for key in keys if first <= key and (end is None or key < end)]:
                 found += db.live_among(slot, inside)
-        return nsmallest(count, found)
+        return nsmallest(count, each_of(found))
     live: list[bytes] = []
     while len(live) < count:
         some = order.from_first(first, end, count)

@@ -21,6 +21,7 @@ from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import GENERIC, WHOLE
 from kvservice.keyspace.kinds import kind_of
+from kvservice.keyspace.pausing import each, pieces
 from kvservice.keyspace.sampling import draw_key
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_TYPES, Value
@@ -43,14 +44,18 @@ STRING: Final = Status(b"string")
 
 def delete(ctx: Context, args: Args) -> Reply:
     """Remove keys and answer how many there were; hot. UNLINK is the same: values are freed by reference counts."""
-    if ctx.on_event is not None:
-        return _delete_and_tell(ctx, args[1:], ctx.on_event)
-    if len(args) == 2:
+    if len(args) == 2 and ctx.on_event is None:
         return 1 if ctx.db.delete(args[1]) else 0
+    return sum([_delete_some(ctx, keys) for keys in pieces(args[1:])])
+
+
+def _delete_some(ctx: Context, keys: Args) -> int:
+    if ctx.on_event is not None:
+        return _delete_and_tell(ctx, keys, ctx.on_event)
     # The compiled loop knows no fork.
     if plain is not None and type(ctx.db) is Database:
-        return cast(int, plain.delete_all(ctx.db, [*args[1:]]))
-    return ctx.db.delete_all(args[1:])
+        return cast(int, plain.delete_all(ctx.db, [*keys]))
+    return ctx.db.delete_all(keys)
 
 
 def _delete_and_tell(ctx: Context, keys: Args, on_event: Callable[[bytes, bytes, bytes], None]) -> int:
@@ -65,8 +70,9 @@ def _delete_and_tell(ctx: Context, keys: Args, on_event: Callable[[bytes, bytes,
 def exists(ctx: Context, args: Args) -> Reply:
     """Answer how many of the keys exist, counting a key as often as it is named."""
     get = ctx.db.get
-    missing = [key for key in args[1:] if get(key) is None]
-    for key in missing:
+    ctx.expect(len(args))
+    missing = [key for key in each(args[1:]) if get(key) is None]
+    for key in each(missing):
         ctx.missed(key)
     found = len(args) - 1 - len(missing)
     ctx.hits += found

@@ -1,4 +1,4 @@
-"""Very many members picked at random, some at a time: HRANDFIELD, SRANDMEMBER and ZRANDMEMBER with a large count.
+"""Very many members picked at random, some at a time: HRANDFIELD, SRANDMEMBER, SPOP and ZRANDMEMBER.
 
 Guarantees: the same chance picks what ``picks.picked`` does.
 """
@@ -8,8 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from kvservice.commands import picks
 from kvservice.commands.long_values import LONG_FROM, is_long_part, items_of, later, spans
 from kvservice.keyspace.context import Chance
+from kvservice.keyspace.pausing import paced
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.structures import Members
@@ -25,6 +27,13 @@ def picked_later(
 ) -> LongReply:
     """Return the picks as a long reply. ``shown`` returns what the reply has for some items."""
     return later(kind, members, lambda copy: map(shown, _picked(chance, copy, count)))
+
+
+def picked_with_pauses(chance: Chance, members: Members, count: int) -> list[Any]:
+    """Return the picks of a write."""
+    if not are_many(members, count):
+        return picks.picked(chance, members, count)
+    return [item for items in paced(_picked(chance, members, count)) for item in items]
 
 
 def _picked(chance: Chance, members: Members, count: int) -> Iterator[list[Any]]:

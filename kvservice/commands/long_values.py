@@ -15,8 +15,9 @@ from dataclasses import replace
 from typing import Any, Final, TypeVar, cast
 
 from kvservice.keyspace.context import Context
+from kvservice.keyspace.pausing import paced, pause
 from kvservice.keyspace.values import STRING_TYPES, Value
-from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.long_reply import Freed, LongReply
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, Command
 from kvservice.structures import Collection, List, Members
@@ -48,12 +49,19 @@ def is_long_part(count: int, size: int) -> bool:
 
 
 def sliced(row: Command) -> Command:
-    """Return the row of a read whose function may return a ``LongReply``. Its ``run`` makes all of that at once."""
+    """Return the row of a read whose function may return a ``LongReply``. Its ``run`` makes all, with pauses."""
     start = row.run
 
     def run(ctx: Context, args: Args) -> Reply:
         reply = start(ctx, args)
-        return reply.whole() if type(reply) is LongReply else reply
+        if type(reply) is not LongReply:
+            return reply
+        ctx.expect(reply.size)
+        reply.pieces = paced(reply.pieces)
+        whole = reply.whole()
+        for copy in reply.copies:
+            free(copy)
+        return whole
 
     return replace(row, run=run, start=start)
 
@@ -61,6 +69,17 @@ def sliced(row: Command) -> Command:
 def later(kind: type, value: Copied, pieces_of: Callable[[Copied], Iterator[list[Any]]]) -> LongReply:
     """Return the reply whose elements come from a copy of a collection, which is made now."""
     return later_of_all(kind, [value], lambda copies: pieces_of(copies[0]))
+
+
+def of_named(value: Copied, args: Args, shown: Callable[[Copied, Args], list[Any]]) -> Reply:
+    """Answer what a collection has for each member that a command names behind its key; later if they are many."""
+    if not is_long_part(len(args), len(value)):
+        return shown(value, args[2:])
+    reply = later(
+        list, value, lambda copy: (shown(copy, args[first : first + n]) for first, n in spans(2, len(args) - 2))
+    )
+    reply.size = len(args)
+    return reply
 
 
 def later_of_all(
@@ -71,6 +90,7 @@ def later_of_all(
     copies = {place: cast("Copied", value.copy()) for place, value in distinct.items()}
     reply = LongReply(kind, pieces_of([copies[id(value)] for value in values]))
     reply.copies += copies.values()
+    reply.size = sum(map(len, values))
     reply.is_heavy = any(value.cost > HEAVY_BYTES * (len(value) + 1) for value in distinct.values())
     return reply
 
@@ -106,12 +126,26 @@ def part_of(pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[
 
 
 def at_once(steps: Steps[Result]) -> Result:
-    """Do all steps and return the result."""
+    """Do all steps, with pauses, and return the result."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
             return cast("Result", end.value)
+        pause()
+
+
+def free(unused: Freed) -> None:
+    """Free what nobody uses any more, with pauses."""
+    while unused.free(FREED_BLOCKS):
+        pause()
+
+
+def empty(elements: list[Any]) -> None:
+    """Empty a list that nobody uses any more, with pauses: a million elements take 0.1 s to free."""
+    while len(elements) > LONG_FROM:
+        del elements[-LONG_FROM:]
+        pause()
 
 
 def with_copy(value: Value, read: Callable[[Value], Steps[Result]]) -> Steps[Result]:

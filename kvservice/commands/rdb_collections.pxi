@@ -91,6 +91,8 @@ cdef object _hash(_Reader reader, const _Limits* limits):
     cdef Py_ssize_t count = _count(reader), longest = 0, first
     value = Hash()
     for first in range(0, count, PIECE):
+        if first:
+            pause()
         value.put_all(_strings(reader, 2 * min(<Py_ssize_t>PIECE, count - first), &longest), 0)
     return _finished(value, count, LARGE if count > limits.hash_entries or longest > limits.hash_bytes else SMALL)
 
@@ -131,6 +133,8 @@ cdef object _set(_Reader reader, const _Limits* limits):
     cdef bytes text
     value = Set()
     for first in range(0, count, PIECE):
+        if first:
+            pause()
         texts = _strings(reader, min(<Py_ssize_t>PIECE, count - first), &longest)
         value.extend(texts)
         for text in texts:
@@ -171,12 +175,14 @@ cdef object _packed_sorted_set(list texts, const _Limits* limits):
 
 
 cdef object _sorted_set(_Reader reader, const _Limits* limits):
-    cdef Py_ssize_t count = _count(reader), longest = 0
+    cdef Py_ssize_t count = _count(reader), longest = 0, done
     cdef double score
     cdef bytes member
     value = SortedSet()
     put = value.put
-    for _ in range(count):
+    for done in range(count):
+        if done % PIECE == PIECE - 1:
+            pause()
         member = reader.string()
         longest = max(longest, PyBytes_GET_SIZE(member))
         memcpy(&score, reader.take(SCORE_BYTES), SCORE_BYTES)
@@ -194,6 +200,8 @@ cdef object _quicklist(_Reader reader, const _Limits* limits):
     cdef list texts = []
     value = List()
     for _ in range(nodes):
+        if count:
+            pause()
         kind = reader.length()
         if kind not in (PLAIN_NODE, PACKED_NODE):
             raise ValueError("no node")

@@ -40,6 +40,7 @@ from kvservice.commands.rdb_values import (
     TEXT_SORTED_SET,
     reader_of,
 )
+from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.keyspace.values import compact
 from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
@@ -161,7 +162,7 @@ def _collection_in_python(body: bytes, limits: Thresholds) -> Collection:
     value = CLASSES[reader.type_name]()
     count = 0
     items: Any  # of the kind that the class takes
-    for items in reader.read(body, 1):
+    for items in paced(reader.read(body, 1)):
         count += len(items)
         value.extend(items)
     if not count or len(value) != count:

@@ -18,6 +18,7 @@ from kvservice.keyspace.database_compiled cimport Found, set_deadline, slot_at, 
 from kvservice import structures
 from kvservice.commands.lzf import compress, expanded
 from kvservice.keyspace import database
+from kvservice.keyspace.pausing import pause
 
 cdef object Hash = structures.Hash, List = structures.List, Set = structures.Set, SortedSet = structures.SortedSet
 cdef object EMPTY_SLOT = database.EMPTY_SLOT, NO_VALUES = database.NO_VALUES, NO_DEADLINES = database.NO_DEADLINES

@@ -30,6 +30,7 @@ from kvservice.commands.rdb_strings import (
     length_at,
     string_at,
 )
+from kvservice.keyspace.pausing import each, paced
 from kvservice.structures.id_map import IdMap
 from kvservice.structures.stream_nodes import Kept, Node, from_first, number_bytes
 from kvservice.structures.streams import (
@@ -190,7 +191,7 @@ def stream_of(body: bytes) -> Stream:
 def extend_stream(stream: Stream, body: bytes, *, is_last: bool) -> None:
     """Add the nodes of a body to a stream. Only the last body has counters and groups. Raise BadPayload."""
     kind, reader = byte_at(body, 0), _Reader(body)
-    for _ in range(reader.count()):
+    for _ in paced(range(reader.count())):
         first = reader.text()
         if len(first) != ID_BYTES:
             raise BadPayload
@@ -267,7 +268,7 @@ def _read_group(reader: _Reader, stream: Stream, kind: int) -> None:
         raise BadPayload
     stream.add_group(name, group)
     deliveries: IdMap[tuple[int, int]] = IdMap()
-    for _ in range(reader.count()):
+    for _ in each(range(reader.count())):
         if not deliveries.put(reader.raw_id(), (reader.time_ms(), reader.counter())):
             raise BadPayload
     for _ in range(reader.count()):
@@ -277,7 +278,7 @@ def _read_group(reader: _Reader, stream: Stream, kind: int) -> None:
         seen_ms = reader.time_ms()
         active_ms = reader.time_ms() if kind == STREAM_7_2 else seen_ms
         stream.add_consumer(group, consumer, seen_ms).active_ms = active_ms
-        for _ in range(reader.count()):
+        for _ in each(range(reader.count())):
             entry_id = reader.raw_id()
             given = deliveries.pop(entry_id)
             if given is None:

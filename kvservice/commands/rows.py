@@ -8,6 +8,7 @@ Reference: Redis ACL categories.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from kvservice.protocol.table import (
@@ -48,6 +49,11 @@ def keys_counted_at(position: int) -> KeyFinder:
         return args[position + 1 : position + 1 + int(count)]
 
     return keys_of
+
+
+def making_collection(row: Command) -> Command:
+    """Return the row of a write that may go through all elements of its keys, as SUNIONSTORE does."""
+    return replace(row, makes_collection=True)
 
 
 class Family:

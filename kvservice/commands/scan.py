@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 from binascii import crc32
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -26,6 +26,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.kinds import kind_of
+from kvservice.keyspace.pausing import PIECE, each, each_of, pause
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import NO_KEYS, Args, Walk
@@ -42,13 +43,14 @@ def scan(ctx: Context, args: Args) -> Reply:
     """Answer the next cursor and some keys."""
     cursor = parse_cursor(args[1])
     count, pattern, type_name = options_of(args, 2)
+    ctx.expect(min(count, ctx.db.key_count))
     next_cursor, keys = walk(ctx.db, cursor, count)
     if pattern is not None:
         matches = matcher(pattern)
-        keys = [key for key in keys if matches(key)]
+        keys = [key for key in each(keys) if matches(key)]
     if type_name is not None:
-        values = ctx.db
-        keys = [key for key in keys if (value := values.get(key)) is not None and kind_of(value).type_name == type_name]
+        get = ctx.db.get
+        keys = [key for key in each(keys) if (value := get(key)) is not None and kind_of(value).type_name == type_name]
     return [b"%d" % next_cursor, list(keys)]
 
 
@@ -90,7 +92,7 @@ def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
     slot, position = cursor >> POSITION_BITS, cursor & ((1 << POSITION_BITS) - 1)
     found: list[bytes] = []
     values = db.values
-    wanted = count
+    wanted, paused_at = count, 0
     while slot < SLOTS:
         if size := len(values[slot]):
             if wanted <= 0:
@@ -106,6 +108,9 @@ def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
                     return (slot << POSITION_BITS) + last + 1, found
         slot += 1
         position = 0
+        if len(found) - paused_at > PIECE:
+            paused_at = len(found)
+            pause()
     return 0, found
 
 
@@ -128,13 +133,13 @@ def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[byt
 def keys(ctx: Context, args: Args) -> Reply:
     """Answer all live keys that match a pattern."""
     db, pattern = ctx.db, args[1]
-    if pattern == b"*":
-        return [key for key, _value in db.items()]
     if is_literal(pattern):
         return [pattern] if db.get(pattern) is not None else []
-    matches = matcher(pattern)
+    ctx.expect(db.key_count)
     values = db.values
-    return [key for slot in range(SLOTS) if values[slot] for key in db.live_keys(slot) if matches(key)]
+    live = each_of(key for slot in range(SLOTS) if values[slot] for key in db.live_keys(slot))
+    matching: Iterable[bytes] = live if pattern == b"*" else filter(matcher(pattern), live)
+    return [*matching]
 
 
 class Listing:

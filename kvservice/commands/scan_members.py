@@ -13,20 +13,21 @@ Reference: the Redis command pages of HSCAN, SSCAN and ZSCAN.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from kvservice.commands.collections import read
 from kvservice.commands.glob import matcher
-from kvservice.commands.long_values import is_long_part, later, spans
+from kvservice.commands.long_values import free, is_long_part, items_of, later, spans
 from kvservice.commands.scan import options_of, parse_cursor
 from kvservice.keyspace.context import Context
+from kvservice.keyspace.pausing import paced
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
-from kvservice.structures import Collection, Set
+from kvservice.structures import Collection, Set, SortedSet
 
 Walked = TypeVar("Walked", bound=Collection)
-Kept = TypeVar("Kept")
+Placed = TypeVar("Placed", Set, SortedSet)
 
 
 def scan_members(
@@ -75,9 +76,22 @@ def page(size: int, cursor: int, count: int) -> tuple[int, int]:
     return first, end - first
 
 
-def in_their_places(before: Iterable[bytes], after: dict[bytes, Kept]) -> dict[bytes, Kept]:
+def in_their_places(before: Placed, after: Placed) -> Placed:
     """Return what a command is about to put in the place of a collection, in an order that keeps a walk's promise.
 
-    ``before`` are the names that were there, by position. Those that stay come first, in the same order.
+    The members that stay come first, in the same order. ``after`` is used up.
     """
-    return {name: after[name] for name in before if name in after} | after
+    placed = type(after)()
+    items: list[Any]
+    placed.form = after.form
+    for items in paced(items_of(before)):
+        if isinstance(after, Set):
+            placed.extend([*filter(after.get, items)])
+        else:
+            scored = [(name, after.get(name)) for name, _score in items]
+            placed.extend([(name, score) for name, score in scored if score is not None])
+    if len(placed) < len(after):
+        for items in paced(items_of(after)):
+            placed.extend(items)
+    free(after)
+    return placed

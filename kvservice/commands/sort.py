@@ -11,21 +11,23 @@ Reference: the Redis command pages of SORT and SORT_RO; redis/src/sort.c.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from operator import itemgetter
 from typing import Final, cast
 
 from kvservice.commands.collections import dropped
 from kvservice.commands.list_forms import settle
-from kvservice.commands.long_values import LONG_FROM, is_long_part, later, part_of, sliced, spans, texts_of
+from kvservice.commands.long_values import LONG_FROM, free, is_long_part, later, part_of, sliced, spans, texts_of
 from kvservice.commands.merging import Merger
 from kvservice.commands.options import SYNTAX_ERROR, integer
-from kvservice.commands.rows import Family
+from kvservice.commands.rows import Family, making_collection
 from kvservice.commands.weights import weights_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import LIST
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import ONE_KEY, Args, Command
@@ -148,31 +150,44 @@ def _up_to_zero(text: bytes) -> bytes:
 
 
 def _is_long(value: Sortable, wish: Wish) -> bool:
-    """Tell whether a read is to be answered in slices. One that looks at other keys has no copy of those."""
+    """Tell whether a read is to be a long reply. One that looks at other keys has no copy of those."""
     if wish.gets or (wish.is_sorted and wish.by is not None) or (type(value) is Set and value.form == INTSET):
         return False
     return len(value) >= LONG_FROM if wish.is_sorted else is_long_part(wish.part_of(len(value))[1], len(value))
 
 
-def _sorted_later(value: Sortable, wish: Wish) -> Reply:
+def _sorted_later(ctx: Context, value: Sortable, wish: Wish) -> Reply:
     """Return what ``sorted_texts`` does as a long reply."""
-    first, count = wish.part_of(len(value))
-    if not wish.is_sorted:
-        return later(list, value, lambda copy: _in_pieces(copy, first, count, wish.descending))
     merger = Merger()
-
-    def pieces_of(copy: Sortable) -> Iterator[list[bytes]]:
-        pieces = _in_pieces(copy, 0, len(copy), descending=False)
-        if wish.is_alpha:
-            return merger.in_order(pieces, _up_to_zero, wish.descending)
-        weighed = (list(zip(weights_of(texts), texts, strict=True)) for texts in pieces)
-        return ([text for _, text in pairs] for pairs in merger.in_order(weighed, None, wish.descending))
-
-    reply = later(list, value, pieces_of)
-    # With a count of 0 an element that is no number is still an error, so one element is asked for.
-    reply.pieces = part_of(reply.pieces, first, count) if count else ([] for _ in part_of(reply.pieces, 0, 1))
+    reply = later(list, value, lambda copy: _sorted_in_pieces(ctx, copy, wish, merger))
     reply.copies.append(merger)
     return reply
+
+
+def _sorted_in_pieces(ctx: Context, copy: Sortable, wish: Wish, merger: Merger) -> Iterator[list[bytes]]:
+    """Yield what ``sorted_texts`` returns, some at a time. A list is used up."""
+    first, count = wish.part_of(len(copy))
+    if not wish.is_sorted and not (type(copy) is Set and wish.target is not None):
+        return _in_pieces(copy, first, count, wish.descending)
+    pieces = _in_pieces(copy, 0, len(copy), descending=False)
+    if not wish.is_sorted or (wish.is_alpha and wish.by is None):
+        ordered = merger.in_order(pieces, _up_to_zero if wish.target is None else None, wish.descending)
+    else:
+        weighed = (_weighed(ctx, texts, wish) for texts in pieces)
+        merged = merger.in_order(weighed, itemgetter(0, 1) if wish.is_alpha else None, wish.descending)
+        ordered = ([each[-1] for each in some] for some in merged)
+    # With a count of 0 an element that is no number is still an error, so one element is asked for.
+    return part_of(ordered, first, count) if count else ([] for _ in part_of(ordered, 0, 1))
+
+
+def _weighed(ctx: Context, texts: list[bytes], wish: Wish) -> list[tuple[object, ...]]:
+    """Return each element behind what it is sorted by."""
+    found = texts if wish.by is None else wish.by.found(ctx, texts)
+    if not wish.is_alpha:
+        weights = weights_of(texts if wish.by is None else [text or b"0" for text in found])
+        return list(zip(weights, texts, strict=True))
+    compared = _up_to_zero if wish.target is None else bytes
+    return [(by is not None, compared(by or b""), text) for by, text in zip(found, texts, strict=True)]
 
 
 def _in_pieces(copy: Sortable, first: int, count: int, descending: bool) -> Iterator[list[bytes]]:
@@ -218,32 +233,48 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
         value = List()
     if type(value) not in (List, Set, SortedSet):
         raise WrongType
-    if not may_store and _is_long(cast("Sortable", value), wish):
-        return _sorted_later(cast("Sortable", value), wish)
-    texts = sorted_texts(ctx, cast("Sortable", value), wish)
-    if wish.gets:
-        columns = [Pattern(pattern).found(ctx, texts) for pattern in wish.gets]
-        answers = columns[0] if len(columns) == 1 else [text for row in zip(*columns, strict=True) for text in row]
-    else:
-        answers = cast("list[bytes | None]", texts)
+    value = cast("Sortable", value)
+    if not may_store and _is_long(value, wish):
+        return _sorted_later(ctx, value, wish)
+    looked_at = wish.part_of(len(value))[1] if not wish.is_sorted and type(value) is not Set else len(value)
+    ctx.expect(looked_at)
+    if not is_long_part(looked_at, len(value)) or (type(value) is Set and value.form == INTSET):
+        return _settled(ctx, [sorted_texts(ctx, value, wish)], wish)
+    merger, copy = Merger(), value.copy()
+    reply = _settled(ctx, paced(_sorted_in_pieces(ctx, copy, wish, merger)), wish)
+    free(merger)
+    free(copy)
+    return reply
+
+
+def _settled(ctx: Context, parts: Iterable[list[bytes]], wish: Wish) -> Reply:
+    """Answer the sorted elements, or what GET finds for them; or store that."""
+    patterns = [*map(Pattern, wish.gets)]
+    answers = (_got(ctx, texts, patterns) for texts in parts)
     if wish.target is None:
-        return cast("Reply", answers)
-    return stored(ctx, wish.target, [text or b"" for text in answers] if wish.gets else texts)
+        return [text for texts in answers for text in texts]
+    result = List()
+    for texts in answers:
+        result.extend([text or b"" for text in texts])
+    return _stored(ctx, wish.target, result)
 
 
-def stored(ctx: Context, key: bytes, texts: list[bytes]) -> int:
-    """Put a list of some texts in the place of what a key holds; return how many they are."""
-    if not texts:
+def _got(ctx: Context, texts: list[bytes], patterns: list[Pattern]) -> Sequence[bytes | None]:
+    columns = [pattern.found(ctx, texts) for pattern in patterns]
+    return [text for row in zip(*columns, strict=True) for text in row] if columns else texts
+
+
+def _stored(ctx: Context, key: bytes, result: List) -> int:
+    """Put a list in the place of what a key holds; return how long it is."""
+    if not len(result):
         dropped(ctx, key)
         return 0
-    result = List()
-    result.extend(texts)
     settle(ctx, result)
     ctx.db.set(key, result)
-    ctx.db.changes += len(texts) - 1
+    ctx.db.changes += len(result) - 1
     if ctx.on_event is not None:
         ctx.on_event(LIST, b"sortstore", key)
-    return len(texts)
+    return len(result)
 
 
 def sort(ctx: Context, args: Args) -> Reply:
@@ -280,10 +311,10 @@ def _for_all(row: Command) -> Command:
 
 ROWS: Final = [
     _for_all(
-        _row(
+        making_collection(_row(
             "sort", sort, -2, "write denyoom", ONE_KEY, "1.0.0", "Sorts a list, set or sorted set, and may store it.",
             _OF_SORTED, find_keys=keys_of,
-        )
+        ))
     ),
     _for_all(
         sliced(_row(

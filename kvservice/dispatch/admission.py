@@ -21,9 +21,6 @@ from kvservice.protocol.table import Args, Command
 
 CARRIED_BYTES_MAX: Final = 32 * 1024 * 1024
 """Longest command in a cluster: while a longer one is on its way, peers hear no heartbeat and elect another leader."""
-CHANGED_KEYS_MAX: Final = 100_000
-"""Most keys of a write in a cluster. Every node applies it in one step, and the leader sends no heartbeat meanwhile:
-0.1 s for DEL, 0.4 s where the keys have deadlines, on a busy machine."""
 ALONE_BYTES_MAX: Final = 960 * 1024 * 1024
 """Longest command of a node that is the only voter: one that joins later gets it in a message, of 1 GiB at most."""
 
@@ -65,11 +62,6 @@ def ping_of_subscriber(args: Args) -> Reply:
 def too_long(row: Command, args: Args, *, is_alone: bool) -> RequestError | None:
     """Return why a command cannot travel between nodes, or None; ``is_alone``: no other node has to have it now."""
     name = row.name if row.counts_as is None else row.counts_as.name
-    if row.is_write and not is_alone and len(args) > CHANGED_KEYS_MAX:
-        count = len(row.keys_of(args))
-        if count > CHANGED_KEYS_MAX:
-            text = f"'{name}' names {count} keys, and a cluster changes at most {CHANGED_KEYS_MAX} in one command"
-            return RequestError(text)
     size = sum(map(len, args))
     allowed = ALONE_BYTES_MAX if is_alone else CARRIED_BYTES_MAX
     if size <= allowed:
@@ -106,7 +98,8 @@ def refusal(
         return node_refusal or NewerVersionNeeded(
             f"'{row.name}' needs every member of the cluster to run a newer version; it works once the last is renewed"
         )
-    for key in row.keys_of(args):
-        if len(key) > key_bytes_max:
-            return RequestError(f"key is {len(key)} bytes long, allowed are 0..{key_bytes_max} (key-bytes-max)")
+    keys = row.keys_of(args)
+    if keys and max(map(len, keys)) > key_bytes_max:
+        length = next(len(key) for key in keys if len(key) > key_bytes_max)
+        return RequestError(f"key is {length} bytes long, allowed are 0..{key_bytes_max} (key-bytes-max)")
     return None

@@ -38,10 +38,15 @@ class DatasetWalks:
     def digest(self, pending: Pending) -> None:
         """Answer with the digest of all keys, 40 digits; who has an answer before that is not waited for."""
         self._waiting.append(pending)
-        if self._walk is None:
-            self._begin()
+        self._begin()
 
     def _begin(self) -> None:
+        """Begin a walk if somebody waits for one and none is under way."""
+        if self._walk is not None or not self._waiting:
+            return
+        if self._machine.is_paused:
+            self._call_later(PAUSE_SECONDS, self._begin)
+            return
         self._served, self._waiting = self._waiting, []
         self._walk = self._machine.begin_digest()
         self._digest = DatasetDigest(self._machine.clock.stamp_ms)
@@ -70,7 +75,6 @@ class DatasetWalks:
         self._machine.digesting = self._walk = None
         served, self._served = self._served, []
         text = Status(shown(self._digest.total()))
-        if self._waiting:
-            self._begin()
+        self._begin()
         for pending in served:
             pending.resolve(text)

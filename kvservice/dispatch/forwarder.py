@@ -357,8 +357,8 @@ class Forwarder:
         self._dial()
 
     def learnt(self, answered: list[tuple[int, Waiting]]) -> None:
-        """Answer calls that have their replies by the log."""
-        for call_id, waiting in answered:
+        """Answer calls that have their replies by the log. While a long entry was applied, the leader may have."""
+        for call_id, waiting in [item for item in answered if item[0] in self.waiting]:
             assert waiting.replies is not None
             waiting.link = None
             if self._is_settled:

@@ -12,7 +12,8 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.batch import Group
-from kvservice.dispatch.long_replies import LongReplies
+from kvservice.dispatch.long_entries import LongEntries
+from kvservice.dispatch.long_replies import LongReplies, encode_ahead
 from kvservice.keyspace.machine import Machine
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
@@ -34,6 +35,7 @@ class GroupRunner:
         wall_clock_ms: Callable[[], int],
         count_failures: Callable[[], None],
         long_replies: LongReplies,
+        long_entries: LongEntries,
     ) -> None:
         self.read_again: Callable[[Session, bytes], None] = _unexpected
         """Takes reads, in RESP, that have to wait for an entry that moves time."""
@@ -42,6 +44,7 @@ class GroupRunner:
         self._wall_clock_ms = wall_clock_ms
         self._count_failures = count_failures
         self._long_replies = long_replies
+        self._long_entries = long_entries
         by_name = machine.table.by_name
         self.rows = [by_name[name] for name in NAMES if name in by_name]
         """What the front may gather, or answer; those of ``NAMES`` come first."""
@@ -54,11 +57,18 @@ class GroupRunner:
         released: list[Session] = []
         while not group.has_run:
             started_ns = perf_counter_ns()
+            self._long_entries.is_in_group = True
             rest, counted = group.run(machine.databases[0], stamp_ms, stamp_ms, self._wall_clock_ms())
+            self._long_entries.is_in_group = False
             for session, text in rest:
+                # The commands may pause, and what their caller sends meanwhile has to stay behind them.
+                session.pending += 1
+                counted.append(session)
                 commands: list[Args] = list(decode_commands(text))
                 rows = [machine.table.by_name[args[0].upper()] for args in commands]
                 replies = self._long_replies.execute_mixed(session, rows, commands)
+                if self._long_entries.is_long:
+                    encode_ahead(session, replies)
                 session.deliver(replies)
             if group.answers:
                 machine.digests.answered(group.answers)

@@ -84,6 +84,9 @@ class KeyOrders:
     def _step(self) -> None:
         """Put some keys in order, and let calls run whose order is whole."""
         self._is_due = False
+        if self._machine.is_paused:
+            self._go_on()
+            return
         ends_ns = perf_counter_ns() + SLICE_NS
         for db in self._unfinished():
             while db.in_order(SLICE_KEYS) is None and perf_counter_ns() < ends_ns:

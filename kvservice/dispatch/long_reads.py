@@ -16,7 +16,8 @@ from kvservice.dispatch.batch import Call
 from kvservice.dispatch.key_orders import KeyOrders
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import StampNeeded
-from kvservice.keyspace.machine import InternalError, Machine
+from kvservice.keyspace.defects import InternalError
+from kvservice.keyspace.machine import Machine
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Walk
 
@@ -87,7 +88,7 @@ class LongReads:
             reply = walk.reply()
         except Exception as error:
             self._machine.on_defect(call.rows[0], error)
-            reply = ErrorReply(InternalError(f"internal error in '{call.rows[0].name}': {type(error).__name__}"))
+            reply = ErrorReply(InternalError.of(call.rows[0], error))
         self._machine.remove_reader(walk)
         self._answer(call, reply, spent_ns + perf_counter_ns() - started_ns)
 

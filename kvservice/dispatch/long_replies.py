@@ -16,12 +16,13 @@ from collections.abc import Callable, Iterator
 from time import perf_counter_ns
 from typing import Final, NamedTuple
 
-from kvservice.commands.long_values import FREED_BLOCKS
+from kvservice.commands.long_values import FREED_BLOCKS, LONG_FROM, at_once, empty
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import StampNeeded
 from kvservice.keyspace.machine import Machine
+from kvservice.keyspace.pausing import each, pieces
 from kvservice.protocol.long_reply import LongReply, Unrolled
-from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply import MapReply, PairsReply, Reply, SetReply
 from kvservice.protocol.reply_forms import Making, made_for, takes_resp
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
@@ -188,3 +189,21 @@ class LongReplies:
             while copy.free(FREED_BLOCKS):
                 yield
         return made
+
+
+def encode_ahead(session: Session, replies: list[Reply]) -> None:
+    """Replace the long arrays among the replies of a long entry by their RESP, with pauses; at any depth."""
+    if takes_resp(session):
+        replies[:] = [_encoded_ahead(session, reply) for reply in each(replies)]
+
+
+def _encoded_ahead(session: Session, reply: Reply) -> Reply:
+    if type(reply) is dict:
+        return {name: _encoded_ahead(session, value) for name, value in reply.items()}
+    if not isinstance(reply, list) or type(reply) not in (list, SetReply, PairsReply, MapReply):
+        return reply
+    if len(reply) <= LONG_FROM or type(reply) is MapReply:
+        return type(reply)([_encoded_ahead(session, element) for element in reply])
+    encoded = at_once(made_for(session, LongReply(type(reply), map(list, pieces(reply, 2)))))
+    empty(reply)
+    return encoded

@@ -368,7 +368,7 @@ class Router:
     def _unfold(self) -> None:
         """Make calls of all groups: what becomes of them is no matter of a moment any more, and differs by caller."""
         grouped, self._grouped = self._grouped, set()
-        for batch in grouped:
+        for batch in grouped - {self._runner.applying}:
             batch.unfold(self._runner.machine.table)
 
     def _not_taken(self, batch: Batch, error: ReplicationError) -> None:

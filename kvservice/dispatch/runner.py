@@ -8,14 +8,16 @@ log (replication/node).
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import chain
 from time import perf_counter_ns, time_ns
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, Found, shared_out
 from kvservice.dispatch.groups import GroupRunner
+from kvservice.dispatch.long_entries import LongEntries
 from kvservice.dispatch.long_reads import LongReads
-from kvservice.dispatch.long_replies import LongReplies
+from kvservice.dispatch.long_replies import LongReplies, encode_ahead
 from kvservice.errors import OutcomeUnknownError
 from kvservice.keyspace.machine import Machine
 from kvservice.observability.stats import Stats
@@ -47,7 +49,12 @@ class Runner:
         """Told a session that was held until its pending writes were answered."""
         self._slow_us = self.watched_ns = 0
         self._long = LongReplies(machine, self.settle, self._count_long, call_later)
-        self.groups = GroupRunner(machine, stats, lambda: self.wall_clock_ms(), self._count_failures, self._long)
+        self.long_entries = LongEntries(machine, call_later)
+        self.applying: object | None = None
+        """The batch of the entry that is being applied."""
+        self.groups = GroupRunner(
+            machine, stats, lambda: self.wall_clock_ms(), self._count_failures, self._long, self.long_entries
+        )
         """Runs what the front gathered of many callers."""
         self.long_reads = LongReads(machine, self.answer_long, self._note_use, call_later)
         self.touch: Callable[[Call], None] | None = None
@@ -210,10 +217,13 @@ class Runner:
 
     # -- applying -----------------------------------------------------------------------------------------------------
 
-    def apply(self, entry: Entry, batch: object | None) -> None:
-        """Apply a committed entry and answer those who wait for it."""
+    def apply(self, entry: Entry, batch: object | None) -> bool:
+        """Apply a committed entry and answer those who wait for it; tell whether that goes on in later turns."""
         if self.follow is not None:
             self.follow(entry)
+        return self.long_entries.apply(partial(self._apply, entry, batch))
+
+    def _apply(self, entry: Entry, batch: object | None) -> None:
         machine = self.machine
         machine.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         if entry.kind == EntryKind.COMMANDS:
@@ -224,6 +234,7 @@ class Runner:
             self.apply_other(entry)
             return
         assert isinstance(batch, Batch)
+        self.applying = batch
         released: list[Session] = []
         calls = batch.calls
         if batch.done is not None:
@@ -236,6 +247,8 @@ class Runner:
                 released += self.groups.apply(call)  # type: ignore[arg-type]
                 continue
             session = call.session
+            if self.long_entries.is_long:
+                encode_ahead(session, replies)
             session.pending -= 1
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
@@ -243,6 +256,7 @@ class Runner:
             if session.held and not session.pending:
                 released.append(session)
         machine.end_entry()
+        self.applying = None
         self.on_answered()
         # Hundreds of commands are freed while the callers read their replies, and not when the first of them is back.
         calls.clear()

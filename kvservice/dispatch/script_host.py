@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, cast
 
 from kvservice.commands.lookup import raw_of
 from kvservice.commands.scripts import Work
-from kvservice.dispatch.admission import CARRIED_BYTES_MAX, CHANGED_KEYS_MAX, QUEUED_BYTES_MAX, too_long
-from kvservice.dispatch.batch import COMMAND_BYTES, Call
+from kvservice.dispatch.admission import CARRIED_BYTES_MAX, QUEUED_BYTES_MAX, too_long
+from kvservice.dispatch.batch import Call
 from kvservice.dispatch.copies import ASKED, HERE, Question
 from kvservice.dispatch.script_commands import NOT_ALLOWED
 from kvservice.dispatch.script_turns import NotBusy
@@ -33,8 +33,7 @@ if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
 
 NO_ROOM: Final = "allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
-SHORT_BYTES: Final = min(CARRIED_BYTES_MAX, CHANGED_KEYS_MAX * COMMAND_BYTES)
-"""Among writes that count for so much together, none is too long for a cluster or names too many keys."""
+
 
 log: Final = Log("scripts")
 
@@ -143,7 +142,7 @@ class ScriptHost:
         """Tell whether it is certain that ``refusal`` has nothing against any of some plain writes; hot."""
         config = self._service.config
         if size_bytes > config.key_bytes_max and (
-            size_bytes > SHORT_BYTES or max(map(len, chain.from_iterable(writes))) > config.key_bytes_max
+            size_bytes > CARRIED_BYTES_MAX or max(map(len, chain.from_iterable(writes))) > config.key_bytes_max
         ):
             return False
         return not config.maxmemory or self._service.make_room(writes, 0)

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import RedanError
-from kvservice.keyspace.machine import InternalError
+from kvservice.keyspace.defects import InternalError
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command

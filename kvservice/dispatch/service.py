@@ -14,21 +14,15 @@ Reference: Raft thesis, section 6.4 (linearizable reads; one voter needs no roun
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
 from itertools import chain
 from time import monotonic, perf_counter_ns
-from typing import Final
 
 from kvservice.dispatch.admission import (
     ANSWERED,
     CARRIED_BYTES_MAX,
     QUEUED_BYTES_MAX,
-    answered,
-    length_of,
-    ping_of_subscriber,
-    refusal,
-    too_long,
 )
+from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.batch import COMMAND_BYTES, Call, Group
 from kvservice.dispatch.blocked import Blocked
 from kvservice.dispatch.copies import Answer, IsEnough, Wait
@@ -47,10 +41,11 @@ from kvservice.dispatch.script_host import ScriptHost
 from kvservice.dispatch.sent_calls import SentCalls
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.dispatch.server_plane import ServerPlane
+from kvservice.dispatch.speculator import Speculator
 from kvservice.dispatch.tracking import Tracking
 from kvservice.dispatch.transactions import MixedTransaction, Transactions
 from kvservice.dispatch.watching import Watching
-from kvservice.errors import Loading, OutOfMemory, Overloaded, RedanError, RequestError, ShuttingDown, Unblocked
+from kvservice.errors import Loading, RedanError, ShuttingDown, Unblocked
 from kvservice.keyspace.machine import Machine
 from kvservice.node_commands.starting import StartingNode
 from kvservice.node_commands.this_node import ThisNode
@@ -58,13 +53,10 @@ from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, CommandTable, are_alike, leaf, unknown_command
+from kvservice.protocol.table import Args, Command, CommandTable, are_alike
 from kvservice.settings.config import Config
 from replication.feature_level import OLDEST_LEVEL
 from replication.node import Node
-
-ASKED_OF_LEADER: Final = frozenset({"wait", "waitaof", "script|kill", "function|kill", "function|stats"})
-"""Commands of the server plane that another node may ask: the leader alone knows each copy, and runs scripts."""
 
 
 class Service:
@@ -92,7 +84,8 @@ class Service:
         self.router.on_switched = self._switched
         self.on_switched: set[Callable[[], None]] = {sent_calls.look_at_level}
         """Called when this node begins or ceases to lead, or may not propose for a while."""
-        self.router.admit_home = self._admit_home
+        admitter = Admitter(self)
+        self._admit, self.refusal_of, self.router.admit_home = admitter.admit, admitter.refusal_of, admitter.admit_home
         self.kill_script: Callable[[Session, Args], Reply | Pending]
         """Ends the script that runs."""
         self.function_stats: Callable[[Session, Args], Reply | Pending]
@@ -101,8 +94,10 @@ class Service:
         self._scripts = ScriptHost(self)
         self.refusal: RedanError | None = Loading()
         """Why data commands are refused now: loading or draining; None when serving."""
-        self.holds = Holds(self.release, call_later)
+        self.holds = Holds(self.release, self._runs_here, call_later)
         self.pause, self.unpause = self.holds.pause, self.holds.unpause
+        self.runner.long_entries.on_paused, self.runner.long_entries.on_ended = self._entry_paused, self._entry_ended
+        self._speculator = Speculator(self)
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.holds.count)
         self.this_node.on_config_changed.append(self._config_changed)
         self.node = self.router.node
@@ -175,9 +170,21 @@ class Service:
             listener()
 
     def _leader_changed(self) -> None:
-        """Take over who decides about memory and the length of values: the leader alone."""
-        self._maxmemory = 0 if self.router.is_away else self.config.maxmemory
-        self._value_bytes_max = 0 if self.router.is_away else self.config.value_bytes_max
+        """Take over who decides about memory: the leader alone."""
+        self.maxmemory = 0 if self.router.is_away else self.config.maxmemory
+
+    def _runs_here(self, session: Session, row: Command) -> bool:
+        return not self.is_away or (not row.is_write and self._reads_at_once(session))
+
+    def _entry_paused(self) -> None:
+        self.holds.begin_entry()
+        self.runner.on_answered()
+
+    def _entry_ended(self) -> None:
+        """Let the held callers go once the node has caught up: others may have answered by later entries."""
+        self._node.applied()
+        if not self.machine.is_paused:
+            self.holds.end_entry()
 
     def after(self, seconds: float, act: Callable[[], None]) -> None:
         """Call ``act`` once on the event loop, later."""
@@ -270,7 +277,7 @@ class Service:
         elif row.is_write:
             assert raw is not None
             if self._node.bytes_pending > QUEUED_BYTES_MAX or (
-                self._maxmemory and row.deny_oom and not self.make_room(commands, 0)
+                self.maxmemory and row.deny_oom and not self.make_room(commands, 0)
             ):
                 self._submit_mixed(session, commands, arrived_ns)
             elif session.pending and not self.router.may_write(session):
@@ -318,7 +325,7 @@ class Service:
 
     def write_group(self, group: Group) -> None:
         """Take the plain writes of many callers; each by itself where memory is short. Hot."""
-        if not self._maxmemory or self.make_room((), len(group.payload) + group.writes * COMMAND_BYTES):
+        if not self.maxmemory or self.make_room((), len(group.payload) + group.writes * COMMAND_BYTES):
             self.router.enqueue_group(group)
             return
         for session, text in group.unfold():
@@ -351,17 +358,13 @@ class Service:
         for position, args in enumerate(commands):
             transaction, watch = session.transaction, session.watch
             row, args = self._admit(session, args)
-            if row.is_script and session.pending:
-                session.transaction, session.watch = transaction, watch
+            if self._must_wait(session, row) or (row.is_write and self._speculator.may_take(row, args)):
                 self.dispatch(session, rows, group, arrived_ns)
-                self._hold(session, commands[position:])
-                return
-            if row is not ANSWERED and self.holds.is_paused and self.holds.holds(row) and session.kind != "remote":
-                session.transaction, session.watch = transaction, watch
-                self.dispatch(session, rows, group, arrived_ns)
-                self._hold(session, commands[position:])
-                self.holds.add(session)
-                return
+                rows, group = [], []
+                if self._is_held_back(session, row, args):
+                    session.transaction, session.watch = transaction, watch
+                    self._hold(session, commands[position:])
+                    return
             if self.monitors.sessions:
                 self.monitors.note(session, commands[position], args[0] if row is ANSWERED else None, transaction)
             if session.tracking is not None:
@@ -390,50 +393,20 @@ class Service:
                 return
         self.dispatch(session, rows, group, arrived_ns)
 
-    def _admit(self, session: Session, args: Args) -> tuple[Command, Args]:
-        """Return the row and arguments to run: those of the command, or of its reply if that is known already."""
-        row = self.table.find_any(args[0]) if session.is_trusted else self.table.find(args[0])
-        error: RedanError | None = None
-        if row is None:
-            error = unknown_command(args)
-        else:
-            try:
-                # A subcommand is counted, and checked, by its own row.
-                row = leaf(row, args) if row.subcommands else row
-                error = self.refusal_of(session, row, args)
-            except RequestError as refused:
-                error = refused
-        if session.transaction is not None or session.watch or (row is not None and row.group == "transactions"):
-            row, args, error = self.transactions.admit(session, row, args, error)
-        if error is None:
-            assert row is not None
-            if session.is_confined and row.name == "ping" and len(args) <= 2:
-                return ANSWERED, answered(ping_of_subscriber(args))
-            return row, args
-        self.stats.rejected(row, error)
-        return ANSWERED, answered(ErrorReply(error))
+    def _must_wait(self, session: Session, row: Command) -> bool:
+        """Tell whether an admitted command waits: a script for its caller's earlier replies, any other for a pause."""
+        if row.is_script and session.pending:
+            return True
+        is_paused = self.holds.is_paused and row is not ANSWERED and self.holds.holds(session, row)
+        if is_paused:
+            self.holds.add(session)
+        return is_paused
 
-    def refusal_of(self, session: Session, row: Command, args: Args) -> RedanError | None:
-        """Return why a known command may not run now, or None."""
-        error = refusal(row, args, session, self.refusal, self._key_bytes_max, self.machine.level)
-        if error is None and row.needs_leader:
-            error = too_long(row, args, is_alone=self._node.is_sole_voter)
-        if error is None and row.check_growth is not None and self._value_bytes_max and session.transaction is None:
-            try:
-                row.check_growth(
-                    args,
-                    partial(length_of, self.machine, self.runner.wall_clock_ms(), session.db),
-                    self._value_bytes_max,
-                )
-            except RequestError as refused:
-                error = refused
-        if session.kind == "remote" and not row.is_data and row.name not in ASKED_OF_LEADER:
-            error = RequestError(f"'{row.name}' is a matter of the node that is asked")
-        if error is None and row.is_write and self._node.bytes_pending > QUEUED_BYTES_MAX:
-            error = Overloaded()
-        if error is None and row.deny_oom and self._maxmemory and not self.make_room([args], 0):
-            error = OutOfMemory()
-        return error
+    def _is_held_back(self, session: Session, row: Command, args: Args) -> bool:
+        """Tell whether a command that begins a call has to be sent again later; who holds it sees to that."""
+        if self._must_wait(session, row) or not self.router.may_write(session):
+            return True
+        return self._speculator.holds(session, row, args)
 
     def _hold(self, session: Session, commands: list[Args]) -> None:
         session.held = True
@@ -480,12 +453,6 @@ class Service:
         if answered < len(call.commands):
             rest = call._replace(rows=call.rows[answered:], commands=call.commands[answered:])
             self._enqueue(rest, b"")
-
-    def _admit_home(self, call: Call) -> Call:
-        """Refuse, of a call that was meant for another leader, what this node has no memory for."""
-        if self._maxmemory and any(row.deny_oom for row in call.rows) and not self.make_room(call.commands, 0):
-            return call.lost(OutOfMemory())
-        return call
 
     def move_time(self) -> None:
         """Propose an entry that only carries a new stamp, if this node leads."""

@@ -13,7 +13,10 @@ from cpython.list cimport PyList_CheckExact
 from cpython.long cimport PyLong_AsUnsignedLongLongMask
 from libc.stdint cimport uint64_t
 
+from kvservice.keyspace.pausing import PIECE, pause
 from kvservice.protocol.reply import MapReply
+
+cdef uint64_t _piece = PIECE
 
 
 cpdef uint64_t sum_of(object reply, object twin) except? 0:
@@ -28,4 +31,6 @@ cpdef uint64_t sum_of(object reply, object twin) except? 0:
     for one in <list>reply:
         place += 1
         total += place * sum_of(one, twin)
+        if place % _piece == 0:
+            pause()
     return total

@@ -8,7 +8,7 @@ Invariant: ``clock.stamp_ms <= clock.now_ms``; they are equal while an entry is 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvservice.keyspace.cluster_settings import ClusterSettings
 from kvservice.keyspace.database import Clock, Database
@@ -17,6 +17,9 @@ from kvservice.keyspace.state_tables import StateTables
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
+
+LONG_ELEMENTS: Final = 10_000
+"""A command that goes through so many elements is a long one: 2 to 20 ms."""
 
 
 class Chance(Protocol):
@@ -43,6 +46,7 @@ class Context:
         "index",
         "misses",
         "on_event",
+        "on_long",
         "on_miss",
         "once",
         "publish",
@@ -82,6 +86,8 @@ class Context:
         self.misses = 0
         self.on_miss: Callable[[bytes], None] | None = None
         """Told of each key that a command wanted to read from ``db`` and did not find; None while nobody listens."""
+        self.on_long: Callable[[], None] | None = None
+        """Told of a long command by ``expect``; None where it runs whatever it takes."""
 
     @property
     def chance(self) -> Chance:
@@ -109,6 +115,14 @@ class Context:
     def thresholds(self) -> Thresholds:
         """Up to where a type has its small encoding."""
         return self.tables.of(ClusterSettings).thresholds
+
+    def expect(self, elements: int) -> None:
+        """Say through how many elements a command will go, before it changes anything or draws from chance.
+
+        Raises StampNeeded if that is long and there can be no pause here: the command runs again where there can.
+        """
+        if elements >= LONG_ELEMENTS and self.on_long is not None:
+            self.on_long()
 
     def missed(self, key: bytes) -> None:
         """Count a key that a command wanted to read and did not find."""

@@ -33,6 +33,7 @@ from kvservice.keyspace.crowded import LIST_BITS, LISTS, CrowdedSlot
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.kinds import KINDS, content_of, kind_of
 from kvservice.keyspace.once import OnceTable
+from kvservice.keyspace.pausing import each
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.state_tables import StateTables
 from kvservice.keyspace.values import Value
@@ -357,7 +358,7 @@ def _sum_of(reply: Reply) -> int:
     if isinstance(reply, ErrorReply):
         return 0
     if isinstance(reply, list):
-        return sum([place * _sum_of(one) for place, one in enumerate(reply, 1)])
+        return sum([place * _sum_of(one) for place, one in enumerate(each(reply), 1)])
     return crc32(reply if isinstance(reply, bytes) else repr(reply).encode())
 
 

@@ -192,6 +192,10 @@ class History(Recorder):
         index, place = self.first
         return index + 1 if place else index
 
+    def next_in(self, index: int) -> Position:
+        """Return the position of the next change of an entry that is half applied."""
+        return max(self.first, (index, self._place if index == self._index else 0))
+
     def since(self, position: Position, count: int) -> list[Change]:
         """Return up to ``count`` changes from a position on, which is not before ``first``."""
         at = self._place_of(position)

@@ -24,6 +24,8 @@ class Serving:
         self._digests = digests
         self.depth = 0
         """How many commands the one that runs now is a part of."""
+        self.is_serving = False
+        """Whether the command that runs now is that of a client who has waited."""
         self.waits = context.tables.of(WaitTable)
         self.waits.on_use = self._tell_of_filled
 
@@ -48,4 +50,6 @@ class Serving:
     def serve(self) -> None:
         """Serve those who wait for keys that were filled, if what has filled them is over."""
         if not self.depth and not self.waits.are_together:
+            self.is_serving = True
             self._digests.answered(self.waits.serve(self._context, self._table.row_for))
+            self.is_serving = False

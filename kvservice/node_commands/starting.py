@@ -46,6 +46,9 @@ class StartingNode:
         """Refuse: nothing is known of the state yet."""
         raise Stopped
 
+    def applied(self) -> None:
+        """Do nothing: no entry comes from here."""
+
 
 class StartingGroup:
     """A node that knows of no other."""

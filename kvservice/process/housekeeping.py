@@ -144,7 +144,7 @@ class Housekeeping:
         self._measure_memory(now_s)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
             service.stats.sample(now_s, machine.memory.used_bytes)
-        for act in self.each_tick:
+        for act in () if machine.is_paused else self.each_tick:
             act()
         if now_s >= self._idle_due_s:
             self._idle_due_s = now_s + IDLE_SECONDS

@@ -213,11 +213,14 @@ def encode_commands(commands: Iterable[Sequence[bytes]]) -> bytes:
 
     Raises TypeError when an argument is not bytes.
     """
-    out: list[bytes] = []
+    out: list[bytes | memoryview] = []
     append = out.append
     for args in commands:
         count = len(args)
         append(_NEXT_MULTIBULK_HEADS[count] if count < _TABLE_LENGTH else b"\r\n*%d" % count)
+        if count >= _TABLE_LENGTH and compiled is not None and (texts := compiled.encoded(list(args), b"")):
+            out += b"\r\n", memoryview(texts)[:-2]
+            continue
         for argument in args:
             length = len(argument)
             append(_NEXT_BULK_HEADS[length] if length < _TABLE_LENGTH else b"\r\n$%d\r\n" % length)

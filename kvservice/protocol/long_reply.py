@@ -35,7 +35,7 @@ class Freed(Protocol):
 class LongReply:
     """A reply that is still to be made. Its pieces can be taken once, and may raise RequestError."""
 
-    __slots__ = ("copies", "cursor", "is_heavy", "kind", "pieces")
+    __slots__ = ("copies", "cursor", "is_heavy", "kind", "pieces", "size")
 
     def __init__(self, kind: type, pieces: Pieces, cursor: bytes | None = None) -> None:
         self.kind = kind
@@ -44,6 +44,8 @@ class LongReply:
         """Where there is one, the reply is an array of it and the elements, as that of a scan."""
         self.copies: list[Freed] = []
         """What the pieces are made of."""
+        self.size = 0
+        """How many elements are gone through at most."""
         self.is_heavy = False
         """Whether the elements are long texts. Those share their memory with the keyspace until they are encoded."""
 

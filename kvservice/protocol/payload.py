@@ -29,7 +29,7 @@ _CUT: Final = object()
 
 
 def groups_of(payload: bytes) -> Iterator[tuple[list[Args], bool]]:
-    """Yield the commands that each piece completes, and whether they are known to be alike; no group is empty. Hot."""
+    """Yield the commands that each piece completes, perhaps none, and whether they are known to be alike. Hot."""
     end = 0
     for commands, group_end in uniform_groups(payload):
         yield commands, True
@@ -40,6 +40,4 @@ def groups_of(payload: bytes) -> Iterator[tuple[list[Args], bool]]:
     reader = hiredis.Reader(notEnoughData=_CUT)
     for start in range(end, size, PIECE_BYTES):
         reader.feed(payload, start, min(PIECE_BYTES, size - start))
-        commands = list(iter(reader.gets, _CUT))
-        if commands:
-            yield commands, False
+        yield list(iter(reader.gets, _CUT)), False

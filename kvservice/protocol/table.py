@@ -163,6 +163,8 @@ class Command:
     """Whether it runs Lua, on the leader alone: its function returns what is to be done (commands/scripts)."""
     blocking: Blocking | None = None
     """How it waits if a client sends it by itself; in a transaction or a script it never does."""
+    makes_collection: bool = False
+    """Whether it is a write that may go through all elements of its keys: it runs ahead then (dispatch/speculator)."""
     needs_order: bool = False
     """Whether it reads keys in order, and waits for that if the node has to put them there first."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
@@ -190,6 +192,7 @@ class Command:
         fixed(self, "is_write", "write" in uses or (self.is_script and "readonly" not in uses))
         fixed(self, "is_data", self.plane is Plane.DATA)
         is_plain = self.is_data and not (self.subcommands or self.check_growth or self.is_script or self.blocking)
+        is_plain = is_plain and not self.makes_collection
         fixed(self, "is_plain", is_plain and (self.begin is None or self.begins_from > self.plain_max))
         fixed(self, "needs_leader", self.is_write or "readonly" in uses)
         fixed(self, "deny_oom", "denyoom" in self.flags)

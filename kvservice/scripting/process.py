@@ -21,13 +21,16 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
+from time import perf_counter_ns
 from typing import Final, cast
 
 from kvservice.errors import RedanError, RequestError, ScriptStopped
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.functions import FunctionDetails, Library
+from kvservice.keyspace.pausing import Sliced
 from kvservice.node_commands.registry import FAMILIES
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting import frames
@@ -57,6 +60,7 @@ _FAMILIES: Final = ",".join(
 _DECLARED_MAX: Final = 1_000
 """Of so many keys the process is told at once, at up to 4 KiB each; it asks for the others."""
 _REAP_SECONDS: Final = 0.05
+_SLICE_NS: Final = 2_000_000
 _START: Final = (
     "import sys; sys.path[:] = sys.argv[4:]; from kvservice.scripting.child import serve; "
     "serve(int(sys.argv[1]), int(sys.argv[2]), sys.argv[3].split(','))"
@@ -91,6 +95,11 @@ class ScriptProcess:
         """How many replies the process owes."""
         self._replies: list[Reply] = []
         self._call: Call = _no_call
+        self._slices = Sliced(self._is_slice_over)
+        self._slice_ends_ns = 0
+        self._next_slice: asyncio.Handle | None = None
+        self._answering: socket.socket | None = None
+        """The channel of the process whose command runs."""
         self._keys: Database | None = None
         self._is_one_by_one = False
         """Whether the process gets one task at a time, after it has ended without a word."""
@@ -225,6 +234,10 @@ class ScriptProcess:
         """Kill the process and forget it."""
         assert self._loop is not None, "it was started"
         assert self._channel is not None, "it was started"
+        if self._next_slice is not None:
+            self._next_slice.cancel()
+        self._slices.abandon()
+        self._answering = None
         self._loop.remove_reader(self._channel.fileno())
         self._loop.remove_writer(self._channel.fileno())
         self._channel.close()
@@ -319,10 +332,25 @@ class ScriptProcess:
         self._called_at = position = len(self._replies)
         if writes and not self._take_writes([], [writes]):
             return
-        reply = self._call(position, command, protocol)
-        # ``call`` may have killed the process.
-        if self._channel is channel:
-            self._send(frames.frame(frames.ANSWER, [reply]))
+
+        def work() -> None:
+            reply = self._call(position, command, protocol)
+            # ``call`` may have killed the process.
+            if self._channel is channel:
+                self._send(frames.frame(frames.ANSWER, [reply]))
+
+        self._answering = channel
+        self._run_slice(partial(self._slices.begin, work))
+
+    def _run_slice(self, run: Callable[[], bool]) -> None:
+        """Work on a command of a script. A long one pauses for the event loop, and the script waits."""
+        assert self._loop is not None, "a process runs"
+        self._slice_ends_ns = perf_counter_ns() + _SLICE_NS
+        if run():
+            self._next_slice = self._loop.call_soon(self._run_slice, self._slices.go_on)
+
+    def _is_slice_over(self) -> bool:
+        return self._channel is self._answering and perf_counter_ns() >= self._slice_ends_ns
 
     def _take_ends(self, replies: list[Reply], writes: list[frames.Writes]) -> None:
         """Take the replies of the next tasks, and their writes."""

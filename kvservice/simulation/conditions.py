@@ -29,6 +29,8 @@ class Conditions(NamedTuple):
     """Those of the keys whose histories are judged (`kvservice.simulation.workloads`)."""
     patient: tuple[str, ...] = ()
     """Nodes whose election timeout is twice that of the others."""
+    entry_pause_us: int = 0
+    """How long an entry stands still wherever a command may pause (`kvservice.keyspace.pausing`); 0: none does."""
 
 
 ANY: Final = Conditions()

@@ -128,7 +128,7 @@ class SimulatedSnapshots:
     def take(self) -> None:
         """Begin a snapshot of the state, unless one is being written."""
         machine = self._process.state.machine
-        if self._walk is not None or not machine.index or self._process.node.is_restoring:
+        if self._walk is not None or not machine.index or machine.is_paused or self._process.node.is_restoring:
             return
         meta = meta_of(machine)
         path = snapshot_path(self._directory, meta.last_index, meta.last_term)

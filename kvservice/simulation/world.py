@@ -84,7 +84,7 @@ class World:
         self.outcome_timeout_ms = 50 * ticks.election_ticks_max
         """In ticks of 10 ms, which the driver counts: five seconds."""
         self.settings = self._settings(ticks, conditions)
-        self.patient = conditions.patient
+        self.patient, self.entry_pause_us = conditions.patient, conditions.entry_pause_us
         self.drift = LEASE_DRIFT if self.settings.read_lease else DRIFT
         self.snapshot_every_entries = random.choice((60, 200, 200, 1_000))
         self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]

@@ -24,7 +24,8 @@ from typing import Final, Protocol
 
 from kvservice.dispatch.runner import Runner
 from kvservice.errors import RequestError
-from kvservice.keyspace.machine import InternalError, Machine
+from kvservice.keyspace.defects import InternalError
+from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.slots import SLOTS
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
@@ -128,6 +129,8 @@ class Reload:
         if self._twin is not None:
             raise RequestError("a reload is under way already")
         machine = self._runner.machine
+        if machine.is_paused:
+            raise RequestError("a long command is being applied; try again when it has ended")
         saved = self._snapshots.save()
         twin = self._twin = Twin(self._new_machine())
         path = snapshot_path(self._directory, machine.index, machine.term)
@@ -169,6 +172,9 @@ class Reload:
         """Return in a turn in which both are the same. Raise ReloadFailed if they are not."""
         slot = 0
         while True:
+            if ours.is_paused:
+                await asyncio.sleep(PAUSE_SECONDS)
+                continue
             deadline = perf_counter() + SLICE_SECONDS
             twin.catch_up(deadline)
             while twin.is_level and slot < SLOTS and perf_counter() < deadline:

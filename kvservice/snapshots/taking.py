@@ -134,7 +134,7 @@ class Snapshots:
         return self._machine.key_changes - self._key_changes_at_last
 
     def start_if_due(self) -> None:
-        """Start a snapshot if enough log or time has gone by; call about ten times a second."""
+        """Start a snapshot if enough log or time has gone by; call about ten times a second, between entries."""
         if self.is_suspended or self._writer is not None or self._machine.index == self.last_index:
             return
         config = self._config
@@ -153,12 +153,22 @@ class Snapshots:
             raise RequestError("a snapshot from the leader is being loaded")
         pending = Pending()
         self._waiting.append(pending)
-        self._start()
+        self._start_between_entries()
         return pending
+
+    def _start_between_entries(self) -> None:
+        if self._machine.is_paused:
+            self._loop.call_later(PAUSE_SECONDS, self._start_between_entries)
+        elif self.is_suspended:
+            self._answer(SnapshotFailed("snapshot failed: a snapshot from the leader is being loaded"))
+        elif self._writer is None:
+            self._start()
 
     async def save_and_wait(self) -> None:
         """Take a snapshot now, after the running one if there is one; for a clean stop."""
         await self._until_idle()
+        while self._machine.is_paused:  # noqa: ASYNC110 - the end of an entry is told to its node alone
+            await asyncio.sleep(PAUSE_SECONDS)
         if self.changes_since_last and not self.is_suspended:
             self._start()
             await self._until_idle()

@@ -17,6 +17,7 @@ from kvservice.keyspace.database_compiled cimport Found, find, is_unheard, set_d
 
 from kvservice.commands import list_forms
 from kvservice.commands.list_forms import after_shrinking, before_growth
+from kvservice.keyspace.pausing import PIECE
 from kvservice.protocol.reply import OK
 from kvservice.structures import Hash, List, Set, SortedSet
 from kvservice.types.hashes import hashes
@@ -31,6 +32,8 @@ cdef extern from *:
 
 cdef long long LIFETIME_MAX = 1_000_000_000_000
 """In seconds or ms. A deadline so far ahead cannot overflow."""
+cdef Py_ssize_t ARGUMENTS_MAX = PIECE
+"""With more there have to be pauses."""
 cdef int SMALL_HASH = hashes.LISTPACK
 cdef int SMALL_LIST = list_forms.LISTPACK, LARGE_LIST = list_forms.QUICKLIST
 cdef Py_ssize_t SMALL_LIST_MAX = list_forms.SMALL_MAX
@@ -159,7 +162,7 @@ cdef bint _stays_small(object ctx, object fields, object args) except -1:
 def _hset(twin):
     def run(ctx, args):
         db = ctx.db
-        fields = changeable(db, args[1], Hash)
+        fields = changeable(db, args[1], Hash) if len(args) <= ARGUMENTS_MAX else None
         if fields is None or len(args) % 2 or (<int>fields.form == SMALL_HASH and not _stays_small(ctx, fields, args)):
             return twin(ctx, args)
         cost = fields.cost
@@ -173,7 +176,7 @@ def _hset(twin):
 def _push(bint left, twin):
     def run(ctx, args):
         db = ctx.db
-        items = changeable(db, args[1], List)
+        items = changeable(db, args[1], List) if len(args) <= ARGUMENTS_MAX else None
         if items is None:
             return twin(ctx, args)
         cost = items.cost
@@ -206,7 +209,7 @@ def _pop(bint left, twin):
 def _sadd(twin):
     def run(ctx, args):
         db = ctx.db
-        members = changeable(db, args[1], Set)
+        members = changeable(db, args[1], Set) if len(args) <= ARGUMENTS_MAX else None
         if members is None or <int>members.form != LARGE_SET:
             return twin(ctx, args)
         cost = members.cost

@@ -12,7 +12,7 @@ from msgspec import Meta, Struct
 
 from kvservice.api.status import text_of
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, OutOfMemory, RedanError, RequestError
-from kvservice.keyspace.machine import InternalError
+from kvservice.keyspace.defects import InternalError
 
 STATUS_OF_GRPC: Final = {"UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403, "NOT_FOUND": 404, "ALREADY_EXISTS": 409}
 """For errors of the request. All others of that kind are 400."""

@@ -83,6 +83,9 @@ class QueueNode:
         self.queued.append((entry, batch))
         return entry.index
 
+    def applied(self) -> None:
+        """Learn that a long entry has ended."""
+
     def read(self, batch: object) -> None:
         """Queue reads."""
         self._check()
@@ -141,6 +144,8 @@ class Bench:
         self.service.refusal = None
         self.service.router.scripts.runs.interpreter = SimulatedInterpreter(self.soon.append)
         self.now_s = 0.0
+        self.ends_long_entries = True
+        """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""
         self.service.forwarder.now = lambda: self.now_s
         self.limit = MemoryLimit(self.service)
 
@@ -173,6 +178,8 @@ class Bench:
             entry, batch = queued.popleft()
             self.node.applied_index = entry.index
             self.service.runner.apply(entry, batch)
+            while self.machine.is_paused and self.ends_long_entries:
+                self.timers.pop()[1]()
 
     def lead(self, leader: str | None, term: int, *, is_leader: bool = False) -> None:
         """Let the node learn who leads."""

@@ -10,6 +10,8 @@ import replication.node
 from kvservice.cluster.levels import Levels
 from kvservice.commands import key_ranges
 from kvservice.dispatch import key_orders
+from kvservice.dispatch.long_entries import LongEntries
+from kvservice.keyspace import pausing
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.lockers import register_of
 from kvservice.simulation.messages import messages_heard
@@ -51,6 +53,24 @@ def test_nothing_goes_wrong_whatever_fails(group: int) -> None:
 def test_transactions_are_whole_and_rest_on_what_was_read_whatever_fails(faults: tuple[str, ...]) -> None:
     report = simulate(1, 15.0, TRANSACTIONS._replace(faults=faults))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+
+
+@pytest.mark.parametrize("faults", [("transfer", "partition", "members"), ("snapshot", "kill", "wipe")])
+@pytest.mark.parametrize(
+    "conditions",
+    [TRANSACTIONS._replace(scripters=2, types=("string", "list", "set", "zset")), LEASED, EVENTS, RANGES],
+    ids=["transactions", "leased", "events", "ranges"],
+)
+def test_nothing_goes_wrong_where_entries_pause(
+    conditions: Conditions, faults: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pauses = []
+    apply = LongEntries.apply
+    monkeypatch.setattr(pausing, "PIECE", 1)
+    monkeypatch.setattr(LongEntries, "apply", lambda *args: apply(*args) and not pauses.append(1))
+    report = simulate(5, 15.0, conditions._replace(faults=faults, entry_pause_us=15_000))
+    assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
+    assert len(pauses) > 20
 
 
 def test_scripts_are_judged_right_where_numbers_are_too_large_for_lua() -> None:

@@ -11,17 +11,19 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.collections import read
+from kvservice.commands.long_values import of_named, sliced
 from kvservice.commands.options import SYNTAX_ERROR
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import NULL_ARRAY, Coordinate, Reply
 from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.structures import SortedSet
 from kvservice.types.geo.grid import geohash_of, place_of, score_of
 from kvservice.types.geo.shapes import LATITUDE_MAX, LONGITUDE_MAX, QUICK, distance_m
-from kvservice.types.sorted_sets.members import zadd
+from kvservice.types.sorted_sets.members import scores_of, zadd
 from kvservice.types.sorted_sets.scores import score_of as number_of
 
 ADDING: Final = frozenset({b"NX", b"XX", b"CH"})
@@ -63,25 +65,27 @@ def geoadd(ctx: Context, args: Args) -> Reply:
     if (len(args) - first) % 3 or {b"NX", b"XX"} <= words:
         raise RequestError(SYNTAX_ERROR)
     pairs: list[bytes] = []
-    for at in range(first, len(args), 3):
+    for at in each(range(first, len(args), 3)):
         pairs += b"%d" % score_of(*place_in(args[at], args[at + 1])), args[at + 2]
     return zadd(ctx, [b"ZADD", *args[1:first], *pairs])
 
 
-def _scores(ctx: Context, args: Args) -> list[float | None]:
-    """Return the scores of the members that a command names, None for each that is missing."""
-    members = read(ctx, args[1], SortedSet)
-    return [None] * (len(args) - 2) if members is None else members.get_all(args, 2)
-
-
 def geopos(ctx: Context, args: Args) -> Reply:
     """Answer the places of members, null for each that is missing."""
-    return [NULL_ARRAY if score is None else told_place(place_of(score)) for score in _scores(ctx, args)]
+    return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _places_of)
+
+
+def _places_of(members: SortedSet, names: Args) -> list[Reply]:
+    return [NULL_ARRAY if score is None else told_place(place_of(score)) for score in scores_of(members, names)]
 
 
 def geohash(ctx: Context, args: Args) -> Reply:
     """Answer the geohashes of members, null for each that is missing."""
-    return [None if score is None else geohash_of(score) for score in _scores(ctx, args)]
+    return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _geohashes_of)
+
+
+def _geohashes_of(members: SortedSet, names: Args) -> list[Reply]:
+    return [None if score is None else geohash_of(score) for score in scores_of(members, names)]
 
 
 def geodist(ctx: Context, args: Args) -> Reply:
@@ -89,7 +93,7 @@ def geodist(ctx: Context, args: Args) -> Reply:
     if len(args) > 5:
         raise RequestError(SYNTAX_ERROR)
     unit_m = unit_in(args[4]) if len(args) == 5 else 1.0
-    one, other = _scores(ctx, args[:4])
+    one, other = scores_of(read(ctx, args[1], SortedSet) or SortedSet(), args[2:4])
     if one is None or other is None:
         return None
     return told_distance(distance_m(*place_of(one), *place_of(other), QUICK) / unit_m)
@@ -101,7 +105,7 @@ _OF_NAMED: Final = "O(N) where N is the number of members named"
 
 ROWS: Final = [
     _row("geoadd", geoadd, -5, "write denyoom", ONE_KEY, "3.2.0", "Adds members with their places.", _EACH_LOG),
-    _row("geopos", geopos, -2, "readonly", ONE_KEY, "3.2.0", "Answers the places of members.", _OF_NAMED),
-    _row("geohash", geohash, -2, "readonly", ONE_KEY, "3.2.0", "Answers the geohashes of members.", _OF_NAMED),
+    sliced(_row("geopos", geopos, -2, "readonly", ONE_KEY, "3.2.0", "Answers the places of members.", _OF_NAMED)),
+    sliced(_row("geohash", geohash, -2, "readonly", ONE_KEY, "3.2.0", "Answers the geohashes of members.", _OF_NAMED)),
     _row("geodist", geodist, -4, "readonly", ONE_KEY, "3.2.0", "Answers the distance between two members."),
 ]

@@ -15,13 +15,14 @@ from operator import itemgetter
 from typing import Final
 
 from kvservice.commands.collections import read
-from kvservice.commands.long_values import LONG_FROM, is_long_part, later, part_of, sliced
+from kvservice.commands.long_values import LONG_FROM, free, is_long_part, later, part_of, sliced
 from kvservice.commands.merging import Merger
 from kvservice.commands.options import SYNTAX_ERROR, integer
-from kvservice.commands.rows import Family
+from kvservice.commands.rows import Family, making_collection
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import paced
 from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import ONE_KEY, Args, Handler, KeySpec
@@ -29,7 +30,7 @@ from kvservice.structures import SortedSet
 from kvservice.types.geo.grid import Found, found_in, place_of, ranges_around
 from kvservice.types.geo.places import place_in, told_distance, told_place, unit_in
 from kvservice.types.geo.shapes import EXACT, QUICK, Shape, box, circle
-from kvservice.types.sorted_sets.forms import store
+from kvservice.types.sorted_sets.forms import gathered, store
 from kvservice.types.sorted_sets.scores import score_of as number_of
 
 PIECE: Final = 256
@@ -193,22 +194,24 @@ def _found(pieces: Iterator[list[Found]], wish: _Wish) -> Sequence[Found]:
     return found[: wish.count] if wish.count else found
 
 
+def _found_in_pieces(pieces: Iterator[list[Found]], wish: _Wish, merger: Merger) -> Iterator[list[Found]]:
+    """Yield what ``_found`` returns, some at a time."""
+    if b"ANY" in wish.words:
+        pieces = part_of(pieces, 0, wish.count)
+    if wish.is_sorted:
+        # The garbage collector would look several times at tuples that have a tuple in them.
+        flat = ([(distance_m, member, score, *place) for distance_m, member, score, place in some] for some in pieces)
+        merged = merger.in_order(flat, itemgetter(0), bool(wish.from_farthest))
+        pieces = ([(each[0], each[1], each[2], each[3:]) for each in some] for some in merged)
+    return part_of(pieces, 0, wish.count) if wish.count else pieces
+
+
 def _found_later(members: SortedSet, near: Iterable[range], wish: _Wish) -> Reply:
     """Return the reply of a read that has very many members to look at."""
     merger = Merger()
 
     def pieces_of(copy: SortedSet) -> Pieces:
-        pieces = _inside(copy, wish.shape(), near, is_exact=False)
-        if b"ANY" in wish.words:
-            pieces = part_of(pieces, 0, wish.count)
-        if wish.is_sorted:
-            # The garbage collector would look several times at tuples that have a tuple in them.
-            flat = (
-                [(distance_m, member, score, *place) for distance_m, member, score, place in some] for some in pieces
-            )
-            merged = merger.in_order(flat, itemgetter(0), bool(wish.from_farthest))
-            pieces = ([(each[0], each[1], each[2], each[3:]) for each in some] for some in merged)
-        for piece in part_of(pieces, 0, wish.count) if wish.count else pieces:
+        for piece in _found_in_pieces(_inside(copy, wish.shape(), near, is_exact=False), wish, merger):
             yield [_told(each, wish) for each in piece]
 
     reply = later(list, members, pieces_of)
@@ -219,23 +222,39 @@ def _found_later(members: SortedSet, near: Iterable[range], wish: _Wish) -> Repl
 def _answer(ctx: Context, members: SortedSet | None, wish: _Wish) -> Reply:
     """Search, and tell what was found or store it."""
     wish.check()
-    found: Sequence[Found] = []
-    if members is not None:
-        shape = wish.shape()
-        near: Iterable[range] = _ranks_around(members, shape, wish.is_write)
-        ends_early = b"ANY" in wish.words and wish.count < LONG_FROM
-        if not (wish.is_write or ends_early) and len(members) >= LONG_FROM:
-            near = list(near)
-            if is_long_part(sum(map(len, near)), len(members)):
-                return _found_later(members, near, wish)
-        found = _found(_inside(members, shape, near, wish.is_write), wish)
+    if members is None:
+        return _settled(ctx, [], wish)
+    shape = wish.shape()
+    near: Iterable[range] = _ranks_around(members, shape, wish.is_write)
+    looked_at = 0
+    if len(members) >= LONG_FROM and not (b"ANY" in wish.words and wish.count < LONG_FROM):
+        near = list(near)
+        looked_at = sum(map(len, near))
+    if not wish.is_write and is_long_part(looked_at, len(members)):
+        return _found_later(members, near, wish)
+    ctx.expect(looked_at)
+    inside = _inside(members, shape, near, wish.is_write)
+    if looked_at < LONG_FROM:
+        return _settled(ctx, [_found(inside, wish)], wish)
+    merger = Merger()
+    reply = _settled(ctx, paced(_found_in_pieces(inside, wish, merger)), wish)
+    free(merger)
+    return reply
+
+
+def _settled(ctx: Context, parts: Iterable[Sequence[Found]], wish: _Wish) -> Reply:
+    """Tell what was found, or store it."""
     if wish.store_key is None:
-        return [_told(each, wish) for each in found]
-    pairs = [
-        (member, distance_m / wish.unit_m if wish.stores_distances else score)
-        for distance_m, member, score, _place in found
-    ]
-    return store(ctx, wish.store_key, pairs, b"geosearchstore" if isinstance(wish, _SearchWish) else b"georadiusstore")
+        return [_told(each, wish) for found in parts for each in found]
+    scored = (
+        [
+            (member, distance_m / wish.unit_m if wish.stores_distances else score)
+            for distance_m, member, score, _ in found
+        ]
+        for found in parts
+    )
+    event = b"geosearchstore" if isinstance(wish, _SearchWish) else b"georadiusstore"
+    return store(ctx, wish.store_key, gathered(scored), event)
 
 
 def _told(found: Found, wish: _Wish) -> Reply:
@@ -316,22 +335,22 @@ ROWS: Final = [
     sliced(_row(
         "geosearch", geosearch, -7, "readonly", ONE_KEY, "6.2.0", "Answers the members in a circle or box.", _AROUND
     )),
-    _row(
+    making_collection(_row(
         "geosearchstore", geosearchstore, -8, "write denyoom", KeySpec(1, 2), "6.2.0",
         "Stores the members in a circle or box.", _AROUND,
-    ),
-    _row(
+    )),
+    making_collection(_row(
         "georadius", _around_place(True), -6, "write denyoom", ONE_KEY, "3.2.0",
         "Answers or stores the members in a circle (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
-    ),
+    )),
     sliced(_row(
         "georadius_ro", _around_place(False), -6, "readonly", ONE_KEY, "3.2.10",
         "Answers the members in a circle (GEOSEARCH's old form).", _AROUND,
     )),
-    _row(
+    making_collection(_row(
         "georadiusbymember", _around_member(True), -5, "write denyoom", ONE_KEY, "3.2.0",
         "Answers or stores the members around one of them (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
-    ),
+    )),
     sliced(_row(
         "georadiusbymember_ro", _around_member(False), -5, "readonly", ONE_KEY, "3.2.10",
         "Answers the members around one of them (GEOSEARCH's old form).", _AROUND,

@@ -13,7 +13,7 @@ from typing import Final
 from kvservice.commands import picks
 from kvservice.commands.collections import closed, opened, read, tell
 from kvservice.commands.long_picks import are_many, picked_later
-from kvservice.commands.long_values import LONG_FROM, items_of, later, sliced
+from kvservice.commands.long_values import LONG_FROM, items_of, later, of_named, sliced
 from kvservice.commands.options import NOT_A_FLOAT, SYNTAX_ERROR, integer
 from kvservice.commands.rows import Family
 from kvservice.commands.scan_members import scan_members
@@ -21,6 +21,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import HASH
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import summed
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import OK, PairsReply, Reply
 from kvservice.protocol.table import ONE_KEY, Args
@@ -34,11 +35,10 @@ VALUES_COUNT_MAX: Final = INT64_MAX // 2
 def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int:
     """Set fields of a hash of ``opened`` to what ``HSET key field value …`` says; return how many are new. Hot."""
     cost = fields.cost
-    added = fields.put_all(args, 2)
+    added = summed(fields.put_all, args, 2, together=2)
     if fields.form == LISTPACK:
         limits = ctx.thresholds
-        longest = max(map(len, args[2:]))
-        if len(fields) > limits.hash_max_listpack_entries or longest > limits.hash_max_listpack_value:
+        if len(fields) > limits.hash_max_listpack_entries or max(map(len, args[2:])) > limits.hash_max_listpack_value:
             fields.form = HASHTABLE
     closed(ctx, args[1], fields, cost, len(args) // 2 - 1)
     if ctx.on_event is not None:
@@ -107,7 +107,7 @@ def hdel(ctx: Context, args: Args) -> Reply:
     """Remove fields and answer how many there were."""
     fields = opened(ctx, args[1], Hash)
     cost = fields.cost
-    removed = fields.remove_all(args, 2)
+    removed = summed(fields.remove_all, args, 2)
     if removed:
         closed(ctx, args[1], fields, cost, removed)
         tell(ctx, HASH, b"hdel", args[1], fields)
@@ -123,7 +123,11 @@ def hget(ctx: Context, args: Args) -> Reply:
 def hmget(ctx: Context, args: Args) -> Reply:
     """Answer the values of several fields, null where there is none."""
     fields = read(ctx, args[1], Hash)
-    return [None] * (len(args) - 2) if fields is None else list(fields.get_all(args, 2))
+    return [None] * (len(args) - 2) if fields is None else of_named(fields, args, _values_of)
+
+
+def _values_of(fields: Hash, names: Args) -> list[bytes | None]:
+    return fields.get_all(names, 0)
 
 
 def hexists(ctx: Context, args: Args) -> Reply:
@@ -225,7 +229,7 @@ ROWS: Final = [
     _row("hincrbyfloat", hincrbyfloat, 4, _WRITES, ONE_KEY, "2.6.0", "Adds a fraction to the number of a field."),
     _row("hdel", hdel, -3, "write fast", ONE_KEY, "2.0.0", "Removes fields of a hash.", _OF_NAMED),
     _row("hget", hget, 3, _READS, ONE_KEY, "2.0.0", "Answers the value of a field of a hash."),
-    _row("hmget", hmget, -3, _READS, ONE_KEY, "2.0.0", "Answers the values of several fields.", _OF_NAMED),
+    sliced(_row("hmget", hmget, -3, _READS, ONE_KEY, "2.0.0", "Answers the values of several fields.", _OF_NAMED)),
     _row("hexists", hexists, 3, _READS, ONE_KEY, "2.0.0", "Tells whether a hash has a field."),
     _row("hstrlen", hstrlen, 3, _READS, ONE_KEY, "3.2.0", "Answers the length of a field's value in bytes."),
     _row("hlen", hlen, 2, _READS, ONE_KEY, "2.0.0", "Counts the fields of a hash."),

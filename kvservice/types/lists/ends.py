@@ -19,6 +19,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import LIST
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import pieces
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import NO_KEYS, ONE_KEY, TWO_KEYS, Args
 from kvservice.structures import List
@@ -44,7 +45,8 @@ def pushed(ctx: Context, key: bytes, texts: Sequence[bytes], left: bool) -> int:
     items = opened(ctx, key, List)
     cost = items.cost
     before_growth(ctx, items, texts)
-    items.push(texts, 0, left)
+    for piece in pieces(texts):
+        items.push(piece, 0, left)
     closed(ctx, key, items, cost, len(texts))
     if ctx.on_event is not None:
         ctx.on_event(LIST, PUSHED[left], key)
@@ -55,7 +57,9 @@ def popped(ctx: Context, key: bytes, left: bool, count: int = 1) -> list[bytes]:
     """Pop up to ``count`` texts, at least one, from the list at a key, which is there; the outermost comes first."""
     items = opened(ctx, key, List)
     cost = items.cost
-    texts = items.pop(min(count, len(items)), left)
+    count = min(count, len(items))
+    ctx.expect(count)
+    texts = [text for piece in pieces(range(count)) for text in items.pop(len(piece), left)]
     after_shrinking(ctx, items)
     closed(ctx, key, items, cost, len(texts))
     tell(ctx, LIST, POPPED[left], key, items)

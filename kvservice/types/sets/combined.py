@@ -12,17 +12,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, filterfalse, islice
-from typing import Final
+from typing import Final, cast
 
 from kvservice.commands.collections import dropped, read
-from kvservice.commands.long_values import LONG_FROM, part_of, sliced
+from kvservice.commands.long_values import LONG_FROM, free, part_of, sliced
 from kvservice.commands.options import SYNTAX_ERROR, at_least
-from kvservice.commands.rows import Family, keys_counted_at
+from kvservice.commands.rows import Family, keys_counted_at, making_collection
 from kvservice.commands.scan_members import in_their_places
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import SET
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply, SetReply
@@ -33,6 +34,9 @@ from kvservice.types.sets.forms import HASHTABLE, INTSET, LISTPACK, are_numbers,
 
 Combined = tuple[int, list[bytes]]
 """The form in which Redis would store a result, and the members."""
+Combine = Callable[[Thresholds, Sequence[Set | None]], Combined]
+Begin = Callable[[Thresholds, Sequence[Set | None]], LongReply | None]
+"""The same for large sets (long_combined); None where they are not."""
 TABLE_SHARE: Final = 4
 """A set that has at most so many times the members that are looked up in it is read as a whole: that is faster."""
 
@@ -91,10 +95,7 @@ def difference(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
     return form, list(filterfalse(gone.__contains__, names))
 
 
-def answering(
-    combine: Callable[[Thresholds, Sequence[Set | None]], Combined],
-    begin: Callable[[Thresholds, Sequence[Set | None]], LongReply | None],
-) -> Handler:
+def answering(combine: Combine, begin: Begin) -> Handler:
     """Return the command that answers what ``combine`` makes of its keys, or ``begin`` if the sets are large."""
 
     def run(ctx: Context, args: Args) -> Reply:
@@ -106,27 +107,45 @@ def answering(
     return run
 
 
-def storing(combine: Callable[[Thresholds, Sequence[Set | None]], Combined], event: bytes) -> Handler:
-    """Return the command that stores at its first key what ``combine`` makes of the others, and answers how many."""
+def storing(combine: Combine, begin: Begin, event: bytes) -> Handler:
+    """Return the command that stores at its first key what the others answer, and answers how many members it has."""
 
     def run(ctx: Context, args: Args) -> Reply:
-        key = args[1]
-        form, names = combine(ctx.thresholds, sets_at(ctx, args[2:]))
-        if not names:
+        key, limits, sets = args[1], ctx.thresholds, sets_at(ctx, args[2:])
+        size = sum(map(len, filter(None, sets)))
+        ctx.expect(size)
+        reply = begin(limits, sets) if size >= LONG_FROM else None
+        members = _set_of(*combine(limits, sets)) if reply is None else _gathered(combine, limits, reply)
+        if not len(members):
             dropped(ctx, key)
             return 0
         before = ctx.db.get(key)
-        if type(before) is Set and before.form == form == HASHTABLE:
-            names = list(in_their_places(before.items(), dict.fromkeys(names)))
-        members = Set()
-        members.extend(names)
-        members.form = form
+        if type(before) is Set and before.form == members.form == HASHTABLE:
+            members = in_their_places(before, members)
         ctx.db.set(key, members)
         if ctx.on_event is not None:
             ctx.on_event(SET, event, key)
-        return len(names)
+        return len(members)
 
     return run
+
+
+def _set_of(form: int, names: list[bytes]) -> Set:
+    members = Set()
+    members.extend(names)
+    members.form = form
+    return members
+
+
+def _gathered(combine: Combine, limits: Thresholds, reply: LongReply) -> Set:
+    """Return the members of a long reply as a set, which is made with pauses."""
+    members = _set_of(HASHTABLE, [])
+    for names in paced(reply.pieces):
+        members.extend(cast("list[bytes]", names))
+    for copy in reply.copies:
+        free(copy)
+    is_small = 0 < len(members) <= max(limits.set_max_intset_entries, limits.set_max_listpack_entries)
+    return _set_of(*combine(limits, [members])) if is_small else members
 
 
 def sintercard(ctx: Context, args: Args) -> Reply:
@@ -161,24 +180,24 @@ ROWS: Final = [
         "sintercard", sintercard, -3, "readonly movablekeys", NO_KEYS, "7.0.0", "Counts what sets share.", _OF_SMALLEST,
         find_keys=keys_counted_at(1),
     )),
-    _row(
-        "sinterstore", storing(intersection, b"sinterstore"), -3, "write denyoom", ALL_KEYS, "1.0.0",
-        "Stores what sets share.", _OF_SMALLEST,
-    ),
+    making_collection(_row(
+        "sinterstore", storing(intersection, long_combined.intersection, b"sinterstore"), -3, "write denyoom",
+        ALL_KEYS, "1.0.0", "Stores what sets share.", _OF_SMALLEST,
+    )),
     sliced(_row(
         "sunion", answering(union, long_combined.union), -2, "readonly", ALL_KEYS, "1.0.0",
         "Answers what is in any set.", _OF_ALL,
     )),
-    _row(
-        "sunionstore", storing(union, b"sunionstore"), -3, "write denyoom", ALL_KEYS, "1.0.0",
-        "Stores what is in any set.", _OF_ALL,
-    ),
+    making_collection(_row(
+        "sunionstore", storing(union, long_combined.union, b"sunionstore"), -3, "write denyoom",
+        ALL_KEYS, "1.0.0", "Stores what is in any set.", _OF_ALL,
+    )),
     sliced(_row(
         "sdiff", answering(difference, long_combined.difference), -2, "readonly", ALL_KEYS, "1.0.0",
         "Answers what only one set has.", _OF_ALL,
     )),
-    _row(
-        "sdiffstore", storing(difference, b"sdiffstore"), -3, "write denyoom", ALL_KEYS, "1.0.0",
-        "Stores what only one set has.", _OF_ALL,
-    ),
+    making_collection(_row(
+        "sdiffstore", storing(difference, long_combined.difference, b"sdiffstore"), -3, "write denyoom",
+        ALL_KEYS, "1.0.0", "Stores what only one set has.", _OF_ALL,
+    )),
 ]  # fmt: skip

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from kvservice.commands.long_values import items_of
+from kvservice.keyspace.pausing import summed
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.keyspace.values import compact
 from kvservice.structures import Set
@@ -46,7 +47,7 @@ def arranged(limits: Thresholds, names: list[bytes]) -> tuple[int, list[bytes]]:
 def add(limits: Thresholds, members: Set, args: Sequence[bytes], first: int) -> int:
     """Add the members that a command names from one argument on; return how many are new."""
     if members.form == HASHTABLE:
-        return members.put_all(args, first)
+        return summed(members.put_all, args, first)
     size, count = len(members), len(args) - first
     if size == 0 and type(compact(args[first])) is int and count <= limits.set_max_intset_entries:
         members.form = INTSET
@@ -60,7 +61,7 @@ def add(limits: Thresholds, members: Set, args: Sequence[bytes], first: int) -> 
         members.extend(names)
         members.form = form
         return len(names) - size
-    added = members.put_all(args, first)
+    added = summed(members.put_all, args, first)
     if members.form == INTSET:
         if len(members) > limits.set_max_intset_entries:
             members.form = HASHTABLE

@@ -10,8 +10,8 @@ from typing import Final
 
 from kvservice.commands import picks
 from kvservice.commands.collections import closed, found, opened, read, tell
-from kvservice.commands.long_picks import are_many, picked_later
-from kvservice.commands.long_values import LONG_FROM, later, sliced
+from kvservice.commands.long_picks import are_many, picked_later, picked_with_pauses
+from kvservice.commands.long_values import LONG_FROM, later, of_named, sliced
 from kvservice.commands.options import NOT_POSITIVE, SYNTAX_ERROR, at_least
 from kvservice.commands.rows import Family
 from kvservice.commands.scan_members import scan_members
@@ -19,6 +19,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import GENERIC, SET
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import paced, summed
 from kvservice.protocol.reply import Reply, SetReply
 from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, Command, flags
 from kvservice.structures import Set
@@ -48,7 +49,7 @@ def srem(ctx: Context, args: Args) -> Reply:
 def _removed(ctx: Context, args: Args, event: bytes) -> int:
     members = opened(ctx, args[1], Set)
     cost = members.cost
-    removed = members.remove_all(args, 2)
+    removed = summed(members.remove_all, args, 2)
     if removed:
         closed(ctx, args[1], members, cost, removed)
         tell(ctx, SET, event, args[1], members)
@@ -113,12 +114,13 @@ def _pop_several(ctx: Context, args: Args) -> Reply:
     members = found(ctx, key, Set)
     if members is None or count == 0:
         return SetReply()
+    ctx.expect(min(count, len(members)))
     if count >= len(members):
-        names = shown(members)
+        names = [name for names in paced(shown_in_pieces(members)) for name in names]
         drain(ctx, (DRAINED, key))
         ctx.effect = (DRAINED, key)
     else:
-        names = picks.picked(ctx.chance, members, count)
+        names = picked_with_pauses(ctx.chance, members, count)
         ctx.effect = (POPPED, key, *names)
         popped(ctx, ctx.effect)
     return SetReply(names)
@@ -155,7 +157,11 @@ def sismember(ctx: Context, args: Args) -> Reply:
 def smismember(ctx: Context, args: Args) -> Reply:
     """Answer for each of several members whether it is there."""
     members = read(ctx, args[1], Set)
-    return [0] * (len(args) - 2) if members is None else list(map(int, members.get_all(args, 2)))
+    return [0] * (len(args) - 2) if members is None else of_named(members, args, _which_of)
+
+
+def _which_of(members: Set, names: Args) -> list[int]:
+    return list(map(int, members.get_all(names, 0)))
 
 
 def smembers(ctx: Context, args: Args) -> Reply:
@@ -184,7 +190,11 @@ ROWS: Final = [
     sliced(_row("srandmember", srandmember, -2, "readonly", ONE_KEY, "1.0.0", "Answers random members.", _OF_ANSWERED)),
     _row("scard", scard, 2, "readonly fast", ONE_KEY, "1.0.0", "Counts the members of a set."),
     _row("sismember", sismember, 3, "readonly fast", ONE_KEY, "1.0.0", "Tells whether a set has a member."),
-    _row("smismember", smismember, -3, "readonly fast", ONE_KEY, "6.2.0", "Tells which members a set has.", _OF_NAMED),
+    sliced(
+        _row(
+            "smismember", smismember, -3, "readonly fast", ONE_KEY, "6.2.0", "Tells which members a set has.", _OF_NAMED
+        )
+    ),
     sliced(_row("smembers", smembers, 2, "readonly", ONE_KEY, "1.0.0", "Answers all members of a set.", _OF_ALL)),
     sliced(
         _row("sscan", sscan, -3, "readonly", ONE_KEY, "2.8.0", "Walks the members of a set, some a call.", _OF_ANSWERED)

@@ -13,10 +13,11 @@ from typing import Final, NamedTuple, cast
 
 from kvservice.commands.long_values import LONG_FROM, is_long_part, later_of_all, part_of, sliced, spans
 from kvservice.commands.options import SYNTAX_ERROR, at_least, integer
-from kvservice.commands.rows import Family, keys_counted_at
+from kvservice.commands.rows import Family, keys_counted_at, making_collection
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import paced
 from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, Command, Handler
@@ -199,18 +200,23 @@ def _is_long(combination: Combination, values: list[Set | SortedSet]) -> bool:
     return walked >= LONG_FROM and is_long_part(walked, sum(sizes))
 
 
+def _join_into(result: SortedSet, pieces: Iterator[list[Scored]], join: Join) -> Pieces:
+    """Put members into a sorted set, and yield an empty list for each piece."""
+    for piece in pieces:
+        for member, score in piece:
+            current = result.get(member)
+            if current == 0:
+                result.remove(member)  # To ``put``, 0 and -0 are the same score.
+            result.put(member, score if current is None else join(current, score))
+        yield []
+
+
 def _told_later(combination: Combination, values: list[Set | SortedSet], options: Options) -> LongReply:
     """Return a combination as a long reply. A sorted set of its own puts the members in order."""
     result = SortedSet()
 
     def pieces_of(copies: list[Set | SortedSet]) -> Pieces:
-        for piece in _pieces(combination, copies, options):
-            for member, score in piece:
-                current = result.get(member)
-                if current == 0:
-                    result.remove(member)  # To ``put``, 0 and -0 are the same score.
-                result.put(member, score if current is None else options.join(current, score))
-            yield []
+        yield from _join_into(result, _pieces(combination, copies, options), options.join)
         yield from told_in_pieces(result, 0, len(result), from_highest=False, with_scores=options.with_scores)
 
     reply = later_of_all(PairsReply if options.with_scores else list, values, pieces_of)
@@ -235,7 +241,11 @@ def _storing(combination: Combination, words: frozenset[bytes], event: bytes) ->
 
     def run(ctx: Context, args: Args) -> Reply:
         values, options = _asked(ctx, args, 2, words)
-        return store(ctx, args[1], _ordered(_pieces(combination, values, options), options.join), event)
+        ctx.expect(combination.walked([*map(len, values)]))
+        result = SortedSet()
+        for _ in _join_into(result, paced(_pieces(combination, values, options)), options.join):
+            pass
+        return store(ctx, args[1], result, event)
 
     return run
 
@@ -268,7 +278,7 @@ def _reading(name: str, run: Handler, since: str, summary: str, complexity: str)
 def _writing(name: str, run: Handler, since: str, summary: str, complexity: str) -> Command:
     sources = keys_counted_at(2)
     keys = lambda args: [*args[1:2], *sources(args)]  # noqa: E731 - it says all
-    return _row(name, run, -4, "write denyoom", ONE_KEY, since, summary, complexity, find_keys=keys)
+    return making_collection(_row(name, run, -4, "write denyoom", ONE_KEY, since, summary, complexity, find_keys=keys))
 
 
 ROWS: Final = [

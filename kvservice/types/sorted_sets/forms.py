@@ -6,9 +6,8 @@ scores as text.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
-from operator import itemgetter
 from typing import Final, cast
 
 from kvservice.commands.collections import dropped
@@ -16,6 +15,7 @@ from kvservice.commands.long_values import later, spans
 from kvservice.commands.scan_members import in_their_places
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import SORTED_SET
+from kvservice.keyspace.pausing import paced, pieces
 from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import PairsReply, Reply
 from kvservice.structures import SortedSet
@@ -59,7 +59,8 @@ def as_stored(members: SortedSet, scores: list[float]) -> list[float]:
 
 def may_grow_large(ctx: Context, members: SortedSet, texts: Sequence[bytes]) -> bool:
     """Tell whether a small sorted set may be a large one once these members are in it, and has to be watched."""
-    return members.form == LISTPACK and _is_large(ctx, len(members) + len(texts), max(map(len, texts)))
+    size = len(members) + len(texts)
+    return members.form == LISTPACK and (_is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, texts))))
 
 
 def put(ctx: Context, members: SortedSet, member: bytes, score: float, is_new: bool) -> None:
@@ -72,24 +73,36 @@ def put(ctx: Context, members: SortedSet, member: bytes, score: float, is_new: b
     members.put(member, score)
 
 
-def store(ctx: Context, key: bytes, pairs: Sequence[Scored], event: bytes) -> int:
-    """Put a sorted set of these members in the place of all that a key had, and tell it; return how many there are.
+def taken(members: SortedSet, first: int, count: int) -> Iterator[list[Scored]]:
+    """Take a range of ranks away and yield it, lowest first, with a pause between two pieces."""
+    return (members.take(first, len(piece)) for piece in pieces(range(count)))
+
+
+def gathered(parts: Iterable[list[Scored]]) -> SortedSet:
+    """Return a sorted set of members that are all different, with a pause between two parts."""
+    members = SortedSet()
+    for pairs in paced(parts):
+        members.extend(pairs)
+    return members
+
+
+def store(ctx: Context, key: bytes, members: SortedSet, event: bytes) -> int:
+    """Put a new sorted set in the place of all that a key had, and tell it; return how many members it has.
 
     Without members the key is gone. A walk over a large sorted set that was there still meets the members that stay.
     """
-    if not pairs:
+    size = len(members)
+    if not size:
         dropped(ctx, key)
         return 0
-    members = SortedSet()
-    if _is_large(ctx, len(pairs), max([len(member) for member, _score in pairs])):
+    if _is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, members.names(0, size)))):
         members.form = SKIPLIST
     else:
-        pairs = [(member, score + 0.0) for member, score in pairs]
+        members = gathered([[(member, score + 0.0) for member, score in members.range(0, size)]])
     old = ctx.db.get(key)
     if type(old) is SortedSet and old.form == SKIPLIST:
-        pairs = [*in_their_places(map(itemgetter(0), old.items()), dict(pairs)).items()]
-    members.extend([*pairs])
+        members = in_their_places(old, members)
     ctx.db.set(key, members)
     if ctx.on_event is not None:
         ctx.on_event(SORTED_SET, event, key)
-    return len(pairs)
+    return size

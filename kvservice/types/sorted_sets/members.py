@@ -7,15 +7,17 @@ Reference: the Redis command pages of the sorted set group.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final, cast
+from typing import Final
 
 from kvservice.commands.collections import closed, found, opened, read, tell
+from kvservice.commands.long_values import of_named, sliced
 from kvservice.commands.options import SYNTAX_ERROR
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import SORTED_SET
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import each, pieces, summed
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.structures import SortedSet
@@ -38,7 +40,7 @@ def zadd(ctx: Context, args: Args) -> Reply:
         raise RequestError(SYNTAX_ERROR)
     if words:
         _check_words(words, (len(args) - first) // 2)
-    scores = [score_of(text) for text in args[first::2]]
+    scores = [score_of(text) for text in each(args[first::2])]
     if b"INCR" in words:
         return _increased(ctx, args[1], args[first + 1], scores[0], words)
     key = args[1]
@@ -46,16 +48,26 @@ def zadd(ctx: Context, args: Args) -> Reply:
         return 0
     members = opened(ctx, key, SortedSet)
     cost = members.cost
-    if words:
-        added, changed = _put_each(ctx, members, zip(args[first + 1 :: 2], scores, strict=True), words)
-    elif may_grow_large(ctx, members, args[first + 1 :: 2]):
-        added, changed = _put_growing(ctx, members, args, first + 1, scores)
-    else:
-        added, changed = members.put_all(args, first + 1, as_stored(members, scores))
+    added = changed = 0
+    for places in pieces(range(len(scores))):
+        begin, end = places[0], places[-1] + 1
+        new, others = _put_some(ctx, members, args[first + 2 * begin : first + 2 * end], scores[begin:end], words)
+        added, changed = added + new, changed + others
     if changed:
         closed(ctx, key, members, cost, changed)
         tell(ctx, SORTED_SET, b"zadd", key, members)
     return changed if b"CH" in words else added
+
+
+def _put_some(
+    ctx: Context, members: SortedSet, texts: Args, scores: list[float], words: frozenset[bytes]
+) -> tuple[int, int]:
+    """Do what ``_put_each`` does for ``score member …``, together where that is possible."""
+    if words:
+        return _put_each(ctx, members, zip(texts[1::2], scores, strict=True), words)
+    if may_grow_large(ctx, members, texts[1::2]):
+        return _put_growing(ctx, members, texts, 1, scores)
+    return members.put_all(texts, 1, as_stored(members, scores))
 
 
 def _put_pair(ctx: Context, key: bytes, member: bytes, score: float) -> int:
@@ -155,7 +167,7 @@ def zrem(ctx: Context, args: Args) -> Reply:
         return 0
     members = opened(ctx, key, SortedSet)
     cost = members.cost
-    removed = members.remove_all(args, 2)
+    removed = summed(members.remove_all, args, 2)
     if removed:
         closed(ctx, key, members, cost, removed)
         tell(ctx, SORTED_SET, b"zrem", key, members)
@@ -177,7 +189,12 @@ def zscore(ctx: Context, args: Args) -> Reply:
 def zmscore(ctx: Context, args: Args) -> Reply:
     """Answer the scores of members, null for each that is missing."""
     members = read(ctx, args[1], SortedSet)
-    return [None] * (len(args) - 2) if members is None else cast("Reply", members.get_all(args, 2))
+    return [None] * (len(args) - 2) if members is None else of_named(members, args, scores_of)
+
+
+def scores_of(members: SortedSet, names: Args) -> list[float | None]:
+    """Return the scores of some members, None for each that is missing."""
+    return members.get_all(names, 0)
 
 
 def _ranked(ctx: Context, args: Args, command: str, from_highest: bool) -> Reply:
@@ -209,6 +226,7 @@ def zrevrank(ctx: Context, args: Args) -> Reply:
 _row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
 _LOG: Final = "O(log(N)) where N is the number of members"
 _EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N that of all"
+_OF_NAMED: Final = "O(N) where N is the number of members named"
 _FLAGS: Final = "write denyoom fast"
 
 ROWS: Final = [
@@ -217,15 +235,8 @@ ROWS: Final = [
     _row("zrem", zrem, -3, "write fast", ONE_KEY, "1.2.0", "Removes members of a sorted set.", _EACH_LOG),
     _row("zcard", zcard, 2, "readonly fast", ONE_KEY, "1.2.0", "Counts the members of a sorted set."),
     _row("zscore", zscore, 3, "readonly fast", ONE_KEY, "1.2.0", "Answers the score of a member."),
-    _row(
-        "zmscore",
-        zmscore,
-        -3,
-        "readonly fast",
-        ONE_KEY,
-        "6.2.0",
-        "Answers the scores of members.",
-        "O(N) where N is the number of members named",
+    sliced(
+        _row("zmscore", zmscore, -3, "readonly fast", ONE_KEY, "6.2.0", "Answers the scores of members.", _OF_NAMED)
     ),
     _row("zrank", zrank, -3, "readonly fast", ONE_KEY, "2.0.0", "Answers the rank of a member, lowest first.", _LOG),
     _row(

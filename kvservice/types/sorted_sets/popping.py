@@ -13,16 +13,18 @@ from itertools import chain
 from typing import Final, NamedTuple, cast
 
 from kvservice.commands.collections import closed, found, opened, tell
+from kvservice.commands.long_values import empty
 from kvservice.commands.options import NOT_POSITIVE, SYNTAX_ERROR, at_least
 from kvservice.commands.rows import Family, keys_counted_at
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import SORTED_SET
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import NULL_ARRAY, PairsReply, Reply
 from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args
 from kvservice.structures import SortedSet
-from kvservice.types.sorted_sets.forms import Scored
+from kvservice.types.sorted_sets.forms import Scored, taken
 
 ENDS: Final = {b"MIN": False, b"MAX": True}
 
@@ -38,10 +40,11 @@ def popped(ctx: Context, key: bytes, highest: bool, count: int = 1) -> list[Scor
         return []
     cost = members.cost
     count = min(count, size)
-    taken = members.take(size - count if highest else 0, count)
+    ctx.expect(count)
+    pairs = [*chain.from_iterable(taken(members, size - count if highest else 0, count))]
     closed(ctx, key, members, cost, count)
     tell(ctx, SORTED_SET, b"zpopmax" if highest else b"zpopmin", key, members)
-    return taken[::-1] if highest else taken
+    return pairs[::-1] if highest else pairs
 
 
 def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
@@ -53,7 +56,10 @@ def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
     if not count:
         found(ctx, args[1], SortedSet)
         return []
-    return PairsReply(chain.from_iterable(popped(ctx, args[1], highest, count)))
+    pairs = popped(ctx, args[1], highest, count)
+    reply = PairsReply(chain.from_iterable(each(pairs)))
+    empty(pairs)
+    return reply
 
 
 def zpopmin(ctx: Context, args: Args) -> Reply:
@@ -95,7 +101,9 @@ def popped_of_first(ctx: Context, choice: Choice) -> Reply:
     """Pop from the first key that has a sorted set; return the key and the members, or null. Raise WrongType."""
     for key in choice.keys:
         if pairs := popped(ctx, key, choice.highest, choice.count_max):
-            return [key, cast("Reply", [*map(list, pairs)])]
+            reply = [*map(list, each(pairs))]
+            empty(pairs)
+            return [key, cast("Reply", reply)]
     return NULL_ARRAY
 
 

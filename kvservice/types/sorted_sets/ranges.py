@@ -18,7 +18,6 @@ from kvservice.commands.options import SYNTAX_ERROR, integer
 from kvservice.errors import RequestError
 from kvservice.protocol.table import Args
 from kvservice.structures import SortedSet
-from kvservice.types.sorted_sets.forms import Scored
 from kvservice.types.sorted_sets.scores import bound_of
 
 Span = Callable[[SortedSet], tuple[int, int]]
@@ -98,11 +97,6 @@ class Selection(NamedTuple):
             begin += self.offset
             end = min(end, begin + self.limit) if self.limit >= 0 else end
         return (begin, end - begin) if begin < end else (0, 0)
-
-    def of(self, members: SortedSet) -> list[Scored]:
-        """Return the members that were asked for, in the order that was asked for."""
-        chosen = members.range(*self.ranks(members))
-        return chosen[::-1] if self.from_highest else chosen
 
 
 def selection_of(

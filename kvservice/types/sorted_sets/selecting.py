@@ -9,16 +9,16 @@ from __future__ import annotations
 from typing import Final, cast
 
 from kvservice.commands.collections import closed, found, opened, read, tell
-from kvservice.commands.long_values import LONG_FROM, is_long_part, sliced
+from kvservice.commands.long_values import LONG_FROM, is_long_part, sliced, spans
 from kvservice.commands.options import integer
-from kvservice.commands.rows import Family
+from kvservice.commands.rows import Family, making_collection
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import SORTED_SET
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, Handler
 from kvservice.structures import SortedSet
-from kvservice.types.sorted_sets.forms import store, told, told_later
+from kvservice.types.sorted_sets.forms import gathered, store, taken, told, told_later
 from kvservice.types.sorted_sets.ranges import SpanOf, by_rank, by_score, by_text, ranks_between, selection_of
 
 
@@ -86,8 +86,10 @@ def _removing(span_of: SpanOf, event: bytes) -> Handler:
         begin, end = span(members)
         if begin >= end:
             return 0
+        ctx.expect(end - begin)
         cost = members.cost
-        members.take(begin, end - begin)
+        for _ in taken(members, begin, end - begin):
+            pass
         closed(ctx, key, members, cost, end - begin)
         tell(ctx, SORTED_SET, event, key, members)
         return end - begin
@@ -98,8 +100,10 @@ def _removing(span_of: SpanOf, event: bytes) -> Handler:
 def zrangestore(ctx: Context, args: Args) -> Reply:
     """Store a range as a sorted set of its own and answer how many members it has."""
     selection = selection_of(args, 3, is_stored=True)
-    members = found(ctx, args[2], SortedSet)
-    return store(ctx, args[1], [] if members is None else selection.of(members), b"zrangestore")
+    members = found(ctx, args[2], SortedSet) or SortedSet()
+    first, count = selection.ranks(members) if len(members) else (0, 0)
+    ctx.expect(count)
+    return store(ctx, args[1], gathered(members.range(*span) for span in spans(first, count)), b"zrangestore")
 
 
 _row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
@@ -129,10 +133,10 @@ ROWS: Final = [
         "zrevrangebylex", _ranging(by_text, True), -4, "readonly", ONE_KEY, "2.8.9",
         "Answers the members of a range of texts, last first.", _PART,
     )),
-    _row(
+    making_collection(_row(
         "zrangestore", zrangestore, -5, "write denyoom", TWO_KEYS, "6.2.0",
         "Stores a range of members at another key.", _PART,
-    ),
+    )),
     _row("zcount", _counting(by_score), 4, _COUNTS, ONE_KEY, "2.0.0", "Counts a range of scores.", _LOG),
     _row("zlexcount", _counting(by_text), 4, _COUNTS, ONE_KEY, "2.8.9", "Counts a range of texts.", _LOG),
     _row(

@@ -15,6 +15,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.events import STREAM
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import each
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.structures import Stream
@@ -84,10 +85,10 @@ def xdel(ctx: Context, args: Args) -> Reply:
     key = args[1]
     if found(ctx, key, Stream) is None:
         return 0
-    ids = [id_of(text) for text in args[2:]]
+    ids = [id_of(text) for text in each(args[2:])]
     stream = opened(ctx, key, Stream)
     cost = stream.cost
-    count = sum([stream.remove(entry_id) for entry_id in ids])
+    count = sum([stream.remove(entry_id) for entry_id in each(ids)])
     if count:
         closed(ctx, key, stream, cost, count)
         if ctx.on_event is not None:

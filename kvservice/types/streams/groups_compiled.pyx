@@ -1,8 +1,8 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """What a consumer of a group does again and again: XREADGROUP of what is new in one stream, and XACK.
 
-All else is left to the twins in reading_groups.py and pending.py: other forms, new consumers, and every error but for
-a wrong type.
+All else is left to the twins in reading_groups.py and pending.py: other forms, new consumers, so many entries that there
+have to be pauses, and every error but for a wrong type.
 
 Guarantees: the same replies, streams and accounts as the twins.
 """
@@ -15,6 +15,7 @@ from libc.stdint cimport uint64_t
 from libc.string cimport memchr
 
 from kvservice.commands.collections import found, opened
+from kvservice.keyspace.pausing import PIECE
 from kvservice.protocol.reply import NULL_ARRAY, MapReply
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL, FULL
@@ -27,7 +28,7 @@ cdef enum:
     OPTION_DIGITS_MAX = 9
 
 cdef object _xreadgroup, _xack
-cdef Py_ssize_t _delivery_bytes = DELIVERY_BYTES, _full = FULL, _all = ALL
+cdef Py_ssize_t _delivery_bytes = DELIVERY_BYTES, _full = FULL, _all = ALL, _piece = PIECE
 cdef tuple _NO_HINT = (0, 0)
 
 
@@ -168,7 +169,9 @@ def xreadgroup(ctx, args):
     group = (<dict>stream.groups)[args[2]]
     consumer = (<dict>group.consumers)[name]
     consumer.seen_ms = now_ms = ctx.clock.now_ms
-    answer = answered_behind(stream.entries, group.last_id, <Py_ssize_t>count if count else _all, ids)
+    answer = answered_behind(stream.entries, group.last_id, min(<Py_ssize_t>count if count else _all, _piece + 1), ids)
+    if len(ids) > _piece:
+        return _xreadgroup(ctx, args)
     if not ids:
         return NULL_ARRAY
     read = group.read
@@ -205,6 +208,8 @@ def xack(ctx, args):
     """Confirm entries; answer how many were pending."""
     cdef Py_ssize_t at, confirmed = 0
     cdef list ids = []
+    if len(args) > _piece:
+        return _xack(ctx, args)
     for at in range(3, len(args)):
         entry_id = _id_in(args[at])
         if entry_id is None:

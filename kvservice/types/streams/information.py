@@ -8,6 +8,7 @@ Reference: the Redis command pages of XINFO.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -17,15 +18,17 @@ from kvservice.commands.options import integer
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import pieces
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, Command, Handler, Plane
 from kvservice.structures import Stream
-from kvservice.structures.id_map import ALL
+from kvservice.structures.id_map import ALL, Held, IdMap
 from kvservice.structures.streams import ID_MAX, Consumer, Group
 from kvservice.types.streams.consumers import bad_syntax, named_group
 from kvservice.types.streams.groups import KEY_AT_2
 from kvservice.types.streams.ids import entries_shown, shown
 from kvservice.types.streams.progress import lag_of
+from kvservice.types.streams.reading import entries_after
 
 SHOWN_COUNT: Final = 10
 NO_KEY: Final = "no such key"
@@ -61,8 +64,9 @@ def about_stream(ctx: Context, args: Args) -> Reply:
             b"first-entry": first[0] if first else None,
             b"last-entry": last[0] if last else None,
         }
+    ctx.expect(min(count, sum([len(group.pending) for group in stream.groups.values()])))
     return figures | {
-        b"entries": entries_shown(stream.between(0, ID_MAX, count)),
+        b"entries": entries_after(ctx, stream, 0, count),
         b"groups": [_whole_group(stream, name, group, count) for name, group in sorted(stream.groups.items())],
     }
 
@@ -75,8 +79,14 @@ def _count_of(args: Args) -> int:
     return SHOWN_COUNT if count < 0 else count or ALL
 
 
+def _first_of(pending: IdMap[Held], count: int) -> Iterator[tuple[int, Held]]:
+    """Yield up to so many ids with their values, with a pause between two pieces."""
+    for places in pieces(range(min(count, len(pending)))):
+        yield from pending.items(places[0], len(places)) if places else ()
+
+
 def _whole_group(stream: Stream, name: bytes, group: Group, count: int) -> Reply:
-    pending = group.pending.items(0, count)
+    pending = _first_of(group.pending, count)
     return {
         b"name": name,
         b"last-delivered-id": shown(group.last_id),
@@ -92,7 +102,7 @@ def _whole_group(stream: Stream, name: bytes, group: Group, count: int) -> Reply
 
 def _whole_consumer(group: Group, name: bytes, consumer: Consumer, count: int) -> Reply:
     pending: list[Reply] = []
-    for entry_id, _ in consumer.pending.items(0, count):
+    for entry_id, _ in _first_of(consumer.pending, count):
         delivery = group.pending.get(entry_id)
         assert delivery is not None, "what a consumer has not confirmed its group knows"
         pending.append([shown(entry_id), delivery.time_ms, delivery.times])

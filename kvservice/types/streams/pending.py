@@ -15,6 +15,7 @@ from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import each, pause
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import ONE_KEY, Args
@@ -39,9 +40,9 @@ def xack(ctx: Context, args: Args) -> Reply:
     group = stream.groups.get(args[2])
     if group is None:
         return 0
-    ids = [id_of(text) for text in args[3:]]
+    ids = [id_of(text) for text in each(args[3:])]
     cost = stream.cost
-    confirmed = sum([stream.confirm(group, entry_id) for entry_id in ids])
+    confirmed = sum([stream.confirm(group, entry_id) for entry_id in each(ids)])
     if confirmed:
         noted(ctx, stream, cost, confirmed)
     return confirmed
@@ -84,7 +85,7 @@ def xpending(ctx: Context, args: Args) -> Reply:
     wanted = None if len(args) == 3 else _range_of(args)
     group = group_of(read(ctx, args[1], Stream), args[1], args[2])
     if wanted is not None:
-        return _pending_in(group, wanted, ctx.clock.now_ms)
+        return _pending_in(ctx, group, wanted)
     first, last = group.pending.first, group.pending.last
     if first is None or last is None:
         return [0, None, None, NULL_ARRAY]
@@ -94,10 +95,14 @@ def xpending(ctx: Context, args: Args) -> Reply:
     return [len(group.pending), shown(first), shown(last), shares]
 
 
-def _pending_in(group: Group, wanted: PendingRange, now_ms: int) -> Reply:
+def _pending_in(ctx: Context, group: Group, wanted: PendingRange) -> Reply:
     found: list[Reply] = []
+    now_ms = ctx.clock.now_ms
     if wanted.count_max and (wanted.consumer is None or wanted.consumer in group.consumers):
-        for entry_id, delivery in _deliveries(group, wanted.first, wanted.last, wanted.consumer):
+        for looked_at, (entry_id, delivery) in enumerate(
+            _deliveries(group, wanted.first, wanted.last, wanted.consumer)
+        ):
+            ctx.expect(looked_at)
             idle_ms = now_ms - delivery.time_ms
             if wanted.idle_ms and idle_ms < wanted.idle_ms:
                 continue
@@ -121,6 +126,7 @@ def _deliveries(
             return
         yield from piece
         first = piece[-1][0] + 1
+        pause()
 
 
 # -- claiming ---------------------------------------------------------------------------------------------------------
@@ -189,7 +195,7 @@ def xclaim(ctx: Context, args: Args) -> Reply:
     group = group_of(stream, args[1], args[2])
     idle_ms = integer(args[4], "Invalid min-idle-time argument for XCLAIM")
     ids: list[int] = []
-    for text in args[5:]:
+    for text in each(args[5:]):
         try:
             ids.append(id_of(text))
         except RequestError:
@@ -199,7 +205,7 @@ def xclaim(ctx: Context, args: Args) -> Reply:
     if is_further:
         group.last_id = options.last_id
     claim = Claim(ctx, args, stream, group, Terms(idle_ms, options.wants_ids, options.time_ms, options.times))
-    for entry_id in ids:
+    for entry_id in each(ids):
         delivery = group.pending.get(entry_id)
         if delivery is not None or options.is_forced:
             claim.take(entry_id, delivery)
@@ -262,6 +268,7 @@ def xautoclaim(ctx: Context, args: Args) -> Reply:
             raise RequestError(SYNTAX_ERROR)
     stream = opened(ctx, args[1], Stream)
     group = group_of(stream, args[1], args[2])
+    ctx.expect(min(count * LOOKED_AT_FACTOR, len(group.pending)))
     claim = Claim(ctx, args, stream, group, Terms(idle_ms, wants_ids, ctx.clock.now_ms))
     next_id = 0
     for looked_at, (entry_id, delivery) in enumerate(_deliveries(group, first)):

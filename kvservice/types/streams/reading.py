@@ -9,9 +9,9 @@ Reference: redis/src/t_stream.c, xreadCommand.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import lru_cache
-from typing import Final
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from typing import Final, cast
 
 from kvservice.commands.collections import found, read
 from kvservice.commands.options import SYNTAX_ERROR, integer
@@ -19,6 +19,7 @@ from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
+from kvservice.keyspace.pausing import PIECE, pause
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import NO_KEYS, Args, Blocking
 from kvservice.structures import Stream
@@ -134,8 +135,32 @@ def xread(ctx: Context, args: Args) -> Reply:
                 behind.append((key, stream, known))
     reply = MapReply()
     for key, stream, known in behind:
-        reply += (key, answered_after(stream.entries, known, reading.count))
+        reply += (key, entries_after(ctx, stream, known, reading.count))
     return reply or NULL_ARRAY
+
+
+def entries_after(ctx: Context, stream: Stream, known: int, count: int) -> list[Reply]:
+    """Return up to ``count`` entries behind an id, for a command that changes nothing. Hot."""
+    return in_pieces(partial(answered_after, stream.entries), known, count, ctx.expect)
+
+
+def in_pieces(
+    read: Callable[[int, int], list[Reply]], behind: int, count: int, expect: Callable[[int], None] | None = None
+) -> list[Reply]:
+    """Return ``read(behind, count)``, up to so many entries behind an id, with a pause between two pieces.
+
+    ``expect`` is told before each pause how many there are by then.
+    """
+    entries = read(behind, min(count, PIECE))
+    got = len(entries)
+    while got == PIECE and len(entries) < count:
+        if expect is not None:
+            expect(len(entries))
+        pause()
+        piece = read(id_of(cast("list[bytes]", entries[-1])[0]), min(count - len(entries), PIECE))
+        entries += piece
+        got = len(piece)
+    return entries
 
 
 def keys_behind_streams(args: Args) -> Sequence[bytes]:

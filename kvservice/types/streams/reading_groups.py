@@ -10,12 +10,13 @@ Reference: the Redis command page of XREADGROUP; redis/src/t_stream.c, xreadComm
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvservice.commands.collections import found, opened
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
-from kvservice.keyspace.context import Context
+from kvservice.keyspace.context import LONG_ELEMENTS, Context
 from kvservice.keyspace.kinds import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import NO_KEYS, Args, Blocking
@@ -24,7 +25,7 @@ from kvservice.structures.streams import ID_MAX, Delivery, Group
 from kvservice.types.streams.consumers import group_of, noted, seen
 from kvservice.types.streams.ids import answered, id_of, shown
 from kvservice.types.streams.progress import note_read
-from kvservice.types.streams.reading import Reading, block_ms_of, keys_behind_streams, reading_of, waits
+from kvservice.types.streams.reading import Reading, block_ms_of, in_pieces, keys_behind_streams, reading_of, waits
 from kvservice.types.waiting.timeouts import blocking
 from persistence.compiled import load
 
@@ -42,6 +43,8 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
     name = reading.group
     assert name is not None, "an XREADGROUP without a group is refused"
     places = [_behind(ctx, key, name, text) for key, text in zip(reading.keys, args[reading.ids_at :], strict=True)]
+    if reading.count >= LONG_ELEMENTS:
+        ctx.expect(sum([_left(ctx, reading, *place) for place in zip(reading.keys, places, strict=True)]))
     answer = MapReply()
     for key, behind in zip(reading.keys, places, strict=True):
         stream = opened(ctx, key, Stream)
@@ -49,9 +52,9 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
         seen(ctx, key, stream, group, reading.consumer)
         cost = stream.cost
         if behind != NEW:
-            entries = _again(ctx, stream, group, reading.consumer, behind, reading.count)
+            entries = in_pieces(partial(_again, ctx, stream, group, reading.consumer), behind, reading.count)
         elif (stream.entries.last or 0) > group.last_id:
-            entries = _new(ctx, stream, group, reading)
+            entries = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, reading.count)
         else:
             continue
         noted(ctx, stream, cost)
@@ -72,10 +75,23 @@ def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     return NEW if text == b">" else id_of(text)
 
 
-def _new(ctx: Context, stream: Stream, group: Group, reading: Reading) -> list[Reply]:
+def _left(ctx: Context, reading: Reading, key: bytes, behind: int) -> int:
+    """Return how many entries of a stream there are to read, up to what makes a command long."""
+    stream = found(ctx, key, Stream)
+    assert stream is not None, "``_behind`` has found it"
+    group = stream.groups[reading.group or b""]
+    if behind == NEW:
+        return len(stream.entries.between(group.last_id + 1, ID_MAX, LONG_ELEMENTS))
+    consumer = group.consumers.get(reading.consumer)
+    return 0 if consumer is None else len(consumer.pending)
+
+
+def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, behind: int, count: int) -> list[Reply]:
     """Give out entries that are new to a group. Hot."""
-    entries = stream.entries.between(group.last_id + 1, ID_MAX, reading.count)
+    entries = stream.entries.between(behind + 1, ID_MAX, count)
     ids = [entry_id for entry_id, _ in entries]
+    if not ids:
+        return []
     note_read(stream, group, ids)
     if reading.keeps_pending:
         now_ms = ctx.clock.now_ms

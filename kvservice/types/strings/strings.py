@@ -24,6 +24,7 @@ from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.events import EXPIRED, GENERIC, STRING
+from kvservice.keyspace.pausing import each, pieces
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_TYPES, Value, compact, text_of
 from kvservice.protocol.reply import OK, Reply
@@ -227,7 +228,8 @@ def mget(ctx: Context, args: Args) -> Reply:
     """Answer the strings at several keys, null where there is none."""
     find = ctx.db.get
     reply: list[Reply] = []
-    for key in args[1:]:
+    ctx.expect(len(args))
+    for key in each(args[1:]):
         value = find(key)
         if value is None:
             ctx.missed(key)
@@ -269,18 +271,19 @@ def mset(ctx: Context, args: Args) -> Reply:
 
 
 def _set_pairs(ctx: Context, args: Args) -> None:
-    if ctx.on_event is not None:
-        for position in range(1, len(args), 2):
-            _store(ctx, args[position], args[position + 1])
-        return
-    # The first of each three stands for the name of a SET.
-    _set_all(ctx, list(zip(args, args[1::2], args[2::2], strict=False)))
+    for texts in pieces(args[1:], together=2):
+        if ctx.on_event is None:
+            # The first of each three stands for the name of a SET.
+            _set_all(ctx, list(zip(texts, texts[::2], texts[1::2], strict=False)))
+        else:
+            for key, text in zip(texts[::2], texts[1::2], strict=True):
+                _store(ctx, key, text)
 
 
 def msetnx(ctx: Context, args: Args) -> Reply:
     """Store several strings if none of the keys exists; answer 1 if they were stored."""
     positions = pairs_of(args, "msetnx")
-    if any(ctx.db.get(args[position]) is not None for position in positions):
+    if any(ctx.db.get(args[position]) is not None for position in each(positions)):
         return 0
     _set_pairs(ctx, args)
     return 1

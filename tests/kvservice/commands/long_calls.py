@@ -7,16 +7,16 @@ from kvservice.commands.long_values import LONG_FROM
 SIZE = LONG_FROM + 333
 
 
-def filling() -> list[list[bytes]]:
+def filling(size: int = SIZE) -> list[list[bytes]]:
     """Return the commands that make the collections."""
-    names = [b"m%d" % (number * 7919 % SIZE) for number in range(SIZE)]
-    later = [b"m%d" % number for number in range(100, SIZE + 200)]
+    names = [b"m%d" % (number * 7919 % size) for number in range(size)]
+    later = [b"m%d" % number for number in range(100, size + 200)]
 
     def pairs(firsts: list[bytes], seconds: list[bytes]) -> list[bytes]:
         return [text for pair in zip(firsts, seconds, strict=False) for text in pair]
 
-    scores = [b"%g" % (number % 700 / 4) for number in range(SIZE + 100)]
-    places = [(b"%.3f" % (13 + at * 37 % 1009 / 1000), b"%.4f" % (52 + at / 10000), names[at]) for at in range(SIZE)]
+    scores = [b"%g" % (number % 700 / 4) for number in range(size + 100)]
+    places = [(b"%.3f" % (13 + at * 37 % 1009 / 1000), b"%.4f" % (52 + at / 10000), names[at]) for at in range(size)]
     return [
         [b"HSET", b"hash", *pairs(names, later)],
         [b"RPUSH", b"list", *scores],
@@ -25,15 +25,21 @@ def filling() -> list[list[bytes]]:
         [b"SADD", b"ints", b"3", b"1", b"2"],
         [b"ZADD", b"zset", *pairs(scores, names)],
         [b"ZADD", b"zset2", *pairs(scores, later)],
-        [b"ZADD", b"zeros", *pairs([b"0"] * SIZE, names)],
-        [b"ZADD", b"lex", *pairs([b"1"] * SIZE, names)],
+        [b"ZADD", b"zeros", *pairs([b"0"] * size, names)],
+        [b"ZADD", b"lex", *pairs([b"1"] * size, names)],
         *[[b"XADD", b"stream", b"%d-%d" % (1 + at // 3, at % 3), b"f", name] for at, name in enumerate(names)],
         [b"GEOADD", b"geo", *[text for place in places for text in place]],
         [b"RPUSH", b"heavy", *[name.ljust(1100) for name in names]],
     ]
 
 
+NAMES = " ".join(f"m{number}" for number in range(50, SIZE + 50))
 IN_ORDER = [
+    f"HMGET hash {NAMES}",
+    f"SMISMEMBER set {NAMES}",
+    f"ZMSCORE zset {NAMES}",
+    f"GEOPOS geo {NAMES}",
+    f"GEOHASH geo {NAMES}",
     "LRANGE list 0 -1",
     "LRANGE list 77 -9",
     "LRANGE heavy 0 -1",
@@ -86,3 +92,8 @@ IN_ANY_ORDER = [
     "ZRANDMEMBER zset 100000 WITHSCORES",
 ]
 BY_CHANCE = ["HRANDFIELD hash -2100", "SRANDMEMBER set 2100", "ZRANDMEMBER zset 2100 WITHSCORES"]
+
+
+def short(line: str) -> str:
+    """Return the name of a test case."""
+    return line[:70]

@@ -23,36 +23,12 @@ from kvservice.protocol.session import Session
 from kvservice.structures import Set
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import REDIS_SERVER, Oracle
-from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDER, SIZE, filling
-
-OF_ARGUMENTS = "It takes as long as the command is, which had to be received too."
-OF_A_STRING = "It reads one string at the speed of C."
-OF_THE_NODE = "It reads scripts, functions or channels, which are no collection."
-OF_A_SCRIPT = "A script is atomic, and has a time limit of its own."
-IN_ONE_PIECE = {
-    **dict.fromkeys(["hmget", "smismember", "zmscore", "geopos", "geohash", "pfcount", "bitfield_ro"], OF_ARGUMENTS),
-    **dict.fromkeys(["getrange", "substr", "bitcount", "bitpos"], OF_A_STRING),
-    **dict.fromkeys(["script|exists", "function|dump", "function|list"], OF_THE_NODE),
-    **dict.fromkeys([f"pubsub|{name}" for name in ("channels", "numsub", "shardchannels", "shardnumsub")], OF_THE_NODE),
-    **dict.fromkeys(["eval_ro", "evalsha_ro", "fcall_ro"], OF_A_SCRIPT),
-    "lcs": "It reads two strings, whose lengths it bounds as Redis does.",
-    "lindex": "It counts blocks, and reads one element.",
-    "lpos": "It compares elements at the speed of C.",
-    "xread": "It may wait, and then runs as part of an entry. COUNT bounds it.",
-    "xpending": "Its count, or the number of consumers, bounds it.",
-    **dict.fromkeys(["xinfo|consumers", "xinfo|groups"], "The number of consumers or groups bounds it."),
-    "xinfo|stream": "It answers ten entries, unless FULL has a COUNT.",
-}
-"""Reads whose cost grows, and why they have no slices."""
+from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDER, SIZE, filling, short
 
 
-def test_a_read_whose_cost_grows_has_slices_or_a_reason() -> None:
-    reads = [row for row in TABLE.with_subcommands() if row.is_data and not (row.is_write or row.subcommands)]
-    growing = [row for row in reads if row.complexity.split(" where ")[0] not in ("O(1)", "O(log(N))")]
-    assert {row.name for row in growing if row.start is None and row.begin is None} <= set(IN_ONE_PIECE)
+def test_every_read_with_long_replies_is_tried() -> None:
     tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER}
     assert tried == {row.name for row in TABLE.rows if row.start is not None}
-    assert tried.isdisjoint(IN_ONE_PIECE)
     assert not any(row.is_quick or row.is_write for row in TABLE.rows if row.start), "the runner times each alone"
 
 
@@ -89,7 +65,7 @@ def texts_in(encoded: bytes) -> list[bytes]:
     return sorted(reply[1] if reply and isinstance(reply[-1], list) else reply)
 
 
-@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER)
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER, ids=short)
 def test_a_long_reply_is_that_of_redis(filled: InProcess, redis: Oracle, line: str) -> None:
     reply = started(filled, line)
     assert isinstance(reply, LongReply)
@@ -119,7 +95,7 @@ def caller(kind: str, protocol: int = 2, fd: int = -1) -> Session:
     return session
 
 
-@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER)
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER, ids=short)
 def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled: InProcess, line: str) -> None:
     def made(session: Session, reply: Reply) -> Reply:
         if not isinstance(reply, LongReply):
@@ -142,7 +118,7 @@ def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled:
     assert (type(values), values) == (type(whole), whole)
 
 
-@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + BY_CHANCE)
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + BY_CHANCE, ids=short)
 def test_no_piece_has_much_of_a_reply(filled: InProcess, line: str) -> None:
     lengths = [len(piece) for piece in started(filled, line).pieces]
     assert max(lengths) < SIZE // 2

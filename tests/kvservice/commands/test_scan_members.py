@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvservice.commands.scan_members import in_their_places, page
-from kvservice.structures import twin
+from kvservice.structures import Set, SortedSet, twin
 
 packed = pytest.importorskip("kvservice.structures.packed")
 
@@ -54,15 +54,16 @@ def test_a_walk_meets_every_member_that_stays_whatever_happens_meanwhile(kind: s
                 added += 1
         if chance.random() < 0.2:
             members = members.copy()
-        if kind != "SortedSet" and chance.random() < 0.2:  # Another collection takes the place, as with SUNIONSTORE.
+        if (
+            type(members) in (Set, SortedSet) and chance.random() < 0.2
+        ):  # Another collection takes the place, as with SUNIONSTORE.
             wanted = {name: None for name in names_of(members.items()) if chance.random() < 0.8}
             wanted |= {b"%d" % number: None for number in range(added, added + 5)}
-            shuffled = dict.fromkeys(chance.sample(list(wanted), len(wanted)))
             staying.intersection_update(wanted)
             new = type(members)()
-            for name in in_their_places(names_of(members.items()), shuffled):
+            for name in chance.sample(list(wanted), len(wanted)):
                 add(new, name)
-            members, added = new, added + 5
+            members, added = in_their_places(members, new), added + 5
     assert staying <= met
 
 

@@ -20,7 +20,7 @@ class Clockwork:
         self.timers: list[tuple[int, Callable[[], None]]] = []
         self.released: list[int] = []
         monkeypatch.setattr("kvservice.dispatch.holds.time_ns", lambda: self.now_ms * 1_000_000)
-        self.holds = Holds(self._release, self._call_later)
+        self.holds = Holds(self._release, lambda _session, _row: True, self._call_later)
 
     def _release(self, session: Session) -> None:
         self.released.append(session.id)
@@ -50,7 +50,7 @@ def clockwork(monkeypatch: pytest.MonkeyPatch) -> Clockwork:
 def held(holds: Holds) -> set[str]:
     """Return which of three typical commands are held."""
     rows = [TABLE.by_name[name] for name in (b"GET", b"SET", b"CLIENT")]
-    return {row.name for row in rows if holds.holds(row)}
+    return {row.name for row in rows if holds.holds(Peer(1), row)}
 
 
 def test_a_pause_ends_by_itself_and_releases_in_order(clockwork: Clockwork) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvservice.commands.options import BAD_BIT_OFFSET, TOO_LONG
-from kvservice.dispatch.admission import CHANGED_KEYS_MAX
 from kvservice.errors import Loading
 from kvservice.keyspace.machine import Machine
 from kvservice.node_commands.registry import TABLE
@@ -217,24 +216,6 @@ def test_a_command_that_cannot_travel_is_refused_for_good(monkeypatch: pytest.Mo
         answer = f"ERR '{name}' is {size} bytes long, and a cluster takes commands of at most 1000 bytes"
         assert texts(bench.run(peer, line)) == [answer]
     assert bench.payloads() == proposed
-
-
-def test_a_cluster_refuses_to_change_very_many_keys_in_one_step_and_reads_them() -> None:
-    bench = Bench()
-    peer = bench.peer()
-    names = [b"key:%d" % number for number in range(CHANGED_KEYS_MAX + 1)]
-    bench.node.is_sole_voter = False
-    for command in ([b"DEL", *names], [b"MSET", *(part for name in names for part in (name, b"v"))]):
-        bench.service.submit(peer, [command], None)
-        bench.turn()
-        name = command[0].decode().lower()
-        answer = f"ERR '{name}' names 100001 keys, and a cluster changes at most 100000 in one command"
-        assert texts(peer.taken()) == [answer]
-    assert bench.payloads() == []
-    bench.service.submit(peer, [[b"DEL", *names[1:]]], None)
-    bench.turn()
-    bench.commit()
-    assert texts(peer.taken()) == [0]
 
 
 def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,8 @@ import random
 
 import pytest
 
-from kvservice.keyspace.machine import InternalError, Machine
+from kvservice.keyspace.defects import InternalError
+from kvservice.keyspace.machine import Machine
 from kvservice.node_commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, Command, CommandTable, flags

@@ -25,7 +25,6 @@ def test_commands_are_the_same_in_pieces_of_any_length(piece_bytes: int, monkeyp
     monkeypatch.setattr(module, "PIECE_BYTES", piece_bytes)
     groups = [commands for commands, _ in groups_of(encode_commands(COMMANDS))]
     assert list(chain.from_iterable(groups)) == COMMANDS
-    assert all(groups)
 
 
 def test_an_entry_is_read_in_several_groups() -> None:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvservice import errors
 from kvservice.errors import OutcomeUnknownError, RedanError
-from kvservice.keyspace.machine import InternalError
+from kvservice.keyspace.defects import InternalError
 from kvservice.protocol import reply as reply_module
 from kvservice.protocol.reply import (
     NULL_ARRAY,
