@@ -9,11 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from select import select
 from typing import Final
 
 from bench.comparison import Figures
 from bench.load import KEYS, Command, Load, requests_for, run_load
-from bench.servers import Durability, Server, Side, in_turn, make_server
+from bench.servers import Durability, Redan, Server, Side, in_turn, make_server
+from bench.watch_streams import WatchConnection
+from redan.kv.v1 import kv_pb2
 
 RATE_TARGETS: Final[dict[tuple[Durability, Command, int], float]] = {
     ("always", "set", 1): 0.9,
@@ -36,6 +39,15 @@ MEMORY_LIMITS: Final = {
 """Far above what the load stores: what is measured is the price of having a limit, and of noting the use of keys."""
 LISTENERS: Final = "beside WATCH, tracking and a subscriber"
 """Three more clients listen to keys and a channel that the load leaves alone."""
+EVENTS: Final = "beside a subscriber to keyspace events"
+"""Notifications of all classes are on, and a client listens to those of a prefix that the load leaves alone."""
+WATCHER: Final = "beside a gRPC Watch"
+"""A client watches such a prefix, so the node keeps the history of all keys. Redis has no such client."""
+LISTENING: Final = {
+    LISTENERS: [(b"WATCH watched",), (b"HELLO 3", b"CLIENT TRACKING ON", b"GET cached"), (b"SUBSCRIBE channel",)],
+    EVENTS: [(b"CONFIG SET notify-keyspace-events KEA", b"PSUBSCRIBE __keyspace@0__:heard:*")],
+}
+"""What each of these clients sends."""
 REQUESTS_A_CONNECTION_MIN: Final = 5
 MODES: Final[dict[Durability, str]] = {"always": "durable", "os": "not waiting for the disk", "interval": "interval"}
 
@@ -50,7 +62,7 @@ class Case:
     pipeline: int
     clients: int
     condition: str = ""
-    """Under which it runs, in the section about limits: one of MEMORY_LIMITS, LISTENERS, or "no limit"."""
+    """Under which it runs, in the section about limits: one of MEMORY_LIMITS, of the listeners, or "no limit"."""
 
     @property
     def name(self) -> str:
@@ -95,7 +107,7 @@ def measure_limits(plan: Plan, figures: Figures, say: Callable[[str], None]) -> 
     """Measure loads of 50 clients on servers that have a limit of memory, and beside clients that listen."""
     commands: tuple[Command, Command] = ("set", "get")
     for round_number in range(plan.rounds):
-        for condition in ("no limit", *MEMORY_LIMITS, LISTENERS):
+        for condition in ("no limit", *MEMORY_LIMITS, LISTENERS, EVENTS, WATCHER):
             cases = [Case("limits", "always", command, 16, 50, condition) for command in commands]
             _round(plan, cases, round_number, figures, say)
 
@@ -116,8 +128,7 @@ def _round(plan: Plan, cases: list[Case], round_number: int, figures: Figures, s
             server.start()
             with server.client() as client:
                 client.fill(plan.keys)
-            if cases[0].condition == LISTENERS:
-                _listen(server, stack)
+            _listen(server, cases[0].condition, stack)
         for case in cases:
             for side in in_turn(round_number):
                 load = _run(plan, case, servers[side], servers["redis"])
@@ -125,9 +136,16 @@ def _round(plan: Plan, cases: list[Case], round_number: int, figures: Figures, s
                 say(f"round {round_number + 1}: {side:5} {case.name}: {load.rate:,.0f}/s, p99 {load.p99_ms:.2f} ms")
 
 
-def _listen(server: Server, stack: ExitStack) -> None:
-    """Connect three clients that stay until the round ends."""
-    for lines in ((b"WATCH watched",), (b"HELLO 3", b"CLIENT TRACKING ON", b"GET cached"), (b"SUBSCRIBE channel",)):
+def _listen(server: Server, condition: str, stack: ExitStack) -> None:
+    """Connect the clients of a condition, who stay until the round ends."""
+    if condition == WATCHER and isinstance(server, Redan):
+        watcher = WatchConnection(server.grpc_port, kv_pb2.WatchRequest(prefix=b"watched:").SerializeToString(), 1)
+        stack.callback(watcher.close)
+        while not all(stream.responses for stream in watcher.streams.values()):
+            if not select([watcher], [], [], 10)[0]:
+                raise RuntimeError("the Watch does not begin")
+            watcher.read()
+    for lines in LISTENING.get(condition, ()):
         client = stack.enter_context(server.client())
         for line in lines:
             if isinstance(reply := client.call(*line.split()), Exception):

@@ -18,12 +18,14 @@ from typing import Final, NamedTuple
 from kvservice.api.changes import encoded
 from kvservice.commands.key_ranges import behind_prefix
 from kvservice.keyspace.events import WHOLE
-from kvservice.keyspace.history import Change, Position
+from kvservice.keyspace.history import Change, Keys, Position
 
 RESPONSE_BYTES: Final = 1024 * 1024
 """A response ends with the change that reaches it: at most 2 MiB more, and clients take 4 MiB by default."""
 BYTES_WAITING_MAX: Final = 4 * 1024 * 1024
 """Who has more to read than that is given nothing more, and reads the history later."""
+SCOPES_MAX: Final = 16
+"""Up to so many are compared with each change before it is read from the history."""
 
 
 class Scope(NamedTuple):
@@ -162,6 +164,11 @@ class Feeds:
 
     def __iter__(self) -> Iterator[Feed]:
         return iter(self._all.values())
+
+    @property
+    def scopes(self) -> list[Keys] | None:
+        """The keys of all, if they are few."""
+        return [tuple(scope) for scope, _ in self._all] if len(self._all) <= SCOPES_MAX else None  # type: ignore[misc]
 
     def join(self, scope: Scope, start: Position, *, with_previous: bool) -> Watcher:
         """Return a new watcher of some keys."""

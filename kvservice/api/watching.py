@@ -309,20 +309,18 @@ class Watching:
             for watcher in self._callers:
                 watcher.fall_behind()
             self._passed = self._now
-        changes = self._history.since(self._passed, CHANGES_TOGETHER)
-        if not self._feeds or not (changes or self._drafts):
+        changes, rest = self._history.among(self._passed, CHANGES_TOGETHER, self._feeds.scopes)
+        for feed, its in self._feeds.concerned(changes).items():
+            add_to(self._drafts.setdefault(feed, []), its, with_previous=feed.with_previous)
+        self._passed = self._now if rest is None else rest
+        if self._feeds and rest is not None:
+            self._loop.call_soon(self._pass_on)
+        elif self._feeds and self._drafts:
+            self._begin_round()
+        else:
             self._drafts = {}
             self._is_busy = False
             self._history.on_change = self._changed
-            return
-        for feed, its in self._feeds.concerned(changes).items():
-            add_to(self._drafts.setdefault(feed, []), its, with_previous=feed.with_previous)
-        if len(changes) == CHANGES_TOGETHER:
-            self._passed = changes[-1].behind
-            self._loop.call_soon(self._pass_on)
-            return
-        self._passed = self._now
-        self._begin_round()
 
     def _begin_round(self) -> None:
         drafts, self._drafts = self._drafts, {}

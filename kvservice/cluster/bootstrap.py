@@ -85,6 +85,8 @@ class Newcomer(NamedTuple):
     peer_address: str
     may_found: bool = True
     """False if there was something in the directory that could not be read: then others have to know it."""
+    objection: str = ""
+    """Why its settings fit no new cluster of several members. It may still come back to one that exists."""
 
 
 class Answer(NamedTuple):
@@ -132,6 +134,8 @@ def decide(
     if settled:
         is_complete = len(heard) == len(answers)
         return _follow(newcomer, first, settled, is_complete=is_complete, waited_seconds=waited_seconds)
+    if newcomer.objection and newcomer.may_found:
+        raise BootstrapRefused(newcomer.objection)
     for answer in heard:
         if answer.configuration != first:
             raise BootstrapRefused(

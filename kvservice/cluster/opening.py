@@ -30,7 +30,9 @@ from kvservice.cluster.charter import Charter
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.keyspace.machine import Machine
 from kvservice.observability.logs import Event, Log
+from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.settings.config import Config
+from kvservice.settings.values import format_size
 from kvservice.snapshots import replay as recovery
 from persistence.data_dir import SALT_BYTES, DataDir, set_aside
 from persistence.disk import Disk
@@ -105,7 +107,7 @@ async def charter_of(
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
-    newcomer = plane.newcomer(may_found=not is_unreadable)
+    newcomer = plane.newcomer(may_found=not is_unreadable)._replace(objection=_objection_to(config))
     alone = Configuration((config.name,), addresses={config.name: newcomer.peer_address})
     directory_id = directory.salt.hex()
     snapshots = await asyncio.to_thread(list_snapshots, directory.snapshots, disk)
@@ -130,6 +132,14 @@ async def charter_of(
         members=", ".join(charter.configuration.members),
     )
     return charter
+
+
+def _objection_to(config: Config) -> str:
+    """Return why a cluster of several members cannot keep what the settings promise; nothing if it can."""
+    if config.value_bytes_max <= CLUSTER_VALUE_BYTES_MAX:
+        return ""
+    asked, carried = format_size(config.value_bytes_max), format_size(CLUSTER_VALUE_BYTES_MAX)
+    return f"value_bytes_max is {asked}, and a cluster of several members carries {carried} at most: lower the setting"
 
 
 async def open_group(

@@ -14,6 +14,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from functools import lru_cache
+from itertools import takewhile
 from typing import Final
 
 Matches = Callable[[bytes], bool]
@@ -26,6 +27,11 @@ ANY: Final = b"."
 def is_literal(pattern: bytes) -> bool:
     """Tell whether a pattern matches only itself."""
     return SPECIAL.isdisjoint(pattern)
+
+
+def literal_start(pattern: bytes) -> bytes:
+    """Return what all names that match a pattern begin with."""
+    return bytes(takewhile(lambda byte: byte not in SPECIAL, pattern))
 
 
 @lru_cache(maxsize=256)

@@ -15,12 +15,13 @@ from kvservice.commands.lookup import raw_of
 from kvservice.errors import NewerVersionNeeded, NoAuthentication, RedanError, RequestError
 from kvservice.keyspace.database import StampNeeded
 from kvservice.keyspace.machine import Machine
+from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
 
-CARRIED_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Longest command in a cluster: while a longer one is on its way, peers hear no heartbeat and elect another leader."""
+CARRIED_BYTES_MAX: Final = CLUSTER_VALUE_BYTES_MAX + 1024 * 1024
+"""Longest command in a cluster: the longest value, with room for its key and options."""
 ALONE_BYTES_MAX: Final = 960 * 1024 * 1024
 """Longest command of a node that is the only voter: one that joins later gets it in a message, of 1 GiB at most."""
 

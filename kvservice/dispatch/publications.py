@@ -20,9 +20,10 @@ from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final
 
-from kvservice.commands.glob import matcher
+from kvservice.commands.glob import literal_start, matcher
 from kvservice.commands.pubsub import HEAR, HEAR_NOT
 from kvservice.dispatch.gone_nodes import GoneNodes
+from kvservice.keyspace.news import EVERY_KEY
 from kvservice.keyspace.subscriptions import CHANNEL, PATTERN, SHARD, Subscriptions
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import ErrorReply, Pending, PushReply, Reply, Several
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 RETRY_SECONDS: Final = 0.2
 NAMES_MAX: Final = 1000
 """So many names one command of the log tells of."""
+LOOKED_AT_MAX: Final = 64
+"""Among more names than these it is quicker to tell every event than to find out who hears which."""
 MESSAGE: Final = {CHANNEL: b"message", SHARD: b"smessage"}
 WORDS: Final = {CHANNEL: b"subscribe", PATTERN: b"psubscribe", SHARD: b"ssubscribe"}
 LEAVING_WORDS: Final = {CHANNEL: b"unsubscribe", PATTERN: b"punsubscribe", SHARD: b"sunsubscribe"}
@@ -83,6 +86,7 @@ class Publications:
         table.on_forgotten = self._forgotten
         table.on_taken = self._look_again
         service.machine.context.publish = self.tell
+        service.machine.news.heard_keys = self._heard_keys
 
     # -- subscribing --------------------------------------------------------------------------------------------------
 
@@ -230,6 +234,20 @@ class Publications:
             if not self._messages:
                 self._call_soon(self.send_messages)
             self._messages.append((kind, channel, message))
+
+    def _heard_keys(self, head: bytes | None, channels: list[bytes]) -> tuple[bytes, ...]:
+        """Do what ``News.heard_keys`` says."""
+        if len(self._hearers) > LOOKED_AT_MAX:
+            return EVERY_KEY
+        if any(CHANNEL + channel in self._hearers or self._matching(channel) for channel in channels):
+            return EVERY_KEY
+        if head is None:
+            return ()
+        starts = [literal_start(pattern) for pattern in self._patterns]
+        if any(map(head.startswith, starts)):
+            return EVERY_KEY
+        starts += [name[1:] for name in self._hearers if name.startswith(CHANNEL)]
+        return tuple(start[len(head) :] for start in starts if start.startswith(head))
 
     def send_messages(self) -> None:
         """Send what has come since the last time; hot."""

@@ -15,10 +15,9 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
-from operator import attrgetter
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 
-from kvservice.keyspace.events import WHOLE
+from kvservice.keyspace.events import STRING, WHOLE
 from kvservice.keyspace.kinds import kind_of
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_TYPES, Value
@@ -37,6 +36,10 @@ SPARE_MIN: Final = 1024
 
 Position: TypeAlias = tuple[int, int]
 """Index of an entry, and place of a change in it."""
+
+
+Keys: TypeAlias = tuple[int, bytes, bytes | None]
+"""A database, a first key, and the key behind the last one or None."""
 
 
 class Other(NamedTuple):
@@ -66,6 +69,11 @@ class Change(NamedTuple):
     def behind(self) -> Position:
         """The position that follows it."""
         return self.position[0], self.position[1] + 1
+
+    def concerns(self, keys: Keys) -> bool:
+        """Tell whether it is a change of one of some keys."""
+        db, first, end = keys
+        return self.db == db and (self.kind == WHOLE or (first <= self.key and (end is None or self.key < end)))
 
     @property
     def cost(self) -> int:
@@ -105,6 +113,9 @@ class RecorderInPython:
     def __init__(self, context: Context) -> None:
         self._context = context
 
+    def __len__(self) -> int:
+        return len(self._changes) - self._start
+
     def _held_before(self, db: Database) -> dict[bytes, Seen]:
         if self._context.index != self._index:
             self._index, self._place = self._context.index, 0
@@ -127,7 +138,15 @@ class RecorderInPython:
         else:
             now = before = None
             self._before = {}
-        change = Change((self._index, self._place), db.index, kind, name, key, now, before)
+        self._append(Change((self._index, self._place), db.index, kind, name, key, now, before))
+
+    def add_set(self, db_index: int, key: bytes, value: Value, old: Value | None) -> None:
+        """Do what ``look`` and ``add`` do for a SET, whose caller has both values at hand."""
+        held = self._held_before(self._context.databases[db_index])
+        before, held[key] = held.get(key, seen(old)), seen(value)
+        self._append(Change((self._index, self._place), db_index, STRING, b"set", key, held[key], before))
+
+    def _append(self, change: Change) -> None:
         self._place += 1
         self._changes.append(change)
         self.bytes_used += change.cost
@@ -150,10 +169,23 @@ class RecorderInPython:
             del changes[: self._start]
             self._start = 0
 
+    def _forget(self) -> None:
+        """Drop all changes."""
+        self._changes, self._start, self.bytes_used = [], 0, 0
+
+    def _position_of(self, number: int) -> Position:
+        """Return the position of a change; the oldest is number 0."""
+        return cast("Change", self._changes[self._start + number]).position
+
+    def _changes_of(self, first: int, end: int, scopes: list[Keys] | None) -> list[Change]:
+        """Return the changes of some numbers: all, or those of the keys of some scopes."""
+        changes = cast("list[Change]", self._changes[self._start + first : self._start + end])
+        return changes if scopes is None else [each for each in changes if any(map(each.concerns, scopes))]
+
 
 Recorder = RecorderInPython
 if not TYPE_CHECKING and (compiled := load("kvservice.keyspace.history_compiled")):
-    compiled.take_terms(Change, seen, TEXT_BYTES_MAX, CHANGE_BYTES, SPARE_MIN)
+    compiled.take_terms(Change, seen, TEXT_BYTES_MAX, CHANGE_BYTES)
     Recorder = compiled.Recorder
 
 
@@ -169,9 +201,6 @@ class History(Recorder):
         """Told when all changes were forgotten."""
         self.restart(0)
 
-    def __len__(self) -> int:
-        return len(self._changes) - self._start
-
     def keep(self, index: int, *, is_on: bool) -> None:
         """Begin behind an entry, or forget all; nothing changes if it was so before."""
         if is_on != self.is_on:
@@ -180,9 +209,9 @@ class History(Recorder):
 
     def restart(self, index: int) -> None:
         """Forget all changes up to an entry, behind which the state stands now."""
+        self._forget()
         self.first = (index + 1, 0)
         self._index, self._place = index, 0
-        self._changes, self._start, self.bytes_used = [], 0, 0
         self._before = {}
         self.on_restart()
 
@@ -198,13 +227,19 @@ class History(Recorder):
 
     def since(self, position: Position, count: int) -> list[Change]:
         """Return up to ``count`` changes from a position on, which is not before ``first``."""
-        at = self._place_of(position)
-        return cast("list[Change]", self._changes[at : at + count])
+        first = self._number_of(position)
+        return self._changes_of(first, first + count, None)
+
+    def among(self, position: Position, count: int, scopes: list[Keys] | None) -> tuple[list[Change], Position | None]:
+        """Return those of ``since`` that concern some keys, and the position of the next change if there is one."""
+        first = self._number_of(position)
+        end = first + count
+        return self._changes_of(first, end, scopes), self._position_of(end) if end < len(self) else None
 
     def between(self, position: Position, end: Position) -> list[Change]:
         """Return the changes from a position on, which is not before ``first``, that lie before a later one."""
-        return cast("list[Change]", self._changes[self._place_of(position) : self._place_of(end)])
+        return self._changes_of(self._number_of(position), self._number_of(end), None)
 
-    def _place_of(self, position: Position) -> int:
+    def _number_of(self, position: Position) -> int:
         assert position >= self.first
-        return bisect_left(self._changes, position, self._start, key=attrgetter("position"))
+        return bisect_left(range(len(self)), position, key=self._position_of)

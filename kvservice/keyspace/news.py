@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 
 import google_crc32c
 
-from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, WHOLE, classes_of
+from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, STRING, WHOLE, classes_of
 from kvservice.keyspace.history import History
 from kvservice.keyspace.state_tables import Form, Record, register
 from kvservice.keyspace.subscriptions import CHANNEL
@@ -32,6 +32,8 @@ NEVER_MS: Final = 1 << 62
 OF_KEY: Final = b"__keyspace@%d__:%b"
 OF_EVENT: Final = b"__keyevent@%d__:%b"
 """The channels of a database."""
+EVERY_KEY: Final = (b"",)
+"""Prefixes."""
 
 
 class ListenTable:
@@ -120,6 +122,9 @@ class News:
         self._expired_keys = 0
         self.on_miss: Callable[[int, bytes], None] = lambda _db, _key: None
         """Told the database and the key that a command of this node's callers did not find."""
+        self.heard_keys: Callable[[bytes | None, list[bytes]], tuple[bytes, ...]] = lambda _head, _channels: EVERY_KEY
+        """Returns the prefixes of the keys whose events a subscriber of this node may get: by the channel of a key,
+        which begins with a head, or by one of some channels of events."""
 
     def follow(self) -> None:
         """Take over who listens."""
@@ -134,6 +139,13 @@ class News:
         context = self._context
         context.on_event = self.tell if self.table.is_needed else None
         context.on_miss = self._missed if MISSED in self._told else None
+
+    def of_sets(self, db: Database) -> tuple[Callable[..., None] | None, tuple[bytes, ...]]:
+        """Return what notes a plain SET in the history, and the prefixes of the keys whose SET has to be told here."""
+        names = [name for kind, name in ((STRING, b"set"), (NEW, b"new")) if kind in self._told]
+        channels = [OF_EVENT % (db.index, name) for name in names if self._by_event]
+        told = self.heard_keys(OF_KEY % (db.index, b"") if self._by_key else None, channels) if names else ()
+        return self.history.add_set if self.history.is_on else None, told
 
     def tell(self, kind: bytes, name: bytes, key: bytes) -> None:
         """Learn what a command did to a key of its database; see ``Context.on_event``."""

@@ -12,6 +12,9 @@ cdef class Plain:
     cdef object _saver  # None also while only those who watch stand in its place
     cdef object _interest
     cdef object _news
+    cdef object _add_set
+    cdef tuple _told  # with ``_add_set`` and ``_news_ms``, what ``News.of_sets`` says; None before the first SET
+    cdef long long _news_ms
     cdef long long _now_ms
     cdef long long _stamp_ms
     cdef Py_ssize_t _sparse_max
@@ -44,6 +47,7 @@ cdef class Plain:
     cdef bint _put_value(self, PyObject* found, Buffer* out, int protocol) except -1
     cdef bint _mget(self, const Command* command, Buffer* out, int protocol) except -1
     cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1
+    cdef bint _is_news(self, object key, PyObject* deadline) except -1
     cdef int _set(self, unsigned slot, object key, object value) except -1
     cdef void _touch_all(self, const Command* command) noexcept
     cdef void _touch(self, const char* key, Py_ssize_t size) noexcept

@@ -16,7 +16,7 @@ Leaves to the caller: reads whose deadline has passed on the wall clock alone, a
 
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_Contains, PyDict_DelItem, PyDict_GetItemWithError, PyDict_SetItem, PyDict_Size
+from cpython.dict cimport PyDict_DelItem, PyDict_GetItemWithError, PyDict_SetItem, PyDict_Size
 from cpython.list cimport PyList_GET_ITEM
 from cpython.long cimport PyLong_AsLongLong, PyLong_CheckExact
 from cpython.object cimport PyObject
@@ -25,6 +25,7 @@ from libc.string cimport memcpy
 from kvservice.keyspace import database
 from kvservice.keyspace.database_compiled cimport (
     crc32_at,
+    has_prefix,
     is_of_interest,
     slot_at,
     spells_integer,
@@ -228,6 +229,7 @@ cdef class Plain:
             PyBuffer_Release(&self._cells)
             self._access = None
         self._db = self._saver = self._interest = self._news = self._values = self._expires = None
+        self._add_set = self._told = None
         return 0
 
     cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1:
@@ -351,17 +353,25 @@ cdef class Plain:
             self._touch(key, size)
         return True
 
+    cdef bint _is_news(self, object key, PyObject* deadline) except -1:
+        """Tell whether a subscriber may hear of a SET, or the key has expired, which is an event of its own."""
+        if self._told is None:
+            self._add_set, self._told = self._news.of_sets(self._db)
+            self._news_ms = self._db.clock.stamp_ms
+        if deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._news_ms:
+            return True
+        return has_prefix(self._told, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+
     cdef int _set(self, unsigned slot, object key, object value) except -1:
         """Do what Database.set does."""
         cdef PyObject* keys = list_item(<PyObject*>self._values, slot)
         cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
         cdef PyObject* old = NULL
+        cdef PyObject* deadline = NULL if deadlines == <PyObject*>None else dict_item(deadlines, <PyObject*>key)
         cdef Py_ssize_t size = PyDict_Size(<object>keys), cost_before = 0
-        cdef bint has_deadline = deadlines != <PyObject*>None and PyDict_Contains(<object>deadlines, key)
-        # A key that has expired is news of its own.
-        cdef bint is_usual = not (self._is_watched(key) or (has_deadline and self._news is not None))
+        cdef bint is_usual = not (self._is_watched(key) or (self._news is not None and self._is_news(key, deadline)))
         if is_usual:
-            if has_deadline:
+            if deadline != NULL:
                 self._forget(slot, key)
             old = dict_item(keys, <PyObject*>key)
             if old == NULL:
@@ -372,10 +382,8 @@ cdef class Plain:
         if is_usual:
             if self._saver is not None:
                 self._saver.save_before(slot)
-            if self._news is not None:
-                self._news.changing(self._db, key)
-                if old == NULL:
-                    self._news.came(self._db, key)
+            if self._add_set is not None:
+                self._add_set(self._db.index, key, value, None if old == NULL else <object>old)
             if old == NULL:
                 self._keys_added += 1
                 self._bytes_added += (PyBytes_GET_SIZE(key) + 48) & -16
@@ -385,8 +393,8 @@ cdef class Plain:
         else:
             self._db.set(key, value)
             self._take_lists()
-        if self._news is not None:
-            self._news.happened(self._db, b"$", b"set", key)
+            if self._news is not None:
+                self._news.happened(self._db, b"$", b"set", key)
         if self._access is not None:
             self._touch(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
         return 0

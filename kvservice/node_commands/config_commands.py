@@ -27,6 +27,7 @@ from kvservice.keyspace.thresholds import THRESHOLDS
 from kvservice.node_commands.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, TUNING, WHY
 from kvservice.node_commands.ports import ServerCall, ServerHandler
 from kvservice.node_commands.this_node import ThisNode
+from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.table import Args, Command
 from kvservice.settings.redis_names import (
@@ -127,6 +128,8 @@ class _Wanted:
             change_redis_settings(tried, settings, OLD_LEADERS if has_others and not is_shared else NO_NAMES)
         except ConfigSetError as refused:
             raise RequestError(str(refused)) from refused
+        if has_others and tried.value_bytes_max > max(node.config.value_bytes_max, CLUSTER_VALUE_BYTES_MAX):
+            raise _refusal("proto-max-bulk-len", f"a cluster carries at most {CLUSTER_VALUE_BYTES_MAX} bytes")
         if is_shared:
             for name, _value in settings:
                 if name in self.of_cluster:

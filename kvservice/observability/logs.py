@@ -61,7 +61,7 @@ class Event(StrEnum):
     SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
     VALUE_LIMIT_NOT_CARRIED = (
         "value_limit_not_carried",
-        "`value_bytes_max` is above 32 MiB, and a cluster of several voters refuses longer commands all the same.",
+        "`value_bytes_max` is above 32 MiB, and a cluster of several voters refuses longer values all the same.",
     )
     CERTIFICATE_TAKEN = "certificate_taken", "The files of the certificate for clients were replaced, and are in use."
     USERS_LOADED = "users_loaded", "The users of `aclfile` are those of the cluster now."

@@ -17,6 +17,9 @@ INLINE_BYTES_MAX: Final = 64 * 1024
 MULTIBULK_LENGTH_MAX: Final = 1024 * 1024
 """Most arguments of a command; Redis before 7.0 had the same bound, 7.0 has 2^31 - 1, which is no bound."""
 
+CLUSTER_VALUE_BYTES_MAX: Final = 32 * 1024 * 1024
+"""Longest value in a cluster: while a longer one is on its way, peers hear no heartbeat and elect another leader."""
+
 UNAUTHENTICATED_ARGUMENTS_MAX: Final = 10
 UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16_384
 """What a connection may send before it has authenticated; Redis's figures."""

@@ -291,8 +291,8 @@ class Config(BaseModel):
     )  # fmt: skip
     key_bytes_max: Size = _clients(64 * KB, "Longest key.", unit="bytes", mutable=True, ge=1, le=512 * MB)
     value_bytes_max: Size = _clients(
-        16 * MB, "Longest value that a command may make, and longest argument.", unit="bytes", mutable=True,
-        aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
+        16 * MB, "Longest value that a command may make, and longest argument. A cluster carries 32mb at most.",
+        unit="bytes", mutable=True, aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
     )  # fmt: skip
     query_buffer_bytes_max: Size = _clients(
         GB, "Most bytes received and not yet executed, of one connection; beyond, it is closed. All together may have "

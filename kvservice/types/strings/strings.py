@@ -92,7 +92,7 @@ def get_each(ctx: Context, commands: list[Args]) -> list[Reply] | None:
 
 def set_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
     """Store strings without options that came together."""
-    if len(commands[0]) != 3 or ctx.on_event is not None:
+    if len(commands[0]) != 3:
         return None
     _set_all(ctx, commands)
     return [OK] * len(commands)
@@ -102,8 +102,11 @@ def _set_all(ctx: Context, commands: Sequence[Args]) -> None:
     """Store the text of each command ``SET key text``. The compiled loop knows no fork."""
     if plain is not None and type(ctx.db) is Database:
         plain.set_all(ctx.db, commands)
-    else:
+    elif ctx.on_event is None:
         ctx.db.set_all(commands)
+    else:
+        for _name, key, text in commands:
+            _store(ctx, key, text)
 
 
 def set_(ctx: Context, args: Args) -> Reply:
@@ -272,12 +275,8 @@ def mset(ctx: Context, args: Args) -> Reply:
 
 def _set_pairs(ctx: Context, args: Args) -> None:
     for texts in pieces(args[1:], together=2):
-        if ctx.on_event is None:
-            # The first of each three stands for the name of a SET.
-            _set_all(ctx, list(zip(texts, texts[::2], texts[1::2], strict=False)))
-        else:
-            for key, text in zip(texts[::2], texts[1::2], strict=True):
-                _store(ctx, key, text)
+        # The first of each three stands for the name of a SET.
+        _set_all(ctx, list(zip(texts, texts[::2], texts[1::2], strict=False)))
 
 
 def msetnx(ctx: Context, args: Args) -> Reply:

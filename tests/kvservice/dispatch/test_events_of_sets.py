@@ -1,0 +1,39 @@
+"""Plain SETs are told to who subscribes to their events, and cost nothing for keys that nobody hears of."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.keyspace.machine import plain
+from tests.kvservice.fake_node import Bench
+
+KEYS = ["{t}a:1", "{t}a:2", "{t}b:1", "{t}b"]
+
+
+@pytest.mark.parametrize(
+    ("letters", "subscription", "heard", "told"),
+    [
+        ("K$", "PSUBSCRIBE __keyspace@0__:{t}a:*", KEYS[:2], KEYS[:2]),
+        ("K$", "PSUBSCRIBE __keyspace@0__:{t}?:1", [KEYS[0], KEYS[2]], KEYS),
+        ("K$", "PSUBSCRIBE __keyspace@*__:{t}b", KEYS[3:], KEYS),
+        ("K$", "PSUBSCRIBE __keyspace@1__:*", [], []),
+        ("K$", "SUBSCRIBE __keyspace@0__:{t}b", KEYS[3:], KEYS[2:]),
+        ("Kn", "PSUBSCRIBE *", KEYS, KEYS),
+        ("E$", "SUBSCRIBE __keyevent@0__:set", KEYS, KEYS),
+        ("En", "PSUBSCRIBE __keyevent@?__:ne[w]", KEYS, KEYS),
+        ("KEA", "SUBSCRIBE __keyevent@0__:expired", [], []),
+        ("KEx", "PSUBSCRIBE *", [], []),
+    ],
+)
+def test_who_hears_of_a_set(letters: str, subscription: str, heard: list[str], told: list[str]) -> None:
+    bench = Bench()
+    writer, subscriber = bench.peer(), bench.peer()
+    bench.run(writer, f"CONFIG SET notify-keyspace-events {letters}", "SET {t}first v")
+    bench.run(subscriber, subscription)
+    news, happened = bench.machine.news, []
+    tell = news.happened
+    news.happened = lambda *event: (happened.append(event[-1].decode()), tell(*event))
+    bench.run(writer, *[f"SET {key} v" for key in KEYS])
+    messages = b"".join(subscriber.taken())
+    assert [key for key in KEYS if key.encode() + b"\r\n" in messages] == heard
+    assert happened == (told if plain is not None else KEYS)
