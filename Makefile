@@ -27,7 +27,8 @@ SEED ?= 1000
 RUNS ?= 1000
 HOURS ?= 0.1
 
-# What can differ between the compiled modules and Python is tested with both. Tests of persistence see to it themselves.
+# Each change tests without the compiled modules what can differ there; tests of persistence see to it themselves.
+# The nightly run tests everything so.
 TESTS_OF_BOTH = $(addprefix tests/kvservice/,api commands dispatch gateway keyspace snapshots types migration/test_import_files.py) \
 	tests/security/test_tls.py tests/simulation/test_seeds.py::test_nothing_goes_wrong_whatever_fails \
 	$(patsubst %,tests/system/test_%.py,any_node_serves conversations durability hostile server_plane)
@@ -61,7 +62,7 @@ test: install ## All checks and the whole test suite; what CI runs
 	$(MAKE) --jobs=$(JOBS) --output-sync check $(TOOLS) image
 	$(MAKE) core-coverage test-clients
 	$(MAKE) pytest SUITE_ARGS="$(addprefix --ignore=,$(CORE_TESTS))"
-	$(MAKE) pytest-python
+	$(MAKE) pytest-python SUITE_ARGS="$(TESTS_OF_BOTH)"
 
 .PHONY: check
 check: lint typecheck proto-check config-check helm-check ## All that needs no running of tests
@@ -174,8 +175,8 @@ pytest: install $(TOOLS) ## The test suite alone; PYTEST_ARGS="-k name" narrows 
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SUITE_ARGS) $(PYTEST_ARGS)
 
 .PHONY: pytest-python
-pytest-python: install ## Without the compiled modules, the tests of what they do
-	REDAN_COMPILED=no $(BIN)/python -m pytest $(SIDE_BY_SIDE) $(TESTS_OF_BOTH)
+pytest-python: install $(TOOLS) ## The whole test suite without the compiled modules, 20 minutes
+	REDAN_COMPILED=no $(BIN)/python -m pytest $(SIDE_BY_SIDE) $(SUITE_ARGS) $(PYTEST_ARGS)
 
 .PHONY: test-clients
 test-clients: install user-tools ## The clients in all languages, through the death of a leader; says which tools are missing
@@ -189,6 +190,7 @@ nightly: install ## What takes too long for each change; FAILOVERS=200 KILLS=200
 	$(BIN)/python -m tests.simulation.planted_bugs
 	TEST_CONVERSATIONS=$(CONVERSATIONS) $(BIN)/python -m pytest $(SIDE_BY_SIDE) --hypothesis-profile=new-examples \
 		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_inside.py
+	$(MAKE) pytest-python
 
 .PHONY: core-coverage
 core-coverage: install ## Do the tests of the consensus core alone take every branch of it?

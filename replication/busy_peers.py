@@ -1,7 +1,7 @@
 """Tells a peer that is busy with one long command from a peer that is gone.
 
-A command such as ZUNIONSTORE of large sets holds a node's event loop for longer than an election timeout. An election
-does not help: every node has to apply the same write, and a forwarded read would hold the next leader as well.
+Long commands pause, but one call of C cannot: on a slow machine, encoding a very long reply holds a node's event loop
+for longer than an election timeout. An election does not help, because the next leader would get the same command.
 
 A silent peer gets two calls of a method that does not exist, on the connection of its link. The first is refused by the
 peer's event loop. The second, the ping, has too much metadata, so gRPC's own threads refuse it, which need neither the

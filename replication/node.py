@@ -84,6 +84,10 @@ class Node:
 
     on_event: Callable[[], None] | None = None
     """Set by who lets ticks go by uncounted: called before the next thing that happens here."""
+    _unfinished = 0
+    """Index of the entry that the machine goes on with in later turns; 0: there is none."""
+    _restore_next: InstallSnapshot | None = None
+    """A snapshot that came while the machine was at another one, or at a long entry."""
 
     def __init__(
         self,
@@ -124,10 +128,8 @@ class Node:
         self._replay = Replay(raft, storage, reader, self._apply_replayed)
         self._restoring: InstallSnapshot | None = None
         """The snapshot that the machine is loading."""
-        self._unfinished = 0
-        """Index of the entry that the machine goes on with in later turns; 0: there is none."""
         self._taken: deque[Entry] = deque()
-        """Entries that the core counts as applied, and that wait behind it."""
+        """Entries that the core counts as applied, and that wait behind a long one."""
         self._is_change_applied = False
         """Whether a change of members was applied that the log has not been told to be committed."""
         self.is_stopped = False
@@ -154,8 +156,6 @@ class Node:
         """What the machine was told last: leader, whether it is this node, term."""
         self._is_advancing = False
         self._is_advance_due = False
-        self._restore_next: InstallSnapshot | None = None
-        """A snapshot that came while the machine was at another one, or at a long entry."""
         self._incarnations: dict[str, int] = {}
         """The newest life of each peer that a message came from. Bound: the members."""
         self._purged_before = 0

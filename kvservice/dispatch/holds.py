@@ -53,6 +53,10 @@ class Holds:
         """Remember a session that was held."""
         self._sessions[session.id] = session
 
+    def forget(self, session: Session) -> None:
+        """Learn that a session goes on for another reason: the end of the pause must not let it go a second time."""
+        self._sessions.pop(session.id, None)
+
     def pause(self, until_ms: int, writes_only: bool) -> None:
         """Pause until a wall-clock time in ms."""
         if self._is_asked:

@@ -17,11 +17,7 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 from time import monotonic, perf_counter_ns
 
-from kvservice.dispatch.admission import (
-    ANSWERED,
-    CARRIED_BYTES_MAX,
-    QUEUED_BYTES_MAX,
-)
+from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYTES_MAX
 from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.batch import COMMAND_BYTES, Call, Group
 from kvservice.dispatch.blocked import Blocked
@@ -172,8 +168,10 @@ class Service:
     def _leader_changed(self) -> None:
         """Take over who decides about memory: the leader alone."""
         self.maxmemory = 0 if self.router.is_away else self.config.maxmemory
+        """The limit that this node sees to; 0: none."""
 
     def _runs_here(self, session: Session, row: Command) -> bool:
+        """Tell whether a command would run on this node's keys."""
         return not self.is_away or (not row.is_write and self._reads_at_once(session))
 
     def _entry_paused(self) -> None:
@@ -343,6 +341,7 @@ class Service:
     def release(self, session: Session) -> None:
         """Let a session's held commands go, until one of them holds it again."""
         session.held = False
+        self.holds.forget(session)
         self.tracking.answered(session)
         backlog = session.backlog
         while backlog and not session.held and not session.is_closed:

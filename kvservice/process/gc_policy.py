@@ -20,6 +20,7 @@ MIDDLE_THRESHOLD: Final = 20
 """Collections of the young between those of what survived one."""
 FULL_THRESHOLD: Final = 100
 """The same of these, between full ones."""
+NEVER: Final = 2**31 - 1
 
 
 def suspend() -> None:
@@ -32,3 +33,8 @@ def settle() -> None:
     gc.freeze()
     gc.set_threshold(YOUNG_THRESHOLD, MIDDLE_THRESHOLD, FULL_THRESHOLD)
     gc.enable()
+
+
+def allow_full(is_allowed: bool) -> None:
+    """Let full collections happen, or put them off: one would walk over all of a long reply that is being made."""
+    gc.set_threshold(YOUNG_THRESHOLD, MIDDLE_THRESHOLD, FULL_THRESHOLD if is_allowed else NEVER)

@@ -25,6 +25,7 @@ from kvservice.keyspace.memory import ROUNDS_UNSEEN
 from kvservice.keyspace.slots import SHARDS
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import RATE_SAMPLES
+from kvservice.process import gc_policy
 
 log = Log("housekeeping")
 
@@ -144,6 +145,7 @@ class Housekeeping:
         self._measure_memory(now_s)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
             service.stats.sample(now_s, machine.memory.used_bytes)
+        gc_policy.allow_full(not machine.is_paused)
         for act in () if machine.is_paused else self.each_tick:
             act()
         if now_s >= self._idle_due_s:

@@ -121,7 +121,7 @@ def test_pauses_change_neither_the_reply_nor_the_state(bench: Bench, line: str) 
 
 
 @pytest.mark.parametrize("key", ["hash", "list", "set", "zset", "stream"])
-def test_restore_pauses(bench: Bench, key: str) -> None:
+def test_restore_pauses_whatever_the_type(bench: Bench, key: str) -> None:
     peer = bench.peer()
     payload = model().run(b"DUMP", key.encode())
     bench.service.submit(peer, [[b"RESTORE", b"to", b"5000", payload]], None)
@@ -211,3 +211,16 @@ def test_a_client_that_waited_is_served_however_much_it_takes(bench: Bench) -> N
     bench.send(bench.peer(), "COPY zset to")
     finish(bench)
     assert len(waiter.taken()[0][1]) == SIZE
+
+
+def test_a_caller_that_went_on_at_another_leader_is_not_let_go_again_when_the_entry_ends(bench: Bench) -> None:
+    peer = bench.peer()
+    bench.node.reads_at_once = False
+    begun(bench, f"DEL {NAMES}")
+    bench.send(peer, "BLPOP queue 0", "PING")
+    bench.lead("n2", 2)
+    # As it is when the last of its earlier commands is answered.
+    bench.service.release(peer)
+    while bench.machine.is_paused:
+        next_slices(bench)
+    assert (peer.held, [*peer.backlog]) == (True, [[[b"PING"]]])
