@@ -1,8 +1,8 @@
 """Fill the figures of docs from bench/results, so that no number there comes from memory.
 
 Usage: python -m bench.render [--check]. Between ``<!-- figures: NAME -->`` and ``<!-- /figures -->`` stands what NAME
-means: a result file, or ``compare`` with one of its parts. ``compare targets`` is every figure that has a target,
-``compare headlines`` the few that the README shows.
+means: a result file, or ``compare`` with one of its parts. ``compare headlines`` is the few figures that the README
+shows.
 
 Guarantees: rendering the same results again changes nothing; --check writes nothing and ends with 1 if a page is stale.
 Leaves to the caller: the words around the tables.
@@ -52,15 +52,13 @@ def figures_of(name: str, results: Path) -> str:
 
 
 def compared(runs: dict[str, Any], part: str) -> str:
-    """Return one part of the comparison with redis-server, or all figures that have a target."""
+    """Return one part of the comparison with redis-server."""
     blocks: list[str] = []
     for section in SECTIONS:
         if section not in runs:
             continue
         figures = runs[section]["figures"]
-        if part == "targets":
-            chosen = [figure for figure in figures if figure["met"] is not None]
-        elif part == "headlines":
+        if part == "headlines":
             chosen = [figure for figure in figures if figure["name"] in HEADLINES]
         else:
             chosen = [figure for figure in figures if figure["section"] == part]
