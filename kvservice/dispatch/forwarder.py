@@ -9,6 +9,7 @@ What is done when, for the calls of one caller in their order:
     another leads      of them, for ``outcome_timeout_s`` at most; other reads wait again at once
     nobody has told    a write is answered LeadershipLost, and so are the reads that its caller sent before it, which
                        would see it if they were run again; all else waits again
+    the log has it     it is answered; if the log cannot tell its replies, the leader may until its link is retired
     not applied        it waits again; a link that said so is replaced: it takes nothing more
     sending            only if all earlier ones are sent on the same link, or answered
     answering          only if all earlier ones are answered, also those that wait in this node's own log
@@ -282,9 +283,9 @@ class Forwarder:
         self._link = None
         self._is_settled = False
         sent = [waiting for waiting in self.waiting.values() if waiting.link is link]
-        writers = {waiting.call.session for waiting in sent if waiting.call.has_writes}
+        writers = {waiting.call.session for waiting in sent if waiting.call.has_writes and not waiting.is_in_doubt}
         for waiting in sent:
-            if waiting.call.session not in writers:
+            if waiting.is_in_doubt or waiting.call.session not in writers:
                 self._wait_again(waiting)
         self._old_links[link] = OldLink(self._term, self.is_marking)
         self._call_later(self.outcome_timeout_s, partial(self._give_up, link))
@@ -311,24 +312,17 @@ class Forwarder:
             self._wait_again(waiting)
             call = waiting.call
             if call.session in has_lost:
-                self._replace(waiting, call.refused(LeadershipLost()))
+                waiting.replace(call.refused(LeadershipLost()))
             elif call.has_writes:
                 self.calls_lost += 1
                 has_lost.add(call.session)
-                self._replace(waiting, call.lost(LeadershipLost()))
+                waiting.replace(call.lost(LeadershipLost()))
 
     def _wait_again(self, waiting: Waiting) -> None:
         waiting.link = None
         waiting.parts = []
         waiting.due_s = max(waiting.due_s, self.now() + RETURNED_SECONDS)
         self._is_settled = False
-
-    def _replace(self, waiting: Waiting, call: Call) -> None:
-        """Keep a call with errors in place of some of its commands."""
-        waiting.call = call
-        waiting.commands = encode_commands(call.admitted())
-        if not waiting.commands:
-            waiting.replies = call.with_refusals([])
 
     # -- what the log tells (dispatch/sent_calls) ---------------------------------------------------------------------
 
@@ -360,6 +354,9 @@ class Forwarder:
         """Answer calls that have their replies by the log. While a long entry was applied, the leader may have."""
         for call_id, waiting in [item for item in answered if item[0] in self.waiting]:
             assert waiting.replies is not None
+            if waiting.is_in_doubt and waiting.link is self._link:
+                self._is_settled = False
+                continue
             waiting.link = None
             if self._is_settled:
                 self._answer(call_id, waiting, waiting.replies)
@@ -395,7 +392,7 @@ class Forwarder:
         for call_id, waiting in sorted(self.waiting.items(), key=arrival):
             session = waiting.call.session
             if now_s >= session.due_s and waiting.link is None and waiting.replies is None:
-                self._replace(waiting, waiting.call.refused(DeadlinePassed()))
+                waiting.replace(waiting.call.refused(DeadlinePassed()))
             is_first = session not in may_follow
             # Something that the caller asked before waits in this node's own log: this call stays behind it.
             if is_first and session.pending > session.away:
@@ -403,7 +400,7 @@ class Forwarder:
             # The call is sent, answered, held up by an earlier one, or free to run here, to be sent, or to be given up.
             if waiting.link is not None:
                 may_follow[session] = may_follow.get(session, True) and waiting.link is self._link
-                is_settled &= waiting.link is self._link
+                is_settled &= waiting.link is self._link and not waiting.is_in_doubt
             elif waiting.replies is not None:
                 if is_first:
                     self._answer(call_id, waiting, waiting.replies)

@@ -77,7 +77,7 @@ class SentCalls:
         return [
             Sent(places[at], call, places[at + 1], places[at + 2])
             for at in range(0, len(places), 3)
-            if (call := waiting.get(places[at])) is not None and call.link is not None
+            if (call := waiting.get(places[at])) is not None and call.link is not None and not call.is_in_doubt
         ]
 
     def _sent_before(self, waiting: Waiting) -> list[tuple[int, Waiting]]:
@@ -108,7 +108,7 @@ class SentCalls:
             # What the same caller sent before is not answered either. Reads see what they would have seen there.
             for earlier_id, earlier in self._sent_before(waiting):
                 call = earlier.call
-                earlier.replies = _unknown(call) if call.has_writes or call.has_scripts else self._run(call)
+                earlier.replies = _unknown(earlier) if call.has_writes or call.has_scripts else self._run(call)
                 answered.append((earlier_id, earlier))
             call = waiting.call
             if isinstance(where, bytes) and len(replies := decode_replies(where)) == len(call.admitted()):
@@ -118,7 +118,7 @@ class SentCalls:
                 done += length
             else:
                 # The leader refused a part of it, or its replies were too long to be kept.
-                waiting.replies = _unknown(call)
+                waiting.replies = _unknown(waiting)
             answered.append((call_id, waiting))
         machine.replay(payload[done:], db)
         # Those of this node's calls are counted when they are answered.
@@ -144,5 +144,7 @@ def _is_whole(waiting: Waiting, payload: bytes) -> bool:
     return payload == waiting.commands or decode_commands(payload) == [list(args) for args in waiting.call.writes()]
 
 
-def _unknown(call: Call) -> list[Reply]:
-    return call.refused(LeadershipLost()).with_refusals([])
+def _unknown(waiting: Waiting) -> list[Reply]:
+    """Note that the log cannot tell the replies of a call; return those that it gets if the leader tells none."""
+    waiting.is_in_doubt = True
+    return waiting.call.refused(LeadershipLost()).with_refusals([])

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvservice.dispatch.batch import Call
+from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
 from redan.raft.v1 import raft_pb2
 
@@ -53,7 +54,7 @@ Dial = Callable[[str], Link]
 class Waiting:
     """A call and how far it is."""
 
-    __slots__ = ("bytes", "call", "commands", "due_s", "link", "parts", "replies", "since_ns")
+    __slots__ = ("bytes", "call", "commands", "due_s", "is_in_doubt", "link", "parts", "replies", "since_ns")
 
     def __init__(self, call: Call, commands: bytes, due_s: float) -> None:
         self.call = call
@@ -67,8 +68,17 @@ class Waiting:
         self.parts: list[Reply] = []
         """The first replies, while they are not complete."""
         self.replies: list[Reply] | None = None if commands else call.with_refusals([])
+        self.is_in_doubt = False
+        """Whether the log could not tell the replies, so that ``replies`` says UNKNOWN."""
         self.due_s = due_s
         """When it has waited long enough."""
+
+    def replace(self, call: Call) -> None:
+        """Keep a call with errors in place of some of its commands."""
+        self.call = call
+        self.commands = encode_commands(call.admitted())
+        if not self.commands:
+            self.replies = call.with_refusals([])
 
     def message(self, call_id: int) -> raft_pb2.ForwardCall:
         """Return the call as the leader gets it; hot."""

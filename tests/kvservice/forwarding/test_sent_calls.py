@@ -12,7 +12,7 @@ from replication.core.membership import Configuration
 from replication.core.messages import InstallSnapshot
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.fake_node import Peer, resp, texts
-from tests.kvservice.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, error_of, link_from
+from tests.kvservice.forwarding.fake_cluster import FakeCluster, WireLink, cluster_led_by_n1, error_of, link_from
 
 
 @pytest.fixture
@@ -179,3 +179,61 @@ def test_a_reply_that_the_log_tells_first_is_given_once(cluster: FakeCluster) ->
     link.carry()
     cluster.settle()
     assert peer.taken() == []
+
+
+def log_comes_first(cluster: FakeCluster, peer: Peer, *chunks: list[list[bytes]]) -> WireLink:
+    """Let n2 apply the entries of what its caller sends, while the leader's answers are not on the wire yet."""
+    link = link_from(cluster, "n2")
+    for chunk in chunks:
+        cluster.benches["n2"].service.submit(peer, chunk, None)
+        cluster.turn()
+        link.send()
+        link.arrive()
+        for _ in chunk:
+            cluster.turn()
+            cluster.commit()
+            cluster.learn("n2")
+    cluster.turn()
+    return link
+
+
+COUNT = [b"INCR", b"k"]
+SCRIPT = [b"EVAL", b"return redis.call('INCR', 'k')", b"0"]
+LONG_SCRIPT = [
+    b"EVAL",
+    b"redis.call('INCR', 'k') return string.rep('x', ARGV[1])",
+    b"0",
+    b"%d" % marks.ANSWER_BYTES_MAX,
+]
+LONG_REPLY = b"x" * marks.ANSWER_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    ("chunks", "replies"),
+    [
+        ([[LONG_SCRIPT]], [LONG_REPLY]),
+        ([[LONG_SCRIPT], [COUNT], [COUNT]], [LONG_REPLY, 2, 3]),
+        ([[COUNT, SCRIPT, COUNT, SCRIPT], [COUNT]], [1, 2, 3, 4, 5]),
+        ([[SCRIPT] * 400], list(range(1, 401))),
+    ],
+    ids=["long reply", "writes behind it", "scripts among writes", "many short replies"],
+)
+def test_a_reply_that_the_log_cannot_tell_comes_from_the_leader(cluster: FakeCluster, chunks, replies) -> None:
+    peer = cluster.benches["n2"].peer()
+    log_comes_first(cluster, peer, *chunks)
+    cluster.settle()
+    assert peer.taken() == replies
+
+
+@pytest.mark.parametrize("is_deposed", [False, True])
+def test_a_write_of_the_log_whose_answer_is_lost_is_not_sent_again(cluster: FakeCluster, is_deposed: bool) -> None:
+    peer = cluster.benches["n2"].peer()
+    link = log_comes_first(cluster, peer, [LONG_SCRIPT], [COUNT])
+    assert peer.taken() == []
+    link.cut()
+    if is_deposed:
+        cluster.elect("n3")
+    cluster.settle()
+    lost, count = peer.taken()
+    assert (type(lost.cause), count) == (LeadershipLost, 2)
+    assert cluster.benches["n3"].machine.databases[0].get(b"k") == 2
