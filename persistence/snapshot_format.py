@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from google_crc32c import extend, value
 
-FORMAT_VERSION = 3
+FORMAT_VERSION = 4
 """Version 2 carries the members in the header, and in its chunks what kvservice/keyspace/image says. Version 3 may have
 there what only members of feature level 2 know, and so on: a program that does not know it refuses the file by this."""
 FORMAT_VERSION_OLDEST = 1

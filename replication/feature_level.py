@@ -8,11 +8,12 @@ Levels:
     1   keys, members, answers to request ids
     2   transactions, scripts, and what else is kept beside keys (kvservice/keyspace/state_tables); which calls an entry
         has of other nodes (kvservice/protocol/marks)
+    3   corrections of what entries do and answer; entries from before the level was reached replay as they did then
 """
 
 from typing import Final
 
 OLDEST_LEVEL: Final = 1
 """Of every version that says nothing else; a cluster has it until it is raised."""
-NEWEST_LEVEL: Final = 2
+NEWEST_LEVEL: Final = 3
 """What this version can read."""

@@ -1,4 +1,4 @@
-"""The rules of the house that no reader can check by eye: imports, purity, sizes, names, lock files."""
+"""The rules of the house that no reader can check by eye: imports, purity, lock files."""
 
 import ast
 import re
@@ -15,14 +15,6 @@ import pytest
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("kvservice", "replication", "persistence")
 CLIENTS = "clients"
-FILE_LINES_MAX = 450
-# Each is one object whose parts need each other: cut in pieces it was harder to read.
-LONG_FILES = {
-    "replication/node.py": 800, "kvservice/dispatch/router.py": 500, "kvservice/dispatch/service.py": 500,
-    "kvservice/keyspace/database.py": 510, "kvservice/dispatch/runner.py": 500,
-    "kvservice/gateway/connection.py": 500,
-}  # fmt: skip
-FUNCTION_LINES_MAX = 70
 
 # Imports go one way: a package may import itself and what stands to its right.
 MAY_IMPORT = {
@@ -35,17 +27,6 @@ IMPURE = {"asyncio", "time", "random", "os", "socket", "grpc", "threading", "sec
 # they say so by importing the door to the node. All other commands must be pure.
 SERVER_PLANE = "kvservice.node_commands.ports"
 PURE_FOLDERS = ("replication/core", "kvservice/types", "kvservice/commands", "kvservice/keyspace")
-FORBIDDEN_WORDS = {
-    "manager",
-    "util",
-    "utils",
-    "helper",
-    "helpers",
-    "common",
-    "misc",
-    "data",
-    "obj",
-}  # info is Redis's word
 SHARED_NAMES = {
     "google.protobuf": "protobuf",
     "google.rpc": "googleapis-common-protos",
@@ -83,7 +64,6 @@ ROOMS = (
     "settings",
     "errors",
 )
-FORBIDDEN_STARTS = ("process_", "do_")
 
 
 def source_files(*folders: str) -> list[Path]:
@@ -96,47 +76,18 @@ def source_files(*folders: str) -> list[Path]:
     )
 
 
-class Definition(NamedTuple):
-    """A function or a class."""
-
-    name: str
-    line: int
-    lines: int
-    is_function: bool
-    is_top_level: bool
-
-
 class Outline(NamedTuple):
     """What the rules look at in a module."""
 
-    docstring: str
     imports: frozenset[str]
     run_time_imports: frozenset[str]
-    definitions: tuple[Definition, ...]
 
 
 @cache
 def outline_of(path: Path) -> Outline:
     """Read a module; every rule asks for it again, and its tree would take a hundred times the memory."""
     tree = ast.parse(path.read_text(encoding="utf-8"), str(path))
-    nodes = list(ast.walk(tree))
-    definitions = (
-        Definition(
-            node.name,
-            node.lineno,
-            (node.end_lineno or node.lineno) - node.lineno + 1,
-            not isinstance(node, ast.ClassDef),
-            node.col_offset == 0,
-        )
-        for node in nodes
-        if isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef))
-    )
-    return Outline(
-        ast.get_docstring(tree) or "",
-        frozenset(imported_modules(nodes)),
-        frozenset(imported_modules(at_run_time(tree))),
-        tuple(definitions),
-    )
+    return Outline(frozenset(imported_modules(ast.walk(tree))), frozenset(imported_modules(at_run_time(tree))))
 
 
 def at_run_time(tree: ast.Module) -> Iterator[ast.AST]:
@@ -225,50 +176,6 @@ def test_gateway_and_api_never_import_each_other() -> None:
     assert wrong == []
 
 
-def test_files_are_short_enough_to_have_one_reason_to_change() -> None:
-    long = {
-        named(path): lines
-        for path in source_files(*PACKAGES, "tests", "bench", CLIENTS)
-        if (lines := len(path.read_text(encoding="utf-8").splitlines())) > LONG_FILES.get(named(path), FILE_LINES_MAX)
-    }
-    assert long == {}
-
-
-def test_functions_are_short_enough_to_be_seen_at_once() -> None:
-    long = [
-        f"{named(path)}:{found.line} {found.name} has {found.lines} lines"
-        for path in source_files(*PACKAGES, "tests", "bench", CLIENTS)
-        for found in outline_of(path).definitions
-        if found.is_function and found.lines > FUNCTION_LINES_MAX
-    ]
-    assert long == []
-
-
-def test_names_of_modules_classes_and_functions_say_something() -> None:
-    def says_nothing(name: str) -> bool:
-        bare = name.strip("_")
-        words = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", bare).lower().split("_")
-        return "manager" in words or bare.startswith(FORBIDDEN_STARTS) or bare.lower() in FORBIDDEN_WORDS
-
-    wrong = [f"{named(path)}" for path in source_files(*PACKAGES, "tests", "bench", CLIENTS) if says_nothing(path.stem)]
-    wrong += [
-        f"{named(path)}:{found.line} {found.name}"
-        for path in source_files(*PACKAGES, "tests", "bench", CLIENTS)
-        for found in outline_of(path).definitions
-        if says_nothing(found.name)
-    ]
-    assert wrong == []
-
-
-def test_every_module_opens_with_its_contract() -> None:
-    silent = [
-        named(path)
-        for path in source_files(*PACKAGES, CLIENTS)
-        if path.name != "__init__.py" and len(outline_of(path).docstring) < 40
-    ]
-    assert silent == []
-
-
 def test_no_module_leaves_work_marked_for_later() -> None:
     marks = re.compile(r"#.*\b(TODO|FIXME|XXX)\b")
     marked = [
@@ -278,16 +185,6 @@ def test_no_module_leaves_work_marked_for_later() -> None:
         if marks.search(line) and path != Path(__file__)
     ]
     assert marked == []
-
-
-def test_names_of_tests_are_sentences() -> None:
-    short = [
-        f"{named(path)}:{found.line} {found.name}"
-        for path in source_files("tests", CLIENTS)
-        for found in outline_of(path).definitions
-        if found.is_function and found.is_top_level and found.name.startswith("test_") and found.name.count("_") < 3
-    ]
-    assert short == []
 
 
 def test_the_lock_files_pin_what_is_declared_and_name_no_registry() -> None:

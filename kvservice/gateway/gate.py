@@ -20,7 +20,6 @@ from kvservice.node_commands.acl_rules import User
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.session import Session
 from persistence.compiled import load
-from replication.feature_level import NEWEST_LEVEL
 
 _front: Final[Any] = load("kvservice.gateway.front")
 _row_table: Final[Any] = load("kvservice.keyspace.row_table")
@@ -50,6 +49,7 @@ class Gate:
         groups.read_again = self._read_again
         self._rows = _row_table.RowTable(machine, groups.rows, service.runner.note_slow)
         self._front.take_rows(self._rows, [row.name.upper().encode() for row in groups.rows])
+        self._rows_level = max(row.level for row in groups.rows)
         self._has_rows = False
         """Whether the commands of the table run in the front."""
         loop.add_reader(self._front.fileno(), self._turn)
@@ -90,7 +90,7 @@ class Gate:
             at_once, in_rounds, may_write = service.may_serve_plain()
             front.answers_pings = at_once or not service.looks_at_each
             # Commands that run by their own functions are gathered too once every member can read all of them.
-            if self._has_rows != (machine.level == NEWEST_LEVEL):
+            if self._has_rows != (machine.level >= self._rows_level):
                 self._has_rows = not self._has_rows
                 self._front.let_rows(self._has_rows)
             wall_clock_ms = runner.wall_clock_ms()
