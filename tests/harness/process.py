@@ -38,8 +38,8 @@ class NodeProcess:
         self.data_dir = folder / "data"
         self.log_path = folder / "node.log"
         self._options = options
-        self.environment: dict[str, str] = {}
-        """Variables that the node gets beside those of the test."""
+        self.environment: dict[str, str | None] = {}
+        """Variables that the node gets beside those of the test; None takes one away."""
         self.code = ROOT
         """The checkout whose program runs."""
         self._process: subprocess.Popen[bytes] | None = None
@@ -66,6 +66,7 @@ class NodeProcess:
         self.addresses = {}
         addresses = [argument for plane in PLANES for argument in (f"--{plane}-addr", "127.0.0.1:0")]
         command = [sys.executable, "-m", "kvservice", "serve", "--data-dir", str(self.data_dir), "--log-format", "json"]
+        environment = {**os.environ, **self.environment}
         with self.log_path.open("wb") as output:
             self._process = subprocess.Popen(
                 [*command, *addresses, *self._options],
@@ -73,7 +74,7 @@ class NodeProcess:
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=output,
-                env={**os.environ, **self.environment},
+                env={name: value for name, value in environment.items() if value is not None},
             )
 
     def wait_until_ready(self) -> None:

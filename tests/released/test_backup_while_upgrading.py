@@ -8,18 +8,15 @@ import pytest
 
 from tests.harness.backups import back_up, restored
 from tests.harness.cluster_processes import ClusterProcesses, store
+from tests.released.programs import released_program
 from tests.released.releases import RELEASES, label
-from tests.released.test_upgrade import Program, check_out
 
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("release", RELEASES, ids=label)
-def test_a_renewed_member_is_backed_up_beside_an_old_one(
-    release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.delenv("REDAN_COMPILED", raising=False)
+def test_a_renewed_member_is_backed_up_beside_an_old_one(release: Path, tmp_path: Path) -> None:
     cluster, target = ClusterProcesses(tmp_path, 2), tmp_path / "target"
-    Program(tmp_path / "old", check_out(release, tmp_path / "old")).is_run_by(cluster["n1"])
+    released_program(release.name).is_run_by(cluster["n1"])
     with cluster:
         assert "--stale" in back_up(target, cluster["n2"], code=1)
         store(cluster["n1"].client(), "city", "Riga")

@@ -2,84 +2,23 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-import tempfile
-from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 import redis
 
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
-from tests.harness.process import ROOT, NodeProcess
+from tests.released.programs import TODAY, Program, released_program
 from tests.released.releases import RELEASES, label
 
-PROGRAM = ("kvservice", "replication", "persistence", "proto", "requirements.lock")
-INSTALL_SECONDS_MAX = 60
 WRITES = 100
-
-
-def check_out(release: Path, folder: Path) -> str:
-    """Put the program of a release into a folder and return its PYTHONPATH; skips the test where it cannot be had."""
-    packed = subprocess.run(["git", "archive", release.name, *PROGRAM], cwd=ROOT, capture_output=True, check=False)
-    if packed.returncode:
-        pytest.skip(f"git has no {release.name} here: {packed.stderr.decode().strip()}")
-    folder.mkdir()
-    subprocess.run(["tar", "-x"], cwd=folder, input=packed.stdout, check=True)
-    pins = [line for line in (folder / "requirements.lock").read_text().splitlines() if not line.startswith("#")]
-    packages = ROOT / "build" / "released" / release.name
-    add_packages([pin for pin in pins if not is_installed(pin.partition("==")[0])], packages)
-    return f"{folder / 'proto'}{os.pathsep}{packages}"
-
-
-def add_packages(pins: list[str], folder: Path) -> None:
-    """Install what the release needed and today's program does without; the other packages are those of today."""
-    if not pins or folder.exists():
-        return
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--no-deps", "--no-build-isolation"]
-    folder.parent.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(dir=folder.parent) as fresh:
-        command = [*pip, "--target", f"{fresh}/packages", *pins]
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=INSTALL_SECONDS_MAX, check=False)
-        if ended.returncode:
-            pytest.skip(f"{', '.join(pins)} cannot be installed: {ended.stderr.strip()[-300:]}")
-        (Path(fresh) / "packages").rename(folder)
-
-
-def is_installed(package: str) -> bool:
-    try:
-        return bool(version(package))
-    except PackageNotFoundError:
-        return False
-
-
-class Program(NamedTuple):
-    """A version of the program."""
-
-    code: Path
-    python_path: str
-
-    def is_run_by(self, node: NodeProcess) -> None:
-        """Let a node run it from its next start on."""
-        node.code = self.code
-        node.environment["PYTHONPATH"] = self.python_path
-
-
-TODAY = Program(ROOT, os.environ.get("PYTHONPATH", ""))
 
 
 @pytest.mark.timeout(300)  # Ten starts, under writes.
 @pytest.mark.parametrize("release", RELEASES, ids=label)
-def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(
-    release: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # An old program refuses a variable that came later.
-    monkeypatch.delenv("REDAN_COMPILED", raising=False)
-    old = Program(tmp_path / "old", check_out(release, tmp_path / "old"))
+def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(release: Path, tmp_path: Path) -> None:
+    old = released_program(release.name)
     cluster = ClusterProcesses(tmp_path, 3)
     for node in cluster.nodes.values():
         old.is_run_by(node)

@@ -15,8 +15,7 @@ from kvservice.cli.program import run_command
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
-from tests.released.releases import RELEASES
-from tests.released.test_upgrade import Program, check_out
+from tests.released.programs import released_program
 
 
 def fetched(node, path):
@@ -185,9 +184,8 @@ def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, 
         assert "no_majority" in {line["alarm"] for line in node.wait_for_events("alarm_ended")}
 
 
-def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path, monkeypatch):
-    monkeypatch.delenv("REDAN_COMPILED", raising=False)
-    old = Program(tmp_path / "old", check_out(RELEASES[0], tmp_path / "old"))
+def test_members_of_a_released_version_are_shown_as_far_as_they_tell(tmp_path):
+    old = released_program("7aa5e95")
     cluster = ClusterProcesses(tmp_path, 3)
     node = cluster["n1"]
     old.is_run_by(cluster["n2"])
