@@ -11,42 +11,35 @@ Leaves to the caller: binding the planes before, answering clients, and what a f
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
 from time import CLOCK_BOOTTIME, clock_gettime_ns
 from typing import Final
 
-from kvservice.cluster import charter as charters
 from kvservice.cluster.addresses import Movers
 from kvservice.cluster.admin import furthest_voter
-from kvservice.cluster.charter import Charter
 from kvservice.cluster.levels import Levels
 from kvservice.cluster.members import Members
-from kvservice.cluster.opening import Opened, charter_of, open_group, set_aside_snapshots
+from kvservice.cluster.opening import Opened, Opening, charter_of, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.readiness import reasons_of
 from kvservice.cluster.removal import Removal
+from kvservice.cluster.replica import Replica
 from kvservice.cluster.ticks import Ticks
 from kvservice.dispatch.service import Service
-from kvservice.errors import Loading, RedanError, RequestError
+from kvservice.errors import RedanError, RequestError
 from kvservice.forwarding.streams import dial, serve_forward
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
-from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.reload import Reload
 from kvservice.snapshots.taking import Snapshots
 from persistence.data_dir import DataDir
 from persistence.disk import Disk
 from persistence.errors import StorageError
-from persistence.snapshot import snapshot_path
 from persistence.wal import Wal
 from replication.busy_peers import BusyPeers
 from replication.core.membership import Configuration
-from replication.core.messages import InstallSnapshot
 from replication.errors import ReplicationError
 from replication.leased_node import LeasedNode
 from replication.node import Node
@@ -62,8 +55,6 @@ DIGEST_TICKS: Final = 100
 """Peers are told of our state, and compared with it, once a second."""
 NO_DIGEST: Final = StateDigest(0, 0)
 """Told by a node that has computed none since its start, or since its state was replaced: nothing to compare with."""
-FIRST_TOKEN: Final = 0
-"""Of what is written before there is a node, whose own begin at 1."""
 
 log = Log("cluster")
 
@@ -105,17 +96,20 @@ class Group:
         self._index_told = 0
         """Index of the last applied entry when digests were exchanged last."""
         self._reader: ThreadedReader | None = None
-        self._charter: Charter | None = None
-        self._charter_turn = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
         self._leader_seen: tuple[str | None, int] = (None, 0)
         self._is_quarantined = False
         self._is_replacing_snapshot = False
-        self._loading = Loading()
-        """What clients are told while a received snapshot is loaded."""
         self._busy_peers = BusyPeers(self._spawn)
         self._movers = Movers(members, peers)
         self._removal = Removal(service, members, lambda: self._spawn(self._ask_whether_removed()))
+        self._replica = Replica(
+            Opening(config, directory, disk),
+            service,
+            spawn=self._spawn,
+            on_failed=on_failed,
+            other_refusal=lambda: self._removal.refusal,
+        )
         self._levels = Levels(service, self._level_said_by)
         peers.identity.cluster_level = lambda: service.machine.level
         self._on_durable: Callable[[int], None] = lambda _token: None
@@ -130,34 +124,23 @@ class Group:
         config, service = self._config, self._service
         charter = await charter_of(config, self._directory, self._disk, self._peers, is_unreadable=self.is_unreadable)
         self._peers.enter(charter)
-        machines = [service.machine]
-        opened, machine = await open_group(
-            config,
-            self._directory,
-            self._disk,
-            lambda: machines.pop() if machines else self._new_machine(),
-            charter,
-        )
-        if machine is not service.machine:
-            service.machine.replace_by(machine)
-        service.stats.keys_loaded = sum(database.key_count for database in service.machine.databases)
-        self._charter = opened.charter
-        self.wal = opened.wal
-        self._start_log(opened.wal)
-        if opened.charter.is_quarantined:
-            await self._begin_quarantine(opened)
+        opened = await self._replica.open(charter, self._start_log, self._until_durable)
         self.node = self._new_node(opened)
-        service.node = self.node
         seen = service.this_node
         seen.wal_stats = opened.wal.stats
         self.snapshots = Snapshots(
             self._directory.snapshots, self._disk, config, service.machine, self.node, opened.wal.stats, self._loop
         )
-        self.snapshots.last_index = opened.snapshot_index
+        self._replica.attach(self.node, self.snapshots)
         seen.snapshots = self.snapshots
         seen.save = self.snapshots.save
         seen.reload = Reload(
-            self._directory.snapshots, self._disk, service.runner, self.snapshots, self._new_machine, self._spawn
+            self._directory.snapshots,
+            self._disk,
+            service.runner,
+            self.snapshots,
+            self._replica.new_machine,
+            self._spawn,
         ).start
         log_opened()
         self._attach(self.node)
@@ -168,16 +151,12 @@ class Group:
     async def replay(self) -> None:
         """Apply what the log holds; see snapshots/replay."""
         assert self.node is not None
-        await recovery.replay(self.node)
+        await self._replica.replay()
         await self._levels.settle(self.node)
 
-    def _new_machine(self) -> Machine:
-        machine = Machine(TABLE, self._config.databases, random.Random)
-        machine.on_defect = self._service.machine.on_defect
-        return machine
-
-    def _start_log(self, wal: Wal) -> None:
-        wal.start(self._durable, self._on_failed, self._loop, self._is_alone)
+    def _start_log(self, opened: Opened) -> None:
+        self.wal = opened.wal
+        opened.wal.start(self._durable, self._on_failed, self._loop, self._is_alone)
 
     def _is_alone(self) -> bool:
         return self.node is not None and self.node.is_alone
@@ -185,14 +164,10 @@ class Group:
     def _durable(self, token: int) -> None:
         self._on_durable(token)
 
-    async def _begin_quarantine(self, opened: Opened) -> None:
-        """Make the quarantine durable in the log itself; from then on the charter need not say so."""
-        log.warning(Event.QUARANTINE_BEGUN, term=opened.end.hard_state.term)
+    async def _until_durable(self) -> None:
         durable = asyncio.Event()
         self._on_durable = lambda _token: durable.set()
-        opened.storage.append(opened.end.hard_state, [], 0, FIRST_TOKEN)
         await durable.wait()
-        await self._write_charter(opened.charter._replace(is_quarantined=False))
 
     def _new_node(self, opened: Opened) -> Node:
         call = self._loop.call_soon_threadsafe
@@ -220,9 +195,7 @@ class Group:
 
     def _attach(self, node: Node) -> None:
         service = self._service
-        service.runner.wall_clock_ms = node.log_time.now_ms
         service.runner.on_configuration.append(self._configuration_changed)
-        service.runner.on_restore = self._restore
         dial(service.forwarder, self._peers.peers.open_forward)
         self._peers.on_met = self._met
         self._peers.on_useless_snapshot = self._snapshot_useless
@@ -245,9 +218,7 @@ class Group:
     @property
     def refusal(self) -> RedanError | None:
         """What clients are told instead of being served, once the log is read; None in the ordinary course."""
-        if self.node is not None and self.node.is_restoring:
-            return self._loading
-        return self._removal.refusal
+        return self._replica.refusal
 
     # -- running ------------------------------------------------------------------------------------------------------
 
@@ -313,18 +284,6 @@ class Group:
     def _configuration_changed(self, configuration: Configuration) -> None:
         self._peers.configuration_changed(configuration, self._service.machine.index)
         self._service.divergence.keep(configuration.members)
-        charter = self._charter
-        if charter is not None and charter.latest != configuration:
-            self._charter = charter._replace(latest=configuration)
-            self._spawn(self._write_charter(self._charter))
-
-    async def _write_charter(self, charter: Charter) -> None:
-        self._charter = charter
-        async with self._charter_turn:
-            try:
-                await asyncio.to_thread(self._directory.write_charter, charters.encode(charter), log_created=True)
-            except StorageError as error:
-                self._on_failed(error)
 
     def _old_entries_damaged(self, error: StorageError) -> None:
         """Take a snapshot for the peer that needed entries which cannot be read."""
@@ -349,37 +308,6 @@ class Group:
             self._on_failed(error)
         finally:
             self._is_replacing_snapshot = False
-
-    def _restore(self, snapshot: InstallSnapshot) -> None:
-        log.info(Event.SNAPSHOT_RECEIVED, index=snapshot.last_index, term=snapshot.last_term)
-        self._spawn(self._load_received(snapshot))
-
-    async def _load_received(self, snapshot: InstallSnapshot) -> None:
-        """Put the state of a received snapshot in place of the present one, while clients are told to wait.
-
-        Their commands are not passed on: a node may come to lead while it loads, and would decide about memory and the
-        length of values by the keys of before; DEBUG DIGEST would answer for them.
-        """
-        service, node = self._service, self.node
-        assert node is not None
-        if service.refusal is None:
-            service.refusal = self._loading
-        index, term = snapshot.last_index, snapshot.last_term
-        self.snapshots.is_suspended = True
-        await recovery.free_keys(service.machine)
-        fresh = self._new_machine()
-        try:
-            await recovery.load_file(snapshot_path(self._directory.snapshots, index, term), self._disk, fresh)
-        except StorageError as error:
-            node.stop()
-            self._on_failed(error)
-            return
-        service.machine.replace_by(fresh)
-        self.snapshots.is_suspended = False
-        self.snapshots.last_index = max(self.snapshots.last_index, index)
-        if service.refusal is self._loading:
-            service.refusal = self._removal.refusal
-        node.restored()
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = self._loop.create_task(work)

@@ -16,7 +16,6 @@ Leaves to the caller: looking whenever somebody greeted, leads, or has become a 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import Final
 
@@ -24,6 +23,7 @@ from kvservice.commands.levels import RAISE
 from kvservice.dispatch.service import Service
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Reply
+from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from replication.node import Node
 
@@ -61,14 +61,13 @@ class Levels:
         # Refused, it is tried again at the next look.
         self._is_asked = False
 
-    async def settle(self, node: Node) -> None:
+    async def settle(self, node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
         """Wait until the level is the newest, if that is to be expected; see above."""
-        clock = asyncio.get_running_loop().time
-        until = clock() + SETTLE_SECONDS
+        until = scheduler.now() + SETTLE_SECONDS
         self.look(node)
         while self._service.machine.level < self._own and not node.is_stopped:
             levels = list(map(self._said_by, node.raft.peers))
-            if levels and (clock() >= until or any(0 < level < self._own for level in levels)):
+            if levels and (scheduler.now() >= until or any(0 < level < self._own for level in levels)):
                 return
-            await asyncio.sleep(POLL_SECONDS)
+            await scheduler.sleep(POLL_SECONDS)
         self.look(node)

@@ -34,6 +34,7 @@ from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.settings.config import Config
 from kvservice.settings.values import format_size
 from kvservice.snapshots import replay as recovery
+from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from persistence.data_dir import SALT_BYTES, DataDir, set_aside
 from persistence.disk import Disk
 from persistence.errors import Damaged
@@ -55,6 +56,19 @@ REPAIRS_MAX: Final = 3
 log = Log("cluster")
 
 
+class Opening(NamedTuple):
+    """What a directory is opened with. The simulator has its own for those with a default."""
+
+    config: Config
+    directory: DataDir
+    disk: Disk
+    scheduler: Scheduler = EVENT_LOOP
+    settings: Settings | None = None
+    """Of the consensus core; without them they follow from ``config``."""
+    chance: Callable[[int], int] | None = None
+    new_storage: Callable[[Wal], Storage] = Storage
+
+
 class Opened(NamedTuple):
     """What a node is made of."""
 
@@ -62,7 +76,6 @@ class Opened(NamedTuple):
     storage: Storage
     end: LogEnd
     raft: Raft
-    snapshot_index: int
     charter: Charter
 
 
@@ -95,15 +108,21 @@ def _open(config: Config, disk: Disk) -> DataDir:
     return DataDir.open(config.data_dir, disk, identity=config.name.encode(), make_salt=lambda: os.urandom(SALT_BYTES))
 
 
+def stored_charter(directory: DataDir) -> Charter | None:
+    """Return the charter that a directory has, if any. Raises Damaged."""
+    if not directory.charter:
+        return None
+    try:
+        return charters.decode(directory.charter)
+    except ValueError as error:
+        raise Damaged(str(directory.path / "META"), 0, str(error)) from error
+
+
 async def charter_of(
     config: Config, directory: DataDir, disk: Disk, plane: PeerPlane, *, is_unreadable: bool
 ) -> Charter:
     """Return how this node belongs to its cluster; durable. Raises BootstrapRefused, StorageError."""
-    if directory.charter:
-        try:
-            found = charters.decode(directory.charter)
-        except ValueError as error:
-            raise Damaged(str(directory.path / "META"), 0, str(error)) from error
+    if (found := stored_charter(directory)) is not None:
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
@@ -142,9 +161,7 @@ def _objection_to(config: Config) -> str:
     return f"value_bytes_max is {asked}, and a cluster of several members carries {carried} at most: lower the setting"
 
 
-async def open_group(
-    config: Config, directory: DataDir, disk: Disk, new_machine: Callable[[], Machine], charter: Charter
-) -> tuple[Opened, Machine]:
+async def open_group(opening: Opening, new_machine: Callable[[], Machine], charter: Charter) -> tuple[Opened, Machine]:
     """Read what the directory holds; return it with the machine that the snapshot was loaded into.
 
     Raises Damaged if nobody can repair what is damaged, and other errors of storage.
@@ -152,29 +169,32 @@ async def open_group(
     for _ in range(REPAIRS_MAX):
         machine = new_machine()
         try:
-            return await _read_group(config, directory, disk, machine, charter), machine
+            return await _read_group(opening, machine, charter), machine
         except Damaged as damage:
-            charter = await _begin_anew(config, directory, disk, charter, damage)
+            charter = await _begin_anew(opening, charter, damage)
     machine = new_machine()
-    return await _read_group(config, directory, disk, machine, charter), machine
+    return await _read_group(opening, machine, charter), machine
 
 
-async def _read_group(config: Config, directory: DataDir, disk: Disk, machine: Machine, charter: Charter) -> Opened:
+async def _read_group(opening: Opening, machine: Machine, charter: Charter) -> Opened:
+    config, directory, disk, scheduler = opening.config, opening.directory, opening.disk, opening.scheduler
     must_exist = directory.log_created
-    wal = await recovery.open_log(directory.wal, disk, config, directory.salt, must_exist=must_exist)
+    wal = await recovery.open_log(directory.wal, disk, config, directory.salt, scheduler, must_exist=must_exist)
     try:
         directory.mark_log_created()
-        await asyncio.to_thread(remove_partial_snapshots, directory.snapshots, disk)
+        await scheduler.in_thread(remove_partial_snapshots, directory.snapshots, disk)
         damaged: list[Damaged] = []
-        meta = await recovery.load_snapshot(directory.snapshots, disk, machine, wal.first_index, damaged.append)
+        meta = await recovery.load_snapshot(
+            directory.snapshots, disk, machine, wal.first_index, damaged.append, scheduler
+        )
         if damaged:
             paths = [Path(found.file) for found in damaged]
-            await asyncio.to_thread(set_aside_snapshots, directory, paths, "; ".join(map(str, damaged)))
-        storage = Storage(wal)
+            await scheduler.in_thread(set_aside_snapshots, directory, paths, "; ".join(map(str, damaged)))
+        storage = opening.new_storage(wal)
         index, term = (meta.last_index, meta.last_term) if meta is not None else (0, 0)
-        end = await asyncio.to_thread(storage.recover, index, term)
+        end = await scheduler.in_thread(storage.recover, index, term)
     except BaseException:
-        await asyncio.to_thread(wal.close, seal=False)
+        await scheduler.in_thread(wal.close, seal=False)
         raise
     configuration = charter.configuration
     if meta is not None and meta.configuration and meta.last_index > charter.index:
@@ -186,16 +206,20 @@ async def _read_group(config: Config, directory: DataDir, disk: Disk, machine: M
         end = end._replace(
             hard_state=had._replace(term=max(had.term, charter.term), vote=vote, quarantined=quarantined)
         )
-    raft = recovery.new_raft(config.name, end, index, configuration=configuration, settings=_settings_of(config))
-    return Opened(wal, storage, end, raft, index, charter)
+    settings = opening.settings or _settings_of(config)
+    raft = recovery.new_raft(
+        config.name, end, index, configuration=configuration, settings=settings, chance=opening.chance
+    )
+    return Opened(wal, storage, end, raft, charter)
 
 
-async def _begin_anew(config: Config, directory: DataDir, disk: Disk, charter: Charter, damage: Damaged) -> Charter:
+async def _begin_anew(opening: Opening, charter: Charter, damage: Damaged) -> Charter:
     """Move what is damaged aside; return the charter of a node in quarantine. Raises the damage if nobody can help."""
+    config, directory, disk, scheduler = opening.config, opening.directory, opening.disk, opening.scheduler
     members = {*charter.latest.members, *charter.configuration.members, *(m.name for m in config.initial_cluster)}
     if not members - {config.name}:
         raise damage
-    salvaged = await asyncio.to_thread(salvage, directory.wal, disk)
+    salvaged = await scheduler.in_thread(salvage, directory.wal, disk)
     anew = charter._replace(
         configuration=charter.latest if charter.latest.members else charter.configuration,
         index=0,
@@ -203,8 +227,8 @@ async def _begin_anew(config: Config, directory: DataDir, disk: Disk, charter: C
         term=max(charter.term, salvaged.hard_state.term),
     )
     # First it is said that the log begins anew: if that is cut short, the damage is found and moved once more.
-    await asyncio.to_thread(directory.write_charter, charters.encode(anew), log_created=False)
-    moved = await asyncio.to_thread(directory.set_aside, ["wal", "snapshots"], _label())
+    await scheduler.in_thread(directory.write_charter, charters.encode(anew), log_created=False)
+    moved = await scheduler.in_thread(directory.set_aside, ["wal", "snapshots"], _label())
     log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
     return anew
 

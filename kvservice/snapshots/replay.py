@@ -4,16 +4,14 @@ Order: lock → log opened and its tail repaired → snapshot → log read → e
 
 Guarantees: never wrong in silence: damage raises ``Damaged``; an older snapshot stands in for a damaged one only if the
 log reaches back to it. Progress is logged, at most once a second.
-Leaves to the caller: answering LOADING meanwhile (service), and time slices: every step yields to the event loop.
+Leaves to the caller: answering LOADING meanwhile (service), and the scheduler that every step yields to.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from time import perf_counter
 from typing import Final
 
 from kvservice.keyspace.image import ImageDamaged, ImageTooNew
@@ -21,6 +19,7 @@ from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.reaper import reap_slice
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
+from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from persistence.disk import Disk
 from persistence.errors import Damaged, DataDirIncompatible
 from persistence.snapshot import SnapshotMeta, SnapshotReader, newest_valid, remove_temporaries
@@ -41,10 +40,12 @@ FREED_KEYS: Final = 5_000
 log = Log("recovery")
 
 
-async def open_log(directory: Path, disk: Disk, config: Config, salt: bytes, *, must_exist: bool) -> Wal:
+async def open_log(
+    directory: Path, disk: Disk, config: Config, salt: bytes, scheduler: Scheduler, *, must_exist: bool
+) -> Wal:
     """Open the log, in a thread; log what was found."""
     options = WalOptions(config.fsync, config.fsync_interval_ms, config.wal_segment_bytes)
-    wal, report = await asyncio.to_thread(Wal.open, directory, disk, options, salt=salt, must_exist=must_exist)
+    wal, report = await scheduler.in_thread(Wal.open, directory, disk, options, salt=salt, must_exist=must_exist)
     if report.torn is not None:
         torn = report.torn
         log.warning(Event.LOG_TAIL_CUT, file=str(torn.file), offset=torn.offset, bytes=torn.length)
@@ -65,6 +66,7 @@ async def load_snapshot(
     machine: Machine,
     log_first_index: int,
     on_damaged: Callable[[Damaged], None] = lambda _error: None,
+    scheduler: Scheduler = EVENT_LOOP,
 ) -> SnapshotMeta | None:
     """Load the newest valid snapshot into an empty machine; None if the log holds everything from its first entry on.
 
@@ -72,32 +74,32 @@ async def load_snapshot(
     goes on.
     """
     remove_temporaries(directory, disk)
-    choice = await asyncio.to_thread(newest_valid, directory, disk, log_first_index=log_first_index)
+    choice = await scheduler.in_thread(newest_valid, directory, disk, log_first_index=log_first_index)
     for error in choice.damaged:
         log.error(Event.DAMAGE_FOUND, error=str(error))
         on_damaged(error)
-    return await load_file(choice.newest.path, disk, machine) if choice.newest is not None else None
+    return await load_file(choice.newest.path, disk, machine, scheduler) if choice.newest is not None else None
 
 
-async def free_keys(machine: Machine) -> None:
+async def free_keys(machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> None:
     """Free the keys of a machine, in slices, before those of a snapshot are loaded: memory need not hold both.
 
     Nobody may read them any more, nor begin a snapshot, until ``replace_by``; long reads that are under way end first.
     """
-    while machine.has_readers:  # noqa: ASYNC110 - they end by themselves, soon
-        await asyncio.sleep(SLICE_SECONDS)
+    while machine.has_readers:
+        await scheduler.sleep(SLICE_SECONDS)
     for database in machine.databases:
         database.clear()
-    while reap_slice(machine.databases, FREED_KEYS):  # noqa: ASYNC110 - the work is in the condition
-        await asyncio.sleep(0)
+    while reap_slice(machine.databases, FREED_KEYS):
+        await scheduler.sleep(0)
 
 
-async def load_file(path: Path, disk: Disk, machine: Machine) -> SnapshotMeta:
+async def load_file(path: Path, disk: Disk, machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> SnapshotMeta:
     """Load one snapshot into an empty machine: keys, answers to requests, members, position.
 
     Raises Damaged, DataDirIncompatible.
     """
-    started = perf_counter()
+    started = scheduler.now()
     with SnapshotReader.open(path, disk) as reader:
         meta = reader.meta
         turn = shown = started
@@ -105,10 +107,10 @@ async def load_file(path: Path, disk: Disk, machine: Machine) -> SnapshotMeta:
         try:
             for chunk in reader.chunks():
                 loader.load(chunk)
-                now = perf_counter()
+                now = scheduler.now()
                 if now - turn > SLICE_SECONDS:
-                    await asyncio.sleep(0)
-                    turn = perf_counter()
+                    await scheduler.sleep(0)
+                    turn = scheduler.now()
                 if now - shown > PROGRESS_SECONDS:
                     shown = now
                     log.info(Event.REPLAY_PROGRESS, snapshot=path.name, keys=_keys(machine))
@@ -120,7 +122,7 @@ async def load_file(path: Path, disk: Disk, machine: Machine) -> SnapshotMeta:
             raise Damaged(str(path), 0, str(error)) from error
     machine.stand_at(meta.last_index, meta.last_term, meta.stamp_ms, loader.chain)
     machine.configuration = meta.configuration
-    seconds = round(perf_counter() - started, 3)
+    seconds = round(scheduler.now() - started, 3)
     log.info(Event.SNAPSHOT_LOADED, index=meta.last_index, keys=_keys(machine), seconds=seconds)
     return meta
 
@@ -161,7 +163,7 @@ def new_raft(
     )
 
 
-async def replay(node: Node) -> None:
+async def replay(node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
     """Apply what the log holds behind the snapshot, as far as it is known to be committed.
 
     That is everything where there is no other voter: then this returns when the node leads and has applied it. Returns
@@ -170,17 +172,17 @@ async def replay(node: Node) -> None:
     total = node.replay_remaining
     if total:
         log.info(Event.REPLAY_STARTED, entries=total)
-    started = shown = perf_counter()
+    started = shown = scheduler.now()
     while not node.is_replayed or (node.raft.is_sole_voter and not node.reads_at_once):
-        deadline = perf_counter() + SLICE_SECONDS
-        node.replay_some(lambda: perf_counter() > deadline)  # noqa: B023 - called before the loop goes on
-        now = perf_counter()
+        deadline = scheduler.now() + SLICE_SECONDS
+        node.replay_some(lambda: scheduler.now() > deadline)  # noqa: B023 - called before the loop goes on
+        now = scheduler.now()
         if now - shown > PROGRESS_SECONDS:
             shown = now
             done = total - node.replay_remaining
             log.info(Event.REPLAY_PROGRESS, entries_done=done, entries=total, seconds=round(now - started, 1))
         if node.is_stopped:
             return
-        await asyncio.sleep(0 if not node.is_replayed else 0.001)
+        await scheduler.sleep(0 if not node.is_replayed else 0.001)
     if total:
-        log.info(Event.REPLAY_FINISHED, entries=total, seconds=round(perf_counter() - started, 3))
+        log.info(Event.REPLAY_FINISHED, entries=total, seconds=round(scheduler.now() - started, 3))

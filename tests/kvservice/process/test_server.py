@@ -13,6 +13,7 @@ from kvservice.keyspace.machine import Machine
 from kvservice.process.server import Server, _crash_point, run
 from kvservice.settings.config import Config
 from kvservice.snapshots import replay as recovery
+from kvservice.snapshots.scheduler import Scheduler
 from persistence.disk import Disk
 from persistence.snapshot import SnapshotMeta, list_snapshots
 from replication.core.membership import Configuration
@@ -126,16 +127,16 @@ async def test_a_snapshot_that_comes_during_the_replay_keeps_clients_out_until_i
     loaded = asyncio.Event()
     replay, load_file = recovery.replay, recovery.load_file
 
-    async def replay_and_receive(driver: Node) -> None:
+    async def replay_and_receive(driver: Node, scheduler: Scheduler) -> None:
         shutil.copy(snapshot.path, tmp_path / "killed" / "snapshots")
         members = Configuration((again.config.name, "leader"))
         received = InstallSnapshot(driver.term + 1, snapshot.last_index, snapshot.last_term, members)
         driver.snapshot_received("leader", received)
-        await replay(driver)
+        await replay(driver, scheduler)
 
-    async def load_late(path: Path, disk: Disk, machine: Machine) -> SnapshotMeta:
+    async def load_late(path: Path, disk: Disk, machine: Machine, scheduler: Scheduler) -> SnapshotMeta:
         await loaded.wait()
-        return await load_file(path, disk, machine)
+        return await load_file(path, disk, machine, scheduler)
 
     monkeypatch.setattr(recovery, "replay", replay_and_receive)
     monkeypatch.setattr(recovery, "load_file", load_late)

@@ -1,0 +1,180 @@
+"""This node's copy of the replicated state: read from its directory, replayed, and replaced by received snapshots.
+
+Order: ``open`` (log → snapshot → core → quarantine) → the caller makes the node → ``attach`` → ``replay``.
+
+A real node (cluster/group) and a simulated one (simulation/process) both start through this class, so it waits only
+through its `Scheduler` and does not use asyncio.
+
+Guarantees: a quarantine that has just begun is durable before ``open`` returns. The charter follows the members.
+Leaves to the caller: the threads of the log, the network, ticks, and taking snapshots.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Final, Protocol
+
+from kvservice.cluster import charter as charters
+from kvservice.cluster.charter import Charter
+from kvservice.cluster.opening import Opened, Opening, open_group
+from kvservice.dispatch.service import Service
+from kvservice.errors import Loading, RedanError
+from kvservice.keyspace.machine import Machine
+from kvservice.node_commands.registry import TABLE
+from kvservice.observability.logs import Event, Log
+from kvservice.snapshots import replay as recovery
+from persistence.errors import StorageError
+from persistence.snapshot import snapshot_path
+from replication.core.membership import Configuration
+from replication.core.messages import InstallSnapshot
+from replication.node import Node
+
+FIRST_TOKEN: Final = 0
+"""Of what is written before there is a node, whose own begin at 1."""
+
+log = Log("cluster")
+
+
+class SnapshotTaker(Protocol):
+    """Who takes this node's own snapshots (snapshots/taking)."""
+
+    is_suspended: bool
+    last_index: int
+
+
+class Replica:
+    """The state of one node, from its start on."""
+
+    def __init__(
+        self,
+        opening: Opening,
+        service: Service,
+        *,
+        spawn: Callable[[Coroutine[None, None, None]], None],
+        on_failed: Callable[[StorageError], None],
+        other_refusal: Callable[[], RedanError | None],
+    ) -> None:
+        # spawn: runs a coroutine beside other work. on_failed: the node has stopped for want of its disk.
+        # other_refusal: why clients are not served although the state is loaded.
+        self._opening = opening
+        self._service = service
+        self._spawn = spawn
+        self._on_failed = on_failed
+        self._other_refusal = other_refusal
+        self._loading = Loading()
+        """What clients are told while a received snapshot is loaded."""
+        self._is_writing_charter = False
+        self._node: Node | None = None
+        self._charter: Charter
+        self._snapshots: SnapshotTaker
+
+    async def open(
+        self, charter: Charter, start_log: Callable[[Opened], None], until_durable: Callable[[], Awaitable[object]]
+    ) -> Opened:
+        """Read the directory into the service's machine. Raises StorageError.
+
+        ``start_log`` makes the log take appends; ``until_durable`` returns when what was just appended is durable.
+        """
+        service = self._service
+        machines = [service.machine]
+        opened, machine = await open_group(
+            self._opening, lambda: machines.pop() if machines else self.new_machine(), charter
+        )
+        if machine is not service.machine:
+            service.machine.replace_by(machine)
+        service.stats.keys_loaded = sum(database.key_count for database in service.machine.databases)
+        self._charter = opened.charter
+        start_log(opened)
+        if opened.charter.is_quarantined:
+            log.warning(Event.QUARANTINE_BEGUN, term=opened.end.hard_state.term)
+            opened.storage.append(opened.end.hard_state, [], 0, FIRST_TOKEN)
+            await until_durable()
+            # The log itself says so now.
+            self._charter = opened.charter._replace(is_quarantined=False)
+            await self._write_charter()
+        return opened
+
+    def attach(self, node: Node, snapshots: SnapshotTaker) -> None:
+        """Serve through the node that was made of what ``open`` returned; call before the node starts."""
+        service = self._service
+        self._node = service.node = node
+        self._snapshots = snapshots
+        snapshots.last_index = service.machine.index
+        service.runner.wall_clock_ms = node.log_time.now_ms
+        service.runner.on_configuration.append(self._configuration_changed)
+        service.runner.on_restore = self._restore
+
+    async def replay(self) -> None:
+        """Apply what the log holds; see snapshots/replay."""
+        assert self._node is not None
+        await recovery.replay(self._node, self._opening.scheduler)
+
+    def new_machine(self) -> Machine:
+        """Return an empty machine to load a snapshot into."""
+        machine = Machine(TABLE, self._opening.config.databases, random.Random)
+        machine.on_defect = self._service.machine.on_defect
+        return machine
+
+    @property
+    def refusal(self) -> RedanError | None:
+        """What clients are told instead of being served, once the log is read; None in the ordinary course."""
+        if self._node is not None and self._node.is_restoring:
+            return self._loading
+        return self._other_refusal()
+
+    # -- the charter --------------------------------------------------------------------------------------------------
+
+    def _configuration_changed(self, configuration: Configuration) -> None:
+        if self._charter.latest != configuration:
+            self._charter = self._charter._replace(latest=configuration)
+            self._spawn(self._write_charter())
+
+    async def _write_charter(self) -> None:
+        """Write the charter; a write that is under way goes on with the newer one instead."""
+        if self._is_writing_charter:
+            return
+        self._is_writing_charter = True
+        scheduler, directory = self._opening.scheduler, self._opening.directory
+        written = None
+        try:
+            while written is not self._charter:
+                written = self._charter
+                await scheduler.in_thread(directory.write_charter, charters.encode(written), log_created=True)
+        except StorageError as error:
+            self._on_failed(error)
+        finally:
+            self._is_writing_charter = False
+
+    # -- received snapshots -------------------------------------------------------------------------------------------
+
+    def _restore(self, snapshot: InstallSnapshot) -> None:
+        log.info(Event.SNAPSHOT_RECEIVED, index=snapshot.last_index, term=snapshot.last_term)
+        self._spawn(self._load_received(snapshot))
+
+    async def _load_received(self, snapshot: InstallSnapshot) -> None:
+        """Put the state of a received snapshot in place of the present one, while clients are told to wait.
+
+        Their commands are not passed on: a node may come to lead while it loads, and would decide about memory and the
+        length of values by the keys of before; DEBUG DIGEST would answer for them.
+        """
+        service, node, opening = self._service, self._node, self._opening
+        assert node is not None
+        if service.refusal is None:
+            service.refusal = self._loading
+        path = snapshot_path(opening.directory.snapshots, snapshot.last_index, snapshot.last_term)
+        self._snapshots.is_suspended = True
+        await recovery.free_keys(service.machine, opening.scheduler)
+        fresh = self.new_machine()
+        try:
+            await recovery.load_file(path, opening.disk, fresh, opening.scheduler)
+        except StorageError as error:
+            node.stop()
+            self._on_failed(error)
+            return
+        service.machine.replace_by(fresh)
+        self._snapshots.is_suspended = False
+        self._snapshots.last_index = max(self._snapshots.last_index, snapshot.last_index)
+        if service.refusal is self._loading:
+            service.refusal = self._other_refusal()
+        node.restored()
