@@ -12,10 +12,11 @@ Leaves to the caller: sending, calling ``compare_again`` about once a second, an
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from enum import Enum
 from typing import Final, NamedTuple
 
+from kvservice.errors import RedanError
 from kvservice.keyspace.digest import StateDigests
 from kvservice.observability.logs import Event, Log
 
@@ -49,6 +50,10 @@ class Divergence:
         self._peers: dict[str, PeerDigest] = {}
         self._ahead: dict[str, deque[tuple[int, int]]] = {}
         """(index, digest) that peers told and that we have not reached, oldest first."""
+        self.refusal: RedanError | None = None
+        """What callers are told while this node does not serve because its state differs (cluster/containment)."""
+        self.on_refusing: list[Callable[[], None]] = []
+        """Called when that begins."""
 
     def heard(self, peer: str, index: int, digest: int) -> None:
         """Take a checkpoint of a peer."""
