@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Many texts as RESP: a tenth of the time that Python takes, which is most of what a long LRANGE or XRANGE takes.
 
-The twin is the loop in encoding.py.
+The twin is the loop in encoding.py. That of ``measured`` is in reply_size.py.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -9,12 +9,24 @@ from cpython.list cimport PyList_CheckExact, PyList_GET_SIZE
 from cpython.object cimport PyObject
 from libc.string cimport memcpy
 
+from kvservice.protocol import reply as kinds
+
 cdef extern from "Python.h":
     PyObject *item_of "PyList_GET_ITEM"(object items, Py_ssize_t at)
 
 
 cdef int DEPTH_MAX = 8
 """Lists that stand deeper are left to the twin."""
+
+# As in reply_size.py.
+cdef enum:
+    HEAD_BYTES = 12
+    SCALAR_BYTES = 16
+    SHARED_BYTES_MIN = 1024
+
+cdef object OK = kinds.OK
+cdef tuple PAIRED = (kinds.MapReply, kinds.PairsReply)
+cdef tuple WITH_TEXT = (kinds.Status, kinds.ErrorReply, kinds.Verbatim)
 
 
 cdef inline int digits_of(Py_ssize_t number) noexcept:
@@ -75,6 +87,39 @@ cdef char *put(object items, char *out, bytes null) except NULL:
         else:
             out = put(<object>item, put_number(out, c"*", PyList_GET_SIZE(<object>item)), null)
     return out
+
+
+cdef Py_ssize_t size_of(object reply, set seen) except -1:
+    cdef Py_ssize_t at, total
+    if isinstance(reply, bytes):
+        total = PyBytes_GET_SIZE(reply)
+        if seen is not None and total >= SHARED_BYTES_MIN:
+            if <size_t><PyObject*>reply in seen:
+                return HEAD_BYTES
+            seen.add(<size_t><PyObject*>reply)
+        return HEAD_BYTES + total
+    if isinstance(reply, list):
+        total = HEAD_BYTES
+        if not PyList_CheckExact(reply) and type(reply) in PAIRED:
+            total += HEAD_BYTES * PyList_GET_SIZE(reply)
+        for at in range(PyList_GET_SIZE(reply)):
+            total += size_of(<object>item_of(reply, at), seen)
+        return total
+    if reply is OK:
+        return 2 * 2 + 64
+    if reply is None or isinstance(reply, (int, float)):
+        return SCALAR_BYTES
+    if isinstance(reply, dict):
+        total = HEAD_BYTES
+        for key, value in reply.items():
+            total += HEAD_BYTES + size_of(key, seen) + size_of(value, seen)
+        return total
+    return 2 * len(reply.text) + 64 if isinstance(reply, WITH_TEXT) else SCALAR_BYTES
+
+
+def measured(reply, set seen=None):
+    """Return the size of a reply. With ``seen``, a long text counts only the first time that it appears."""
+    return size_of(reply, seen)
 
 
 def encoded(texts, bytes null):

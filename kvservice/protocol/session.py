@@ -115,6 +115,8 @@ class Session:
         self.is_unix = False
         """Whether it came by the socket in the file system, so from this machine."""
         self.is_closed = False
+        self.coming_bytes = 0
+        """Memory of replies that are being made for it, or have partly arrived from the leader."""
 
     @property
     def input_bytes(self) -> int:
@@ -186,6 +188,15 @@ class Session:
     def deliver(self, replies: list[Reply]) -> None:
         """Send replies to the caller, in order."""
         raise NotImplementedError
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether its client has left so much unread that no further long reply should be made for now."""
+        return False
+
+    def count_coming(self, size_bytes: int) -> bool:
+        """Count a part of a reply that will be delivered later; return False if there is no room for it."""
+        return True
 
     def push(self, encoded: bytes) -> None:
         """Send a subscriber messages in its protocol: whole replies, which may come between any others."""

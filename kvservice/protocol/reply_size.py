@@ -1,0 +1,71 @@
+"""How large a reply is, found without encoding it.
+
+Guarantees: nothing is copied, and replies may be nested to any depth. The size is an estimate that is good for RESP,
+protobuf and MessagePack alike, and never much too small.
+Leaves to the caller: a ``LongReply``, whose size nobody knows before it is made.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from kvservice.protocol.reply import ErrorReply, MapReply, PairsReply, Reply, Status, Verbatim
+from persistence.compiled import load
+
+_compiled: Final = load("kvservice.protocol.bulk_strings")
+
+HEAD_BYTES: Final = 12
+"""What an encoding puts around a text or an array."""
+SCALAR_BYTES: Final = 16
+SHARED_BYTES_MIN: Final = 1024
+"""To remember a shorter text would cost about as much as it saves."""
+SLICE_BYTES: Final = 128 * 1024
+"""A larger reply is encoded in slices of about this size."""
+
+
+def measured_in_python(reply: Reply, seen: set[int] | None = None) -> int:
+    """Return the size of a reply. With ``seen``, a long text counts only the first time that it appears."""
+    total = 0
+    unvisited: list[Sequence[Reply]] = [(reply,)]
+    while unvisited:
+        for each in unvisited.pop():
+            if isinstance(each, bytes):
+                total += HEAD_BYTES + len(each)
+                if seen is not None and len(each) >= SHARED_BYTES_MIN:
+                    total -= len(each) if id(each) in seen else 0
+                    seen.add(id(each))
+            elif isinstance(each, list):
+                total += HEAD_BYTES * (1 + len(each) if type(each) in (MapReply, PairsReply) else 1)
+                unvisited.append(each)
+            elif isinstance(each, (Status, ErrorReply, Verbatim)):
+                total += 2 * len(each.text) + 64
+            elif isinstance(each, dict):
+                total += HEAD_BYTES * (1 + len(each))
+                unvisited += [*each], [*each.values()]
+            else:
+                total += SCALAR_BYTES
+    return total
+
+
+_measured: Final[Callable[[Reply, set[int] | None], int]] = _compiled.measured if _compiled else measured_in_python
+size_of: Final[Callable[[Reply], int]] = _compiled.measured if _compiled else measured_in_python
+"""Returns about how many bytes a reply takes when it is encoded; hot."""
+
+
+def memory_of(reply: Reply) -> int:
+    """Return about how much memory a reply keeps in use before it is encoded: MGET may name one value many times."""
+    return _measured(reply, set())
+
+
+def slices_of(replies: list[Reply]) -> Iterator[tuple[list[Reply], bool]]:
+    """Yield replies some at a time, and whether they fit into a slice. One that does not fit comes alone."""
+    at, count = 0, 16
+    while at < len(replies):
+        some = replies[at : at + count]
+        size = size_of(some)
+        if size <= SLICE_BYTES or len(some) == 1:
+            at += len(some)
+            yield some, size <= SLICE_BYTES
+        # Elements are mostly alike, so this aims at three quarters of a slice.
+        count = max(1, len(some) * SLICE_BYTES * 3 // (4 * size))
