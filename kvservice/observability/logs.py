@@ -12,7 +12,8 @@ Leaves to the caller: a stream that does not wait for its reader (log_stream); c
 
 import logging
 import sys
-from collections.abc import MutableMapping
+from collections.abc import Callable, Iterator, MutableMapping
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from enum import StrEnum
 from io import StringIO
@@ -259,12 +260,23 @@ def tell_left_out() -> None:
     _state.limit.end_all()
 
 
+@contextmanager
+def diverted(receive: Callable[[str, dict[str, object]], None]) -> Iterator[None]:
+    """Give every event and its fields to a function instead of writing it; the simulator judges them."""
+    before, _state.divert = _state.divert, receive
+    try:
+        yield
+    finally:
+        _state.divert = before
+
+
 class _LogState:
     """Where lines go; one for the process, because the standard `logging` is one for the process."""
 
     def __init__(self) -> None:
         self.threshold = logging.WARNING
         self.limit = LogLimit(_tell_left_out)
+        self.divert: Callable[[str, dict[str, object]], None] | None = None
         self.node = ""
         self.stream: TextIO = sys.stderr
         self.logger: Any = structlog.wrap_logger(
@@ -273,6 +285,9 @@ class _LogState:
 
     def emit(self, level: str, component: str, event: str, fields: dict[str, object]) -> None:
         """Write one line, unless it comes too often; a stream that takes nothing is no reason to fail."""
+        if self.divert is not None:
+            self.divert(event, fields)
+            return
         if level != "debug" and not self.limit.admits((component, event)):
             return
         time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
