@@ -17,3 +17,5 @@ OLDEST_LEVEL: Final = 1
 """Of every version that says nothing else; a cluster has it until it is raised."""
 NEWEST_LEVEL: Final = 3
 """What this version can read."""
+CORRECTED_LEVEL: Final = 3
+"""From this level on, entries do and answer what the corrections of level 3 say."""

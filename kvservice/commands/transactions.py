@@ -2,10 +2,11 @@
 
 In the log: REDAN.EXEC <name of a watch or empty> <n> <n arguments> <n> <n arguments> …, one RESP array. It is
 REDAN.EXEC.GROWING if a command inside may need memory. Two never get into the log: REDAN.EXEC.READING, if no command
-changes anything and no key is watched; and REDAN.EXEC.SCRIPTED, if one runs Lua: what it writes is logged. REDAN.WATCH
-<name> <key> … adds keys to a watch, REDAN.UNWATCH <name> … forgets some, REDAN.UNWATCH.ALL <start> <start> those whose
-names begin with the first and not with the second. No client may send any of them (``CommandTable.find`` does not know
-them).
+changes anything and no key is watched; and REDAN.EXEC.SCRIPTED, if one runs Lua: what it writes is logged.
+
+REDAN.WATCH <name> <key> … begins a watch or adds keys to it, and REDAN.WATCH.MORE adds keys only to one that is known.
+REDAN.UNWATCH <name> … forgets some watches, REDAN.UNWATCH.ALL <start> <start> those whose names begin with the first
+and not with the second. No client may send any of these commands (``CommandTable.find`` does not know them).
 
 Guarantees: the commands run one behind the other, at one time, with nothing of others in between. One that fails
 answers its error in its place, and the rest runs. If a watched key was changed, none runs and the null array is the
@@ -26,11 +27,13 @@ from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from kvservice.protocol.table import Args, Command, CommandTable, KeySpec, flags
+from replication.feature_level import CORRECTED_LEVEL
 
 EXEC: Final = b"REDAN.EXEC"
 GROWING: Final = b"REDAN.EXEC.GROWING"
 READING: Final = b"REDAN.EXEC.READING"
 WATCH: Final = b"REDAN.WATCH"
+WATCH_MORE: Final = b"REDAN.WATCH.MORE"
 UNWATCH: Final = b"REDAN.UNWATCH"
 UNWATCH_ALL: Final = b"REDAN.UNWATCH.ALL"
 SCRIPTED: Final = b"REDAN.EXEC.SCRIPTED"
@@ -102,6 +105,11 @@ def watch(context: Context, args: Args) -> Reply:
     return OK
 
 
+def watch_more(context: Context, args: Args) -> Reply:
+    """Add keys to a watch. One that was forgotten stays unknown, so its EXEC fails: its keys may have changed."""
+    return watch(context, args) if args[1] in context.tables.of(WatchTable) else OK
+
+
 def unwatch(context: Context, args: Args) -> Reply:
     """Forget watches."""
     context.tables.of(WatchTable).forget(args[1:])
@@ -152,9 +160,11 @@ def encoded(args: Whole, raw: bytes) -> bytes:
 
 def rows(table: CommandTable) -> list[Command]:
     """Return the rows, whose commands inside are those of ``table``."""
+    keys, sent = KeySpec(2, -1), table.by_name[b"WATCH"]
     return [
         *rows_of(table, (EXEC, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, "transactions"),
-        Command("redan.watch", watch, -3, flags("write"), KeySpec(2, -1), level=2, counts_as=table.by_name[b"WATCH"]),
+        Command("redan.watch", watch, -3, flags("write"), keys, level=2, counts_as=sent),
+        Command("redan.watch.more", watch_more, -3, flags("write"), keys, level=CORRECTED_LEVEL, counts_as=sent),
         Command("redan.unwatch", unwatch, -2, flags("write"), level=2),
         Command("redan.unwatch.all", unwatch_all, 3, flags("write"), level=2),
     ]

@@ -14,6 +14,9 @@ States of a client that waits::
       ├── refused ──► answered    │
       └── outcome unknown ──► the log says in which of these states it is, or that it never will be: then it asks anew
 
+A node that loads a snapshot of the leader does not see the entries that it replaces. A client whose command may have
+taken something there is told that the outcome is unknown, unless the snapshot says what it got.
+
 Who leaves meanwhile is taken out of the queue by an entry. What that came too late for is given back.
 
 Guarantees: each client is answered once. Who waits costs nothing until something happens.
@@ -32,7 +35,7 @@ from kvservice.dispatch.gone_nodes import GoneNodes
 from kvservice.dispatch.needed_keys import NeededKeys
 from kvservice.errors import LeadershipLost, OutcomeUnknownError
 from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.waits import LEFT, NEVER_MS, WaitTable, is_null
+from kvservice.keyspace.waits import LEFT, NEVER_MS, ONCE, WaitTable, is_null
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
 from kvservice.protocol.reply_codec import encode_replies
@@ -54,7 +57,7 @@ be gone just now, it hears of that by then."""
 class BlockedClient:
     """One of them."""
 
-    __slots__ = ("args", "has_left", "is_in_log", "name", "pending", "row", "session", "since_s")
+    __slots__ = ("args", "has_left", "is_in_log", "name", "pending", "row", "session", "since_s", "snapshots")
 
     def __init__(self, session: Session, row: Command, args: Args, since_s: float) -> None:
         self.session = session
@@ -66,6 +69,8 @@ class BlockedClient:
         self.is_in_log = False
         """Whether it is known to wait."""
         self.has_left = False
+        self.snapshots = 0
+        """How many snapshots this node has loaded since the command was sent under this name."""
 
 
 class Blocked:
@@ -159,39 +164,50 @@ class Blocked:
     def _ask(self, client: BlockedClient) -> None:
         service = self._service
         client.name = service.watching.new_name()
+        client.is_in_log, client.snapshots = False, 0
         self._clients[client.name] = client
         waited_ms = int((service.forwarder.now() - client.since_s) * 1000)
         command = [PREFIX + client.row.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
-        service.ask(client.session.db, [command], partial(self._came, client))
+        service.ask(client.session.db, [command], partial(self._came, client.name))
 
-    def _came(self, client: BlockedClient, replies: list[Reply]) -> None:
+    def _came(self, name: bytes, replies: list[Reply]) -> None:
         """Take the leader's reply, which the log may have told already."""
         [reply] = replies
-        if client.name not in self._clients:
+        client = self._clients.get(name)
+        if client is None:
             return
-        if reply == WAITS:
-            client.is_in_log = True
-            blocking = client.row.blocking
-            client.pending.is_timed = blocking is not None and blocking.timeout_ms(client.args) > 0
-            if client.has_left:
-                self._end(client.name, b"TIMEOUT")
-        elif isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError):
-            self._doubt(client)
+        is_unknown = isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError)
+        # The end of the wait may have been among the entries that a snapshot has replaced.
+        if is_unknown or (reply == WAITS and client.snapshots):
+            self._doubt(name)
+        elif reply == WAITS:
+            self._note_waiting(client)
         else:
-            self._answer(client.name, reply)
+            self._answer(name, reply)
 
-    def _doubt(self, client: BlockedClient) -> None:
+    def _note_waiting(self, client: BlockedClient) -> None:
+        client.is_in_log = True
+        blocking = client.row.blocking
+        client.pending.is_timed = blocking is not None and blocking.timeout_ms(client.args) > 0
+        if client.has_left:
+            self._end(client.name, b"TIMEOUT")
+
+    def _doubt(self, name: bytes) -> None:
         """Let the log say what became of a command; it may still come to it, but no more after that."""
+        client = self._clients.get(name)
+        if client is None:
+            return
+        snapshots = client.snapshots
 
         def answered(replies: list[Reply]) -> None:
-            if client.name not in self._clients:
+            if name not in self._clients:
                 return
-            if isinstance(replies[0], ErrorReply):
-                self._service.after(RETRY_SECONDS, partial(self._doubt, client))
+            if isinstance(replies[0], ErrorReply) or client.snapshots != snapshots:
+                self._service.after(RETRY_SECONDS, partial(self._doubt, name))
             elif replies[0]:
-                self._came(client, [WAITS])
+                self._note_waiting(client)
 
-        self._service.ask(0, [[DOUBT, client.name]], answered)
+        self._service.ask(0, [[DOUBT, name]], answered)
 
     def _end(self, name: bytes, reason: bytes) -> None:
         def answered(replies: list[Reply]) -> None:
@@ -217,7 +233,7 @@ class Blocked:
         self._late[name] = reply
 
     def _answer_late(self) -> None:
-        if self._service.node.lag_entries != 0:
+        if self._service.node.lag_entries != 0 or self._service.node.is_restoring:
             self._service.after(LATE_SECONDS, self._answer_late)
             return
         late, self._late = self._late, {}
@@ -262,18 +278,27 @@ class Blocked:
 
     def _refused(self, name: bytes) -> None:
         """Ask anew what was lost on its way; not what the log has told of before, which is about to be answered."""
-        if name in self._late:
+        client = self._clients.get(name)
+        if client is None or name in self._late:
             return
-        client = self._clients.pop(name, None)
-        if client is not None and not client.has_left:
-            self._ask(client)
+        self._ended(name, self._outcome_by_snapshot(client) if client.snapshots else LEFT)
 
     def _look_again(self) -> None:
         """Learn that the state was replaced, and with it perhaps what would have ended some waits."""
         for name, client in list(self._clients.items()):
-            if client.is_in_log and name not in self._table:
-                given = self._table.given_to(name)
-                self._answer(name, ErrorReply(LeadershipLost()) if given is None else given.reply)
+            client.snapshots += 1
+            has_come = client.is_in_log or name in self._late or self._table.is_refused(name)
+            if has_come and name not in self._table:
+                self._ended(name, self._outcome_by_snapshot(client))
+
+    def _outcome_by_snapshot(self, client: BlockedClient) -> Reply:
+        """Return the reply for a client that does not wait, and whose command may have run in entries never seen."""
+        if (given := self._table.given_to(client.name)) is not None:
+            return given.reply
+        # A command that changes nothing, or has a request id, may run again.
+        blocking = client.row.blocking
+        is_repeatable = (blocking is not None and blocking.fixed is not None) or client.args[0].startswith(ONCE)
+        return LEFT if is_repeatable else ErrorReply(LeadershipLost())
 
     # -- nodes that are gone ------------------------------------------------------------------------------------------
 

@@ -45,7 +45,8 @@ class LockCall:
     """One call."""
 
     __slots__ = (
-        "asking", "farewell", "has_left", "is_doubtful", "is_in_log", "lease", "lock", "name", "pending", "session",
+        "asking", "farewell", "has_left", "is_doubtful", "is_in_log", "is_outdated", "lease", "lock", "name", "pending",
+        "session",
     )  # fmt: skip
 
     def __init__(self, session: Session, name: bytes, lock: bytes, lease: bytes) -> None:
@@ -60,6 +61,8 @@ class LockCall:
         """Whether it is known to wait."""
         self.is_doubtful = False
         """Whether it may wait: the fate of a question was unknown."""
+        self.is_outdated = False
+        """Whether a snapshot was loaded since it asked: its turn may have come in entries that this node never saw."""
         self.has_left = False
         """Whether it wants its place no more."""
         self.farewell: Reply = 0
@@ -101,6 +104,7 @@ class LockCalls:
             self._leave(call)
 
     def _ask(self, call: LockCall) -> None:
+        call.is_outdated = False
         call.asking = InnerCaller(self._service, 0, partial(self._came, call))
         call.asking.ask([call.command(LOCK)])
 
@@ -109,7 +113,10 @@ class LockCalls:
         [reply] = replies
         if call.name not in self._calls:
             return
-        if reply == WAITS:
+        if reply == WAITS and call.is_outdated:
+            call.is_doubtful = True
+            self._go_on(call)
+        elif reply == WAITS:
             call.is_in_log = True
             if call.has_left:
                 self._take_back(call)
@@ -168,6 +175,7 @@ class LockCalls:
     def _look_again(self) -> None:
         """Learn that the state was replaced, and with it perhaps what would have answered some calls."""
         for name, call in self._calls.items():
+            call.is_outdated = True
             if call.is_in_log and not call.has_left and not self._table.locks.is_waiting(name):
-                call.is_in_log = False
+                call.is_in_log, call.is_doubtful = False, True
                 self._service.after(0, partial(self._go_on, call))

@@ -14,23 +14,29 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain
 from time import perf_counter, time_ns
 from typing import Final
 
-from kvservice.commands.news import EVICT
+from kvservice.commands.news import EVICT, EVICT_IF
 from kvservice.dispatch.batch import COMMAND_BYTES, Call
 from kvservice.dispatch.service import Service
+from kvservice.keyspace.cluster_settings import ClusterSettings
 from kvservice.keyspace.eviction import NOT_USE, VICTIMS_MAX, Evictor, Victim
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
+from replication.feature_level import CORRECTED_LEVEL
 
 SLICE_VICTIMS: Final = 128
 """Keys that go at one time: about 5 ms. What is left to go follows slice by slice, between the turns of others."""
 TIMES_COMING: Final = 2
 POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_log_factor", "lfu_decay_time"})
+
+
+def _wall_clock_ms() -> int:
+    return time_ns() // 1_000_000
 
 
 class EvictionSession(Session):
@@ -53,9 +59,12 @@ class EvictionSession(Session):
 class MemoryLimit:
     """maxmemory of one node."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(
+        self, service: Service, chance: Callable[[], float] = random.random, now_ms: Callable[[], int] = _wall_clock_ms
+    ) -> None:
         self._service = service
-        self._evictor = Evictor(service.machine.databases, random.Random().random)
+        self._now_ms = now_ms
+        self._evictor = Evictor(service.machine.databases, chance)
         self._session = EvictionSession(self)
         self._leaving: deque[list[Victim]] = deque()
         """Victims on their way out, one list for each proposal, in the order they will be answered."""
@@ -71,7 +80,7 @@ class MemoryLimit:
         """Take over the size of the slot dicts, and whether use is tracked; call ten times a second."""
         self._overhead_bytes = self._service.machine.memory.overhead_bytes
         self._count_time_above()
-        self._evictor.drop_unasked(_now_ms())
+        self._evictor.drop_unasked(self._now_ms())
         self._service.runner.touch = self._touch if self._evictor.is_tracking else None
 
     def tick(self) -> None:
@@ -105,7 +114,7 @@ class MemoryLimit:
             self._evictor.configure(
                 config.maxmemory_policy,
                 config.maxmemory_samples,
-                _now_ms(),
+                self._now_ms(),
                 config.lfu_log_factor,
                 config.lfu_decay_time,
             )
@@ -134,9 +143,20 @@ class MemoryLimit:
         for database, leaving in by_database.items():
             self._leaving.append(leaving)
             self._session.db = database
-            word = EVICT if service.machine.news.table.is_needed else b"UNLINK"
-            service.propose(self._session, [[word, key] for _database, key in leaving])
+            service.propose(self._session, self._evictions([key for _database, key in leaving]))
         return True
+
+    def _evictions(self, keys: list[bytes]) -> list[Args]:
+        """Return the commands that evict keys.
+
+        They enter the log behind writes that are not applied yet, so they carry the reasons for the choice along.
+        """
+        machine = self._service.machine
+        if machine.level < CORRECTED_LEVEL:
+            return [[EVICT if machine.news.table.is_needed else b"UNLINK", key] for key in keys]
+        among = self._service.config.maxmemory_policy.partition("-")[0].encode()
+        settings_digest = b"%d" % machine.tables.of(ClusterSettings).digest
+        return [[EVICT_IF, key, among, settings_digest] for key in keys]
 
     def _victims(self, excess: int, coming_bytes: int) -> list[Victim]:
         """Choose a slice of victims unless one is on its way, and as many more as free twice what is coming.
@@ -144,7 +164,7 @@ class MemoryLimit:
         So memory shrinks while it is above the limit, however fast it is written, and whoever writes little waits for
         little.
         """
-        evictor, now_ms = self._evictor, _now_ms()
+        evictor, now_ms = self._evictor, self._now_ms()
         before = evictor.leaving_bytes
         victims = [] if self._leaving else evictor.victims(excess, now_ms, SLICE_VICTIMS)
         wanted = min(excess, TIMES_COMING * coming_bytes) - (evictor.leaving_bytes - before)
@@ -162,7 +182,7 @@ class MemoryLimit:
     def _touch(self, call: Call) -> None:
         if call.session.no_touch:
             return
-        now_ms = _now_ms()
+        now_ms = self._now_ms()
         for row, args in zip(call.rows, call.commands, strict=True):
             if row.name.partition("|")[0] in NOT_USE:
                 continue
@@ -174,7 +194,3 @@ class MemoryLimit:
 def _bytes_of(commands: Sequence[Args]) -> int:
     """Return about how much memory commands will need."""
     return sum(map(len, chain.from_iterable(commands))) + COMMAND_BYTES * len(commands)
-
-
-def _now_ms() -> int:
-    return time_ns() // 1_000_000

@@ -88,7 +88,7 @@ class Router:
         self._open: Batch | None = None
         """Writes that are not sent off."""
         self._last = Batch()
-        """The batch proposed or opened last: what reads of a caller with pending writes ride on."""
+        """The batch proposed or opened last."""
         self._reads: Batch | None = None
         """Reads that are not sent off."""
         self._asked: Batch | None = None
@@ -190,8 +190,20 @@ class Router:
 
     def ride(self, group: Group) -> None:
         """Let reads of callers with pending writes run behind these."""
-        self._last.add(group)
-        self._grouped.add(self._last)
+        batch = self._batch_behind_writes()
+        batch.add(group)
+        self._grouped.add(batch)
+
+    def _batch_behind_writes(self) -> Batch:
+        """Return the batch for reads whose caller has pending writes.
+
+        The commit of an entry shows that this node was the leader when it proposed the entry, and says nothing of later
+        times. So a read needs an entry that is proposed after the read arrived, unless nobody else can be the leader.
+        """
+        if self._open is None and not self.node.reads_at_once:
+            self._open = self._last = Batch()
+            self.schedule()
+        return self._last
 
     def read_group(self, group: Group) -> None:
         """Let the plain reads of many callers wait for a round; only while this node leads. Hot."""
@@ -222,7 +234,7 @@ class Router:
             return True
         elif session.pending:
             session.pending += 1
-            self._last.calls.append(call)
+            self._batch_behind_writes().calls.append(call)
             return True
         session.pending += 1
         session.lane = lane + 1

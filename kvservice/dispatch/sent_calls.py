@@ -96,8 +96,8 @@ class SentCalls:
         answered: list[tuple[int, Waiting]] = []
         done = db = 0
         for call_id, waiting, where, length in sent:
-            if waiting.call.session.away == 1 and _only_sets(waiting.call):
-                # Stored faster together with the others.
+            if waiting.call.session.away == 1 and length == len(waiting.commands) and _only_sets(waiting.call):
+                # The leader refused none of them, or they would be shorter. They are stored faster with the others.
                 waiting.replies = [OK] * len(waiting.call.commands)
                 answered.append((call_id, waiting))
                 continue
@@ -135,7 +135,7 @@ class SentCalls:
 
 
 def _only_sets(call: Call) -> bool:
-    """Tell whether a call has plain SETs only, whose reply is known, and which no leader takes in parts."""
+    """Tell whether a call has plain SETs only, whose reply is known."""
     return call.row is not None and call.row.name == "set" and set(map(len, call.commands)) == {3}
 
 

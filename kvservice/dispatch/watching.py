@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvservice.commands.transactions import UNWATCH, UNWATCH_ALL, WATCH
+from kvservice.commands.transactions import UNWATCH, UNWATCH_ALL, WATCH, WATCH_MORE
 from kvservice.keyspace.watches import SEPARATOR, WatchTable
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
+from replication.feature_level import CORRECTED_LEVEL
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
@@ -54,11 +55,12 @@ class Watching:
 
     def command(self, session: Session, keys: Args) -> Args:
         """Return the command that lets a caller watch keys."""
+        is_more = bool(session.watch) and self._service.machine.level >= CORRECTED_LEVEL
         if not session.watch:
             session.watch = self.new_name()
             session.keys_watched = 0
         session.keys_watched += len(keys)
-        return [WATCH, session.watch, *keys]
+        return [WATCH_MORE if is_more else WATCH, session.watch, *keys]
 
     def take(self, session: Session) -> bytes:
         """Return the name of what a caller watches, for the EXEC that ends it; empty if it is nothing."""

@@ -21,6 +21,8 @@ class ClusterSettings:
     def __init__(self) -> None:
         self.values: dict[str, str] = {}
         self.thresholds = Thresholds(self.values)
+        self.digest = 0
+        """A number that differs when the content differs."""
         self.on_change: Callable[[], None] = lambda: None
         """Told when ``values`` may have changed."""
 
@@ -35,12 +37,8 @@ class ClusterSettings:
 
     def _tell(self) -> None:
         self.thresholds = Thresholds(self.values)
+        self.digest = sum([int(google_crc32c.value(f"{name} {value}".encode())) for name, value in self.values.items()])
         self.on_change()
-
-    @property
-    def digest(self) -> int:
-        """A number that differs when the content differs."""
-        return sum([int(google_crc32c.value(f"{name} {value}".encode())) for name, value in self.values.items()])
 
     def records(self) -> list[Record]:
         """Return names with their values."""

@@ -45,7 +45,10 @@ class StateTable(Protocol):
         """Add what ``records`` gave, in its order, to a table that was empty. Raise ValueError if it cannot be that."""
 
     def take(self, other: Self) -> None:
-        """Hold what another table holds, instead of what this one held."""
+        """Hold what another table holds, instead of what this one held, and tell every listener.
+
+        Every load of a snapshot ends with this call, where ``other`` may be this table itself.
+        """
 
 
 class Form(NamedTuple):

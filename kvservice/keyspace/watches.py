@@ -64,6 +64,9 @@ class WatchTable:
     def __len__(self) -> int:
         return len(self._watches)
 
+    def __contains__(self, name: bytes) -> bool:
+        return name in self._watches
+
     @property
     def is_needed(self) -> bool:
         """Whether changes of keys matter to anybody."""

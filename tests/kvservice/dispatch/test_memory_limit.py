@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 
+from kvservice.commands.news import EVICT_IF
 from kvservice.dispatch.memory_limit import SLICE_VICTIMS
 from kvservice.errors import Loading
 from kvservice.protocol.encoding import decode_commands
@@ -32,9 +33,9 @@ def used_bytes(bench: Bench) -> int:
 
 
 def unlinked(bench: Bench) -> list[bytes]:
-    """Return every key that an entry of the log unlinks."""
+    """Return every key that an entry of the log evicts."""
     commands = [command for payload in bench.payloads() for command in decode_commands(payload)]
-    return [command[1] for command in commands if command[0] == b"UNLINK"]
+    return [command[1] for command in commands if command[0] == EVICT_IF]
 
 
 def test_with_noeviction_a_write_that_needs_memory_is_refused_in_redis_words() -> None:
@@ -97,7 +98,7 @@ def test_evictions_stand_in_the_log_before_the_write_that_needs_the_room() -> No
     bench.send(peer, f"SET b {VALUE}")
     bench.turn()
     names = [command[0] for command in decode_commands(bench.payloads()[-1])]
-    assert names[0] == b"UNLINK"
+    assert names[0] == EVICT_IF
     assert names[-1] == b"SET"
 
 
@@ -203,7 +204,7 @@ def test_memory_falls_below_a_lowered_limit_without_a_write_that_asks(policy: st
     assert used_bytes(bench) > limit * 0.9
     assert used_bytes(bench) <= limit
     entries = [command for payload in bench.payloads() for command in decode_commands(payload)]
-    assert sum(command[0] == b"UNLINK" for command in entries) == bench.stats.evicted_keys > SLICE_VICTIMS
+    assert sum(command[0] == EVICT_IF for command in entries) == bench.stats.evicted_keys > SLICE_VICTIMS
 
 
 def test_a_slice_follows_when_the_one_before_is_applied() -> None:

@@ -165,11 +165,10 @@ def test_reads_behind_reads_join_the_next_round() -> None:
     assert peer.taken() == [0, 0]
 
 
-def test_a_read_behind_a_write_rides_with_its_entry() -> None:
+def test_a_read_behind_a_write_that_is_not_proposed_yet_shares_its_entry() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     bench.send(peer, "SET k 1")
-    bench.turn()
     bench.send(peer, "GET k")
     bench.turn()
     assert not bench.node.reads
