@@ -65,6 +65,9 @@ class Admitter:
         """Return why a known command may not run now, or None."""
         service = self._service
         error = refusal(row, args, session, service.refusal, service.config.key_bytes_max, service.machine.level)
+        if error is None and row.group == "pubsub":
+            # Redis allows these while it loads. A node that has diverged may tell of changes that did not happen.
+            error = service.divergence.refusal
         if error is None and row.needs_leader:
             error = too_long(row, args, is_alone=service.node.is_sole_voter)
         if error is None and row.check_growth is not None and not service.is_away and session.transaction is None:

@@ -261,6 +261,8 @@ class Blocked:
     def _answer_to(self, client: BlockedClient, reply: Reply) -> None:
         del self._by_session[client.session]
         self._needed.remove(client.session)
+        if not isinstance(reply, ErrorReply):
+            self._service.runner.on_write_answered(None)
         client.pending.resolve(reply)
 
     def _give_back(self, client: BlockedClient, reply: Reply) -> None:

@@ -97,10 +97,10 @@ class LockCalls:
         if (call := self._by_session.get(session)) is not None:
             self._leave(call)
 
-    def send_away(self) -> None:
-        """Let nobody wait here any more: the node is about to stop. Their clients go on elsewhere."""
+    def send_away(self, error: RedanError | None = None) -> None:
+        """Let nobody wait here any more: the node is about to stop, or to refuse with ``error``."""
         for call in [*self._calls.values()]:
-            call.farewell = ErrorReply(ShuttingDown())
+            call.farewell = ErrorReply(error or ShuttingDown())
             self._leave(call)
 
     def _ask(self, call: LockCall) -> None:
@@ -170,6 +170,8 @@ class LockCalls:
         call = self._calls.pop(name, None)
         if call is not None:
             del self._by_session[call.session]
+            if not isinstance(reply, ErrorReply):
+                self._service.runner.on_write_answered(None)
             call.pending.resolve(reply)
 
     def _look_again(self) -> None:

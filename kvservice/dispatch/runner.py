@@ -79,6 +79,9 @@ class Runner:
         self.on_restore: Callable[[InstallSnapshot], None] = _unexpected
         self.apply_other: Callable[[Entry], None] = self.replay
         """Does the rest for an entry that this node did not propose (dispatch/sent_calls)."""
+        self.on_write_answered: Callable[[Call | None], None] = lambda _call: None
+        """Told when a write that another node proposed is answered here, perhaps from this node's own state: a
+        forwarded call, or with None a wait that has ended (cluster/containment)."""
         self.on_skipped: Callable[[], None] = lambda: None
         self.follow: Callable[[Entry], None] | None = None
         """Told every entry that is about to be applied, while somebody keeps a second keyspace (snapshots/reload)."""
@@ -317,6 +320,8 @@ class Runner:
 
     def answer_forwarded(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that another node ran, and count it as answered here."""
+        if call.has_writes or (call.has_scripts if call.row is None else call.row.is_script):
+            self.on_write_answered(call)
         latency_us = (perf_counter_ns() - call.arrived_ns) // 1000
         stats = self.stats
         for row, args in zip(call.rows, call.commands, strict=True):

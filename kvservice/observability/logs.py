@@ -143,6 +143,14 @@ class Event(StrEnum):
     )
     STATE_DIVERGED = "state_diverged", "A peer holds other data: [divergence](trouble.md#divergence)."
     STATE_AGREES_AGAIN = "state_agrees_again", "A peer that had diverged has the right data again."
+    SERVING_STOPPED = "serving_stopped", "This node's data [differs](trouble.md#divergence): it refuses data commands."
+    SERVING_RESUMED = "serving_resumed", "This node's data is that of the others again, and it serves."
+    REPAIR_STARTED = "repair_started", "This node has asked `source` for its state, to replace its own."
+    REPAIR_FINISHED = "repair_finished", "It has loaded that state; its old snapshots are in the directory `kept`."
+    REPAIR_FAILED = (
+        "repair_failed",
+        "A repair was given up or has to try again; `error` says why. No data was replaced.",
+    )
 
     CLOCK_STEPPED = (
         "clock_stepped",
