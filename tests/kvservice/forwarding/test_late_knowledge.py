@@ -159,12 +159,17 @@ def test_a_call_gets_the_lock_that_it_was_given_in_skipped_entries(cluster):
     assert [type(token) for token in tokens] == [int]
 
 
-def test_a_follower_does_not_answer_ok_for_sets_that_the_leader_refused(cluster):
-    follower = cluster.benches["n2"]
-    run(cluster, "n1", "ACL SETUSER app on nopass +@all ~* &*")
+@pytest.mark.parametrize("cause", ["rules of the user", "length of keys"])
+def test_a_follower_does_not_answer_ok_for_sets_that_the_leader_refused(cluster, cause):
+    leader, follower = cluster.benches["n1"], cluster.benches["n2"]
     peer = follower.peer()
-    assert follower.run(peer, "AUTH app any") == [OK]
-    run_on_leader(cluster, "ACL SETUSER app resetkeys ~open")
+    if cause == "rules of the user":
+        run(cluster, "n1", "ACL SETUSER app on nopass +@all ~*")
+        assert follower.run(peer, "AUTH app any") == [OK]
+        run_on_leader(cluster, "ACL SETUSER app resetkeys ~open")
+    else:
+        leader.service.config = leader.config.model_copy(update={"key_bytes_max": len("open")})
+        leader.service._config_changed(frozenset())
     follower.send(peer, "SET open 1", "SET secret 1")
     link = link_from(cluster, "n2")
     link.send()
