@@ -115,8 +115,8 @@ class PeerServicer:
         self._secret = secret
         self.bytes_received = self.messages_received = 0
         """Bytes and number of the messages of peers so far; snapshots are counted by their receiver."""
-        self.topics: dict[str, Callable[[], Awaitable[bytes]]] = {}
-        """What Inspect answers, by topic."""
+        self.topics: dict[str, Callable[[bytes], Awaitable[bytes]]] = {}
+        """What Inspect answers to the argument of a request, by topic."""
         self._attached: Attached | None = None
         self._inbound: dict[str, _Inbound] = {}
         self._incarnations: dict[str, int] = {}
@@ -294,7 +294,8 @@ class PeerServicer:
         await self._accepted(context, request)
         if request.topic not in self.topics:
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, "this version does not know the topic")
-        return raft_pb2.InspectResponse(content=await self.topics[request.topic]()).SerializeToString()
+        content = await self.topics[request.topic](request.argument)
+        return raft_pb2.InspectResponse(content=content).SerializeToString()
 
     async def _challenge(self, raw: bytes, context: RawContext) -> bytes:
         request = _parsed(raft_pb2.ChallengeRequest, raw)

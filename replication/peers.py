@@ -193,9 +193,9 @@ class Peers:
         response: raft_pb2.JoinResponse = await self._call(address, "Join", request, timeout_seconds)
         return response
 
-    async def inspect(self, peer: str, topic: str, timeout_seconds: float) -> bytes:
+    async def inspect(self, peer: str, topic: str, timeout_seconds: float, argument: bytes = b"") -> bytes:
         """Ask a member about itself. Raises grpc.aio.AioRpcError, OSError."""
-        request = raft_pb2.InspectRequest(greeting=self._identity.greeting(peer), topic=topic)
+        request = raft_pb2.InspectRequest(greeting=self._identity.greeting(peer), topic=topic, argument=argument)
         response = await self._call(self.address_of(peer), "Inspect", request, timeout_seconds)
         return bytes(response.content)
 

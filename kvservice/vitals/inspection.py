@@ -47,7 +47,8 @@ class Inspection:
         self._disk = disk
         self._calls: dict[tuple[str, str], asyncio.Task[bytes]] = {}
         """Those under way, by member and topic."""
-        self._topics = peers.servicer.topics = {"activity": self._own_activity, "snapshots": self._own_snapshots}
+        self._topics = peers.servicer.topics
+        self._topics.update(activity=self._own_activity, snapshots=self._own_snapshots)
 
     async def activity(self) -> Activity:
         """Return the slow logs and the clients of all members."""
@@ -85,7 +86,7 @@ class Inspection:
         try:
             async with asyncio.timeout(ASK_SECONDS):
                 if name == self._members.name:
-                    return await self._topics[topic]()
+                    return await self._topics[topic](b"")
                 is_there = self._peers.hearing.hears(name)
                 return await self._peers.peers.inspect(name, topic, ASK_SECONDS) if is_there else b""
         except (grpc.aio.AioRpcError, OSError):
@@ -93,7 +94,7 @@ class Inspection:
         finally:
             del self._calls[name, topic]
 
-    async def _own_activity(self) -> bytes:
+    async def _own_activity(self, _argument: bytes) -> bytes:
         node, name, now_s = self._node, self._members.name, monotonic()
         slow = [
             SlowRow(
@@ -122,7 +123,7 @@ class Inspection:
         ]
         return msgpack.encode(Activity(slow, clients, len(node.sessions), []))
 
-    async def _own_snapshots(self) -> bytes:
+    async def _own_snapshots(self, _argument: bytes) -> bytes:
         rows, taken = [], self._node.snapshots
         for file in await asyncio.to_thread(list_snapshots, self._snapshots, self._disk):
             # A newer snapshot may have replaced it meanwhile.

@@ -52,7 +52,7 @@ async def test_nodes_with_the_same_secret_talk_on_every_plane(tmp_path: Path) ->
         await until(lambda: n2.listener.received)
         assert (await n1.peers.introduce(n2.address, raft_pb2.IntroduceRequest(name="n1"), 30)).name == "n2"
         assert (await n1.peers.join(n2.address, raft_pb2.JoinRequest(name="n1"), 30)).accepted
-        n2.servicer.topics["activity"] = lambda: asyncio.sleep(0, b"rows")
+        n2.servicer.topics["activity"] = lambda _argument: asyncio.sleep(0, b"rows")
         assert await n1.peers.inspect("n2", "activity", 30) == b"rows"
         with pytest.raises(grpc.aio.AioRpcError, match="does not know the topic"):
             await n1.peers.inspect("n2", "weather", 30)

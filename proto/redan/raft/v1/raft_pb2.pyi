@@ -70,14 +70,16 @@ class Greeting(_message.Message):
     def __init__(self, cluster_id: _Optional[str] = ..., sender: _Optional[str] = ..., receiver: _Optional[str] = ..., feature_level: _Optional[int] = ..., incarnation: _Optional[int] = ..., peer_address: _Optional[str] = ..., resp_address: _Optional[str] = ..., grpc_address: _Optional[str] = ..., in_return: _Optional[bool] = ..., read_mode: _Optional[str] = ..., election_timeout_ms: _Optional[int] = ..., cluster_level: _Optional[int] = ..., resp_tls_address: _Optional[str] = ..., grpc_tls_address: _Optional[str] = ...) -> None: ...
 
 class StateDigest(_message.Message):
-    __slots__ = ("index", "digest", "report")
+    __slots__ = ("index", "digest", "report", "containment")
     INDEX_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     REPORT_FIELD_NUMBER: _ClassVar[int]
+    CONTAINMENT_FIELD_NUMBER: _ClassVar[int]
     index: int
     digest: int
     report: bytes
-    def __init__(self, index: _Optional[int] = ..., digest: _Optional[int] = ..., report: _Optional[bytes] = ...) -> None: ...
+    containment: bytes
+    def __init__(self, index: _Optional[int] = ..., digest: _Optional[int] = ..., report: _Optional[bytes] = ..., containment: _Optional[bytes] = ...) -> None: ...
 
 class Message(_message.Message):
     __slots__ = ("group", "term", "append_entries", "append_entries_reply", "request_vote", "request_vote_reply", "timeout_now", "heartbeat", "heartbeat_reply")
@@ -198,7 +200,7 @@ class TransferSnapshotRequest(_message.Message):
     def __init__(self, header: _Optional[_Union[SnapshotHeader, _Mapping]] = ..., chunk: _Optional[_Union[SnapshotChunk, _Mapping]] = ...) -> None: ...
 
 class SnapshotHeader(_message.Message):
-    __slots__ = ("greeting", "group", "term", "last_index", "last_term", "size_bytes", "transfer_id", "configuration")
+    __slots__ = ("greeting", "group", "term", "last_index", "last_term", "size_bytes", "transfer_id", "configuration", "is_repair")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -207,6 +209,7 @@ class SnapshotHeader(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
     TRANSFER_ID_FIELD_NUMBER: _ClassVar[int]
     CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
+    IS_REPAIR_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     group: int
     term: int
@@ -215,7 +218,8 @@ class SnapshotHeader(_message.Message):
     size_bytes: int
     transfer_id: int
     configuration: bytes
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., group: _Optional[int] = ..., term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., size_bytes: _Optional[int] = ..., transfer_id: _Optional[int] = ..., configuration: _Optional[bytes] = ...) -> None: ...
+    is_repair: bool
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., group: _Optional[int] = ..., term: _Optional[int] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., size_bytes: _Optional[int] = ..., transfer_id: _Optional[int] = ..., configuration: _Optional[bytes] = ..., is_repair: _Optional[bool] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
     __slots__ = ("offset", "content", "crc32c")
@@ -359,12 +363,14 @@ class JoinResponse(_message.Message):
     def __init__(self, accepted: _Optional[bool] = ..., cluster_id: _Optional[str] = ..., leader: _Optional[str] = ..., leader_address: _Optional[str] = ..., configuration: _Optional[bytes] = ...) -> None: ...
 
 class InspectRequest(_message.Message):
-    __slots__ = ("greeting", "topic")
+    __slots__ = ("greeting", "topic", "argument")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
+    ARGUMENT_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     topic: str
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., topic: _Optional[str] = ...) -> None: ...
+    argument: bytes
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., topic: _Optional[str] = ..., argument: _Optional[bytes] = ...) -> None: ...
 
 class InspectResponse(_message.Message):
     __slots__ = ("content",)
