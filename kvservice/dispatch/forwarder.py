@@ -246,7 +246,9 @@ class Forwarder:
                 self.broken(link)
                 return
             if missing:
-                waiting.parts = replies
+                # The parts of a long answer take memory here until the last one has come.
+                waiting.call.session.count_coming(len(answer.replies))
+                waiting.parts = [None] * len(replies) if waiting.call.session.is_closed else replies
                 continue
             if waiting.call.row is None:
                 replies = waiting.call.with_refusals(replies)

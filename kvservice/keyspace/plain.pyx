@@ -307,6 +307,8 @@ cdef class Plain:
         if out.size > OUT_BYTES_MAX:
             return False
         if PyBytes_CheckExact(<object>found):
+            if <size_t>PyBytes_GET_SIZE(<object>found) > OUT_BYTES_MAX:
+                return False
             put_bulk(out, PyBytes_AS_STRING(<object>found), PyBytes_GET_SIZE(<object>found))
         elif PyLong_CheckExact(<object>found):
             _put_integer(out, PyLong_AsLongLong(<object>found))

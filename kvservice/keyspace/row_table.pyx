@@ -20,6 +20,7 @@ from kvservice.keyspace.database import StampNeeded
 from kvservice.protocol.encoding import encode_resp2, encode_resp3, format_double
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import OK
+from kvservice.protocol.reply_size import size_of
 
 cdef extern from *:
     """
@@ -34,6 +35,8 @@ cdef extern from *:
 
 cdef Py_ssize_t ELEMENTS_MAX = 1024
 """A longer reply of a read is left to the twin, which encodes it in pieces."""
+cdef Py_ssize_t REPLY_BYTES_MAX = 1024 * 1024
+"""So is a larger one."""
 cdef Py_ssize_t ANY_SIZE = 0x7FFFFFFFFFFFFFFF
 
 
@@ -384,10 +387,14 @@ cdef class RowTable:
         if row.is_write:
             if reply is not OK:
                 self._answers.append(reply)
-        elif type(reply) is LongReply or (isinstance(reply, (list, dict)) and len(reply) > ELEMENTS_MAX):
+        elif _is_long(reply):
             context.hits, context.misses = hits, misses
             return False
-        self._put_reply(reply, out, protocol)
+        try:
+            self._put_reply(reply, out, protocol)
+        except Exception as error:
+            # The command has run. That its reply cannot be encoded must not stop the entry.
+            self.session.reply_failed(error)
         return True
 
     cdef int _put_reply(self, object reply, Buffer* out, int protocol) except -1:
@@ -414,6 +421,15 @@ cdef class RowTable:
             return 0
         encoded = self._encoders[protocol - 2]([reply])
         return put(out, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
+
+
+cdef bint _is_long(object reply) except -1:
+    """Tell whether the reply of a read is left to the connection, which encodes it in slices."""
+    if PyBytes_CheckExact(reply):
+        return PyBytes_GET_SIZE(reply) > REPLY_BYTES_MAX
+    if isinstance(reply, (list, dict)):
+        return len(reply) > ELEMENTS_MAX or size_of(reply) > REPLY_BYTES_MAX
+    return type(reply) is LongReply
 
 
 cdef inline bint _is_whole(double number) noexcept:

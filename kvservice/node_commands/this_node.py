@@ -18,6 +18,7 @@ from time import monotonic, time
 from kvservice.errors import Loading, ShuttingDown
 from kvservice.keyspace.cluster_settings import ClusterSettings
 from kvservice.keyspace.users import UserTable
+from kvservice.node_commands.client_buffers import ClientBuffers
 from kvservice.node_commands.client_line import describe
 from kvservice.node_commands.config_names import DECIDED_BY_LEADER
 from kvservice.node_commands.ports import (
@@ -64,6 +65,8 @@ class ThisNode:
         self.snapshots: SnapshotsPort = StartingSnapshots()
         self.sessions: dict[int, Session] = {}
         """Connected callers by id."""
+        self.buffers = ClientBuffers(config)
+        """The memory that all callers take with unfinished commands and unsent replies."""
         self.held_calls: set[Session] = set()
         """Calls of gRPC and HTTP that had to wait for something. They are not among ``sessions``."""
         users = machine.context.tables.of(UserTable)

@@ -53,7 +53,18 @@ class Event(StrEnum):
     ACCEPT_FAILED = "accept_failed", "No open file is left for a client. It waits until one is."
     BUFFERS_FULL = (
         "buffers_full",
-        "Unfinished commands and unread replies of all clients took too much memory. The client with most was closed.",
+        "Unfinished commands and unread replies of all clients took too much memory. The client with most was closed, "
+        "or its gRPC calls were ended.",
+    )
+    CLIENT_TOO_SLOW = (
+        "client_too_slow",
+        "A client stopped reading with more than `output_buffer_bytes_max` unread. It was closed, or its gRPC calls "
+        "were ended.",
+    )
+    REPLY_FAILED = (
+        "reply_failed",
+        "A reply or message could not be encoded or sent, as when memory is short. Its client got an error or was "
+        "closed.",
     )
     SUBSCRIBER_TOO_SLOW = (
         "subscriber_too_slow",
@@ -67,6 +78,11 @@ class Event(StrEnum):
     CERTIFICATE_TAKEN = "certificate_taken", "The files of the certificate for clients were replaced, and are in use."
     USERS_LOADED = "users_loaded", "The users of `aclfile` are those of the cluster now."
     USERS_NOT_LOADED = "users_not_loaded", "A file of users cannot be read or used. The users stay as they were."
+    USER_RULES_DAMAGED = (
+        "user_rules_damaged",
+        "An earlier version stored rules for this user that cannot be read back. The user has only the rights that "
+        "are certain; `ACL SETUSER` repairs it.",
+    )
     USERS_NOT_KEPT = (
         "users_not_kept",
         "The file `USERS` cannot be written. While it loads, the next start knows older users.",
