@@ -24,7 +24,7 @@ Cut = Callable[[Args], list[Args]]
 
 
 class Several(NamedTuple):
-    """What a command that holds scripts has to do: each command inside runs by itself (dispatch/script_runs)."""
+    """What a command has to do that holds scripts or runs beside one: each command inside runs by itself."""
 
     commands: list[Args]
     replies: list[Reply]
@@ -122,7 +122,7 @@ def rows_of(
             name.decode().lower(), scripted if name is names[3] else run, -2, flags(words), group=group,
             find_keys=inside.keys_of, quick=False, level=2,
             check_growth=inside.check_growth, counts_as=table.by_name[b"EXEC"], inside=cut, find_level=inside.level_of,
-            is_script=name is names[3],
+            is_script=name is names[3], take_apart=run_scripted,
         )
         for name, words in zip(names, ("write", "write denyoom", "readonly", ""), strict=True)
     ]  # fmt: skip

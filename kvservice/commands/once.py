@@ -52,11 +52,13 @@ def rows(find: Callable[[bytes], Command | None]) -> list[Command]:
         assert row is not None, f"the log holds the unknown command {command[0]!r}"
         return (leaf(row, command) if row.subcommands else row), command
 
+    def digest(context: Context, row: Command, command: Args) -> bytes:
+        has_reads = row.inside is not None and not row.is_script
+        return digest_of(context.db.index, command) + (HAS_READS if has_reads else b"")
+
     def run(context: Context, args: Args) -> Reply:
         row, command = inner(args)
-        request_id, arguments = args[1], digest_of(context.db.index, command)
-        if row.inside is not None:
-            arguments += HAS_READS
+        request_id, arguments = args[1], digest(context, row, command)
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return first[0]
         reply = context.call(command)
@@ -64,8 +66,8 @@ def rows(find: Callable[[bytes], Command | None]) -> list[Command]:
         return reply if row.inside is None or not isinstance(reply, list) else Uncounted(reply)
 
     def run_scripted(context: Context, args: Args) -> Several:
-        _row, command = inner(args)
-        request_id, arguments = args[1], digest_of(context.db.index, command)
+        row, command = inner(args)
+        request_id, arguments = args[1], digest(context, row, command)
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return Several([], [], first[0], [])
         replies: list[Reply] = []
@@ -96,7 +98,7 @@ def rows(find: Callable[[bytes], Command | None]) -> list[Command]:
         Command(
             name.decode().lower(), its_run, -(COMMAND_AT + 1), flags(words), group="generic", since="7.2.0",
             summary="Runs a write once for a request id.", find_keys=keys_of, quick=False, check_growth=check_growth,
-            find_level=level_of, is_script=name is SCRIPTED,
+            find_level=level_of, is_script=name is SCRIPTED, take_apart=run_scripted,
         )
         for name, its_run, words in (
             (ONCE, run, "write"), (GROWING, run, "write denyoom"), (SCRIPTED, cast(Handler, run_scripted), "")

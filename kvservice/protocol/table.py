@@ -151,6 +151,10 @@ class Command:
     inside: Callable[[Args], list[Args]] | None = None
     """Returns the commands that it runs, if it is made of others. Its reply has what reads answer, in which nodes may
     differ (DBSIZE), so the digest of the state takes in what each write inside answers instead."""
+    take_apart: Callable[[Any, Args], Any] | None = None
+    """Of a command that runs others: returns them, in a Context, as ``commands.inside.Several`` and runs none.
+
+    Beside a script each of them runs by itself, because the log gets the effect of each (dispatch/script_runs)."""
     find_level: Callable[[Args], int] | None = None
     """Returns the feature level of what stands inside, if that may be above its own."""
     counts_as: Command | None = None
