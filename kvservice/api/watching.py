@@ -111,6 +111,7 @@ class Watching:
         self._shared_bytes = 0
         self._renewal: TimerHandle | None = None
         edge.service.this_node.rights.on_change.append(self._rights_changed)
+        edge.service.divergence.on_refusing.append(self._rights_changed)
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[Packet, None]:
         """Tell of changes until the client has gone."""
@@ -163,7 +164,9 @@ class Watching:
         raise InvalidField("keys", "has to be a key, a prefix or a range")
 
     def _check_rights(self, session: ApiSession, scope: Scope) -> None:
-        """Raise NoPermission if the caller may not read all that it wants to watch."""
+        """Raise NoPermission if the caller may not read all that it wants to watch, or why this node tells nobody."""
+        if (refusal := self._edge.service.divergence.refusal) is not None:
+            raise type(refusal)
         rights = self._edge.service.this_node.rights
         if rights.are_set:
             user = rights.find(session.user)
