@@ -17,11 +17,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from itertools import islice
 from time import perf_counter_ns
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from msgspec import Struct
 
-from kvservice.commands import once
 from kvservice.commands.inside import Several
 from kvservice.commands.scripts import FailedAfterWrites, Job, Work
 from kvservice.dispatch.admission import ANSWERED, answered
@@ -41,7 +40,6 @@ from kvservice.scripting.task import Task
 
 _RUN: Final = Job.RUN
 """A look at a member of an enum is slow."""
-ONCE_SCRIPTED: Final = once.SCRIPTED.decode().lower()
 
 WRITTEN_BYTES_MAX: Final = 16 * 1024 * 1024
 """What the scripts of an entry may write together, and one alone: peers have to take an entry whole."""
@@ -152,10 +150,10 @@ class ScriptRuns:
             try:
                 if place.name in self._stopped:
                     place.replies.append(self._stopped[place.name])
+                elif place.row.take_apart is not None:
+                    self._open(place, place.row.take_apart)
                 elif not place.row.is_script:
                     place.replies.append(trial.run(place.name[0], place.db, place.row, place.args))
-                elif _is_opened(place.row):
-                    self._open(place)
                 else:
                     self._send(batch, self._next_scripts(batch))
                     return
@@ -165,11 +163,11 @@ class ScriptRuns:
             self._at += 1
         self._finish(batch)
 
-    def _open(self, place: Place) -> None:
-        """Put the commands that a command is made of behind it."""
+    def _open(self, place: Place, take_apart: Callable[[Context, Args], Several]) -> None:
+        """Put the commands that a command is made of behind it, so that the log gets the effect of each of them."""
         trial = self._trial
         trial.context.db = trial.context.databases[place.db]
-        several = cast("Several", place.row.run(trial.context, place.args))
+        several = take_apart(trial.context, place.args)
         whole_at = len(place.replies)
         place.replies.append(several.reply)
         row_for = self._machine.table.row_for
@@ -202,7 +200,9 @@ class ScriptRuns:
         known_row = None
         for place in islice(self._places, self._at, None):
             row = place.row
-            if (row is not known_row and (not row.is_script or _is_opened(row))) or (stopped and place.name in stopped):
+            if row is not known_row and (not row.is_script or row.take_apart is not None):
+                break
+            if stopped and place.name in stopped:
                 break
             known_row = row
             try:
@@ -351,8 +351,3 @@ class ScriptRuns:
         self._places = []
         del self._trial
         self._ended(batch)
-
-
-def _is_opened(row: Command) -> bool:
-    """Tell whether a row with ``is_script`` returns ``Several`` and not ``Work``."""
-    return row.inside is not None or row.name == ONCE_SCRIPTED

@@ -1,6 +1,7 @@
-"""A machine's state as a fork (keyspace/fork) on which commands run, also those that are made of others.
+"""A machine's state as a fork (keyspace/fork) on which commands run.
 
-Leaves to the caller: the machine must not change while the fork is in use; copies of the tables that change on it.
+Leaves to the caller: the machine must not change while the fork is in use; copies of the tables that change on it;
+taking apart commands that are made of others (``Command.take_apart``).
 """
 
 from __future__ import annotations
@@ -11,8 +12,6 @@ from typing import TYPE_CHECKING
 from kvservice.keyspace.context import Chance, Context
 from kvservice.keyspace.fork import ForkedOnce, fork
 from kvservice.keyspace.versions import VersionTable
-from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args
 
 if TYPE_CHECKING:
     from kvservice.keyspace.machine import Machine
@@ -27,18 +26,4 @@ def fork_of(machine: Machine, stamp_ms: int, chance_for: Callable[[int], Chance]
     context.once = ForkedOnce(machine.once)
     context.tables = machine.tables
     context.call = lambda args: machine.try_on(context, machine.table.row_for(args), args)
-    context.call_all = lambda commands: _try_all(context, commands)
     return context
-
-
-def _try_all(context: Context, commands: list[Args]) -> list[Reply]:
-    first = context.db
-    replies: list[Reply] = []
-    for args in commands:
-        if args[0].upper() == b"SELECT":
-            context.db = context.databases[int(args[1])]
-            replies.append(OK)
-        else:
-            replies.append(context.call(args))
-    context.db = first
-    return replies
