@@ -18,6 +18,7 @@ from kvservice.commands.scripts import Work
 from kvservice.dispatch.script_trial import Trial, size_of
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.context import Context
+from kvservice.keyspace.database import Database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command, CommandTable
@@ -49,8 +50,8 @@ class Host(Protocol):
     def show(self, db: int, row: Command, args: Args) -> None:
         """Show a command that a script has called to those who watch the node."""
 
-    def run_server_command(self, row: Command, args: Args) -> Reply:
-        """Run a command of the server plane."""
+    def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
+        """Run a command of the server plane, for a script that has selected a database of the fork."""
 
 
 class Script(Struct):

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import chain
+from operator import attrgetter
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Final, cast
 
@@ -20,9 +21,12 @@ from kvservice.dispatch.script_turns import NotBusy
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.context import Context
+from kvservice.keyspace.database import Database
 from kvservice.keyspace.libraries import Libraries
 from kvservice.keyspace.scripts import script_digest
+from kvservice.keyspace.thresholds import Thresholds
 from kvservice.node_commands.cluster_shape import is_clustered
+from kvservice.node_commands.memory_commands import key_bytes
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
@@ -34,6 +38,9 @@ if TYPE_CHECKING:
 
 NO_ROOM: Final = "allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
 
+_VISIBLE_THRESHOLDS: Final = attrgetter("stream_node_max_bytes", "stream_node_max_entries", "hll_sparse_max_bytes")
+"""These change what a key holds, as with ``XTRIM … ~``, and the process of the scripts knows only their defaults."""
+_DEFAULT_THRESHOLDS: Final = _VISIBLE_THRESHOLDS(Thresholds({}))
 
 log: Final = Log("scripts")
 
@@ -134,9 +141,18 @@ class ScriptHost:
         return bool(self._service.config.maxmemory) and not self._service.make_room((), 0)
 
     def looks_at_each(self) -> bool:
-        """Tell whether any command of a script may be refused for want of memory, is shown, or has its misses told."""
+        """Tell whether the node has to run every command of a script itself.
+
+        That is so if one may be refused for want of memory, is shown, has its misses told, or depends on a setting.
+        """
         service = self._service
-        return service.monitors.are_there or service.machine.context.on_miss is not None or self._is_short_of_memory()
+        context = service.machine.context
+        return (
+            service.monitors.are_there
+            or context.on_miss is not None
+            or _VISIBLE_THRESHOLDS(context.thresholds) != _DEFAULT_THRESHOLDS
+            or self._is_short_of_memory()
+        )
 
     def takes_all(self, writes: list[Args], size_bytes: int) -> bool:
         """Tell whether it is certain that ``refusal`` has nothing against any of some plain writes; hot."""
@@ -181,12 +197,15 @@ class ScriptHost:
             return OutOfMemory()
         return None
 
-    def run_server_command(self, row: Command, args: Args) -> Reply:
-        """Run a command of the server plane for a script."""
+    def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
+        """Run a command of the server plane for a script, which has selected a database of the fork."""
         try:
             reply = cast("Reply | Pending", row.run(ServerCall(self._service, self._session), args))
         except RedanError as error:
             return ErrorReply(error)
+        if row.name == "memory|usage":
+            # The node has checked the arguments, but its own keys lack what the script has written.
+            return key_bytes(database, args[2], database.clock.now_ms)
         return NOT_ALLOWED if isinstance(reply, Pending) else reply
 
     def _busy(self, is_busy: bool) -> None:

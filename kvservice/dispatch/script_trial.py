@@ -39,7 +39,9 @@ def size_of(commands: Sequence[Args]) -> int:
 class Trial:
     """One fork, and what has happened on it."""
 
-    def __init__(self, machine: Machine, stamp_ms: int, run_server_command: Callable[[Command, Args], Reply]) -> None:
+    def __init__(
+        self, machine: Machine, stamp_ms: int, run_server_command: Callable[[Database, Command, Args], Reply]
+    ) -> None:
         self._machine = machine
         self._run_server_command = run_server_command
         self._stamp_ms = stamp_ms
@@ -89,7 +91,7 @@ class Trial:
     def run(self, number: int, db: int, row: Command, args: Args) -> Reply:
         """Run a command for the call at a position of the batch; hot. Requires ``catch_up``."""
         if not row.is_data:
-            return self._run_server_command(row, args)
+            return self._run_server_command(self.database(db), row, args)
         context = self.context
         context.db = context.databases[db]
         self._tables.is_writing = row.is_write

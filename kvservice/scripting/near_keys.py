@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from importlib import import_module
 from typing import Final, NoReturn
 
+from kvservice.errors import RequestError
 from kvservice.keyspace.context import Chance, Context
 from kvservice.keyspace.database import EMPTY_SLOT, NO_DEADLINES, NO_VALUES, Clock, Database
 from kvservice.keyspace.fork import NO_INDEX, to_read
@@ -122,8 +123,13 @@ class NearKeys:
 
     def forget_what_changed(self, command: Sequence[bytes]) -> None:
         """Learn that the node has run a command."""
-        row = self._table.find(command[0])
-        if row is None or (row.is_write and not _shows_its_keys(row)):
+        try:
+            row = self._table.row_for(command)
+        except RequestError:
+            # A command about the node, or one that the node has refused.
+            self.forget()
+            return
+        if row.is_write and not _shows_its_keys(row):
             self.forget()
         elif row.is_write:
             for key in self.known.keys() & row.keys_of(command):
