@@ -43,6 +43,8 @@ class PeerOptions(NamedTuple):
     retry_seconds_max: float = 1.0
     greeting_seconds: float = 2.0
     """For connection, handshake and greeting; a lost SYN is sent again after one second."""
+    greeting_seconds_max: float = 32.0
+    """That time is doubled up to here while a peer is too slow for it; otherwise no attempt would ever succeed."""
     keepalive_seconds: float = 5.0
     """A connection over which a ping is not answered for so long is given up; elections do not wait for it."""
     rpcs_max: int = 256
@@ -102,6 +104,18 @@ def problem_of(error: Exception) -> str:
     return f"{error.code().name}: {error.details()}" if isinstance(error, grpc.aio.AioRpcError) else str(error)
 
 
+def is_timeout(error: BaseException) -> bool:
+    """Tell whether a call failed only because its time was over."""
+    if isinstance(error, grpc.aio.AioRpcError):
+        return error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+    return isinstance(error, TimeoutError)
+
+
+def longer_greeting(options: PeerOptions, seconds: float) -> float:
+    """Return the time for the next greeting, after one for which ``seconds`` were not enough."""
+    return min(2 * seconds, options.greeting_seconds_max)
+
+
 class Dialer:
     """Opens channels to other nodes."""
 
@@ -123,11 +137,11 @@ class Dialer:
         credentials = grpc.ssl_channel_credentials(authority, key, certificate)
         return grpc.aio.secure_channel(address, credentials, options=arguments)
 
-    async def proof(self, channel: grpc.aio.Channel) -> Proof:
+    async def proof(self, channel: grpc.aio.Channel, timeout_seconds: float = 0.0) -> Proof:
         """Return what the next call on a channel carries to show who makes it. Raise AioRpcError, SecretUnknown."""
         if self._secret is None:
             return unproven(self._name)
-        return await self._secret.prove(channel, self._name, self.options.greeting_seconds)
+        return await self._secret.prove(channel, self._name, timeout_seconds or self.options.greeting_seconds)
 
 
 def server_credentials(tls: PeerTls) -> grpc.ServerCredentials:

@@ -9,10 +9,15 @@ Leaves to the caller: proof of the name; that is what certificates are for.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from redan.raft.v1 import raft_pb2
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+
+ADVICE_FOR_COPIES: Final = (
+    "To make a separate cluster out of copied data directories, run `redan recover` on one of them, start that node, "
+    "and let nodes with empty directories join it"
+)
 
 
 class GreetingRefused(Exception):  # noqa: N818 -- it says what happened
@@ -143,6 +148,14 @@ class NodeIdentity:
             raise GreetingRefused(too_old(greeting.sender, readable, reached))
         if greeting.cluster_level > NEWEST_LEVEL:
             raise GreetingRefused(too_old(self.name, NEWEST_LEVEL, greeting.cluster_level))
+
+
+def runs_already(name: str, address: str) -> str:
+    """Return why a second process of a member cannot take part, and what to do."""
+    return (
+        f"another process of {name} answers at {address}, and a member runs only once. To move {name}, stop that "
+        f"process first and take its data directory along. {ADVICE_FOR_COPIES}"
+    )
 
 
 def too_old(name: str, readable: int, reached: int) -> str:

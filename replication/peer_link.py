@@ -28,7 +28,7 @@ from google.protobuf.message import DecodeError
 
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import Message
-from replication.peer_channel import Dialer, PeerOptions, problem_of
+from replication.peer_channel import Dialer, PeerOptions, is_timeout, longer_greeting, problem_of
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity
 from replication.peer_secret import Proof
 from replication.wire import StateDigest, encode_request, size_bytes
@@ -100,6 +100,7 @@ class PeerLink:
         self._identity = identity
         self._dialer = dialer
         self._options: PeerOptions = dialer.options
+        self._greeting_seconds = dialer.options.greeting_seconds
         self._on_lost = on_lost
         self._on_failed = on_failed
         self._on_greeted = on_greeted
@@ -246,14 +247,18 @@ class PeerLink:
     async def _attempt(self) -> None:
         """Open the stream and write until it ends. Raise LinkBroken, with the reason, in every case but a drain."""
         channel: grpc.aio.Channel | None = None
+        seconds, self._greeting_seconds = self._greeting_seconds, self._options.greeting_seconds
         try:
             try:
                 channel = await self._dialer.channel(self.target)
-                async with asyncio.timeout(self._options.greeting_seconds):
-                    proof = await self._dialer.proof(channel)
+                async with asyncio.timeout(seconds):
+                    proof = await self._dialer.proof(channel, seconds)
                     call: RawStream = channel.stream_stream(EXCHANGE)(metadata=proof.metadata)
                     introduction = await self._greet(call, proof)
             except (LinkBroken, grpc.aio.AioRpcError, OSError) as error:
+                # Only a peer that has taken the connection gets more time: a name that leads nowhere is looked up anew.
+                if is_timeout(error) and channel is not None and channel.get_state() is grpc.ChannelConnectivity.READY:
+                    self._greeting_seconds = longer_greeting(self._options, seconds)
                 self._on_lost(self, False)
                 raise LinkBroken(problem_of(error) or "no greeting within the time") from error
             self.channel = channel

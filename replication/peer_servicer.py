@@ -2,8 +2,9 @@
 
 Guarantees: with a cluster secret, nothing of a call is looked at before its proof (UNAUTHENTICATED). Nothing but a
 greeting is read before the greeting was accepted; who is refused learns why (FAILED_PRECONDITION with a text for an
-operator). Of each sender one Exchange stream counts, the latest: a stream of a later start ends those of earlier ones,
-and a stream of an earlier start is refused. Bytes that are no message end the stream with INVALID_ARGUMENT and reach
+operator). Of each sender one process counts. A later start is refused while another process of that name answers or
+keeps its stream open, because it may run on a copy of the data directory. Once it is accepted, its Exchange stream ends
+the one before, and earlier starts are refused. Bytes that are no message end the stream with INVALID_ARGUMENT and reach
 nobody. The end of a stream is reported as the loss of its sender, in the event loop's turn in which it is known.
 Introduce and Challenge are answered from the first moment; the rest once `attach` was called, and UNAVAILABLE before.
 Leaves to the caller: what Introduce, Join and Forward say, and stopping the server.
@@ -12,7 +13,7 @@ Leaves to the caller: what Introduce, Join and Forward say, and stopping the ser
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
 
@@ -22,7 +23,7 @@ from google.protobuf.message import DecodeError, Message
 from persistence.errors import Damaged, DataDirIncompatible, StorageError
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import Message as CoreMessage
-from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity
+from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity, runs_already
 from replication.peer_secret import PROOF_KEY, UNNAMED, ClusterSecret, Unproven, named_by, printable_name
 from replication.snapshot_receiver import SnapshotReceiver, TransferRefused
 from replication.wire import Batch, StateDigest, WireError, decode_request
@@ -83,8 +84,12 @@ class Attached(NamedTuple):
 class _Inbound(NamedTuple):
     """The Exchange stream of a sender."""
 
-    incarnation: int
+    peer: Introduction
     task: asyncio.Task[Any]
+
+
+async def _nobody_answers(_name: str) -> Mapping[str, int]:
+    return {}
 
 
 class PeerServicer:
@@ -96,18 +101,21 @@ class PeerServicer:
         *,
         introduce: Callable[[raft_pb2.IntroduceRequest], raft_pb2.IntroduceResponse],
         join: Callable[[raft_pb2.JoinRequest], Awaitable[raft_pb2.JoinResponse]],
+        find: Callable[[str], Awaitable[Mapping[str, int]]] = _nobody_answers,
         on_greeted: Callable[[Introduction], None] = lambda _introduction: None,
         on_unheard: Callable[[str], None] = lambda _sender: None,
         on_defect: Callable[[BaseException], None] | None = None,
         on_refused: Callable[[str, str, str], None] = lambda _name, _address, _text: None,
         secret: ClusterSecret | None = None,
     ) -> None:
+        # find: returns, by address, the start of each process that answers where a node is known to be.
         # on_greeted: told of every Exchange stream that begins. on_unheard: told of every end of one that has no
         # successor. on_defect: told what the listener should not have raised; by default the event loop's exception
         # handler is. on_refused: told the name that a caller gave, where it called from, and why it is refused.
         self._identity = identity
         self._introduce = introduce
         self._join = join
+        self._find = find
         self._on_greeted = on_greeted
         self._on_unheard = on_unheard
         self._on_defect = on_defect or _report
@@ -120,7 +128,7 @@ class PeerServicer:
         self._attached: Attached | None = None
         self._inbound: dict[str, _Inbound] = {}
         self._incarnations: dict[str, int] = {}
-        """The latest start of each sender, the longest unheard first."""
+        """The latest start of each sender that was accepted, the longest unheard first."""
         self._is_stopping = False
 
     def attach(self, attached: Attached) -> None:
@@ -165,23 +173,15 @@ class PeerServicer:
         raw = await _first_request(context)
         introduction = await self._accepted(context, _parsed(raft_pb2.ExchangeRequest, raw))
         sender, incarnation = introduction.name, introduction.incarnation
-        latest = self._incarnations.get(sender, 0)
-        if incarnation < latest:
-            text = (
-                f"{sender} started again since: this start has number {incarnation}, and {latest} was here before; "
-                "if its clock was set back, let it start once more when it is right"
-            )
-            await context.abort(grpc.StatusCode.FAILED_PRECONDITION, text)
         task = asyncio.current_task()
         assert task is not None
-        mine = _Inbound(incarnation, task)
+        mine = _Inbound(introduction, task)
         before = self._inbound.get(sender)
         self._inbound[sender] = mine
-        self._remember(sender, incarnation)
         if before is not None:
             before.task.cancel()
         try:
-            if before is not None and incarnation > before.incarnation:
+            if before is not None and incarnation > before.peer.incarnation:
                 attached.listener.peer_lost(sender)
             self._on_greeted(introduction)
             greeting = raft_pb2.ExchangeResponse(greeting=self._identity.greeting(sender))
@@ -227,12 +227,6 @@ class PeerServicer:
         except Exception as error:
             self._on_defect(error)
             raise
-
-    def _remember(self, sender: str, incarnation: int) -> None:
-        self._incarnations.pop(sender, None)
-        self._incarnations[sender] = incarnation
-        while len(self._incarnations) > SENDERS_MAX:
-            del self._incarnations[next(iter(self._incarnations))]
 
     # -- TransferSnapshot and Forward ----------------------------------------------------------------------------------
 
@@ -337,11 +331,45 @@ class PeerServicer:
     async def _accepted(self, context: RawContext, first: _Greeted | None) -> Introduction:
         """Return who speaks; end the call if it is nobody that this node talks to."""
         try:
-            return self._identity.accept(first.greeting if first is not None else raft_pb2.Greeting())
+            peer = self._identity.accept(first.greeting if first is not None else raft_pb2.Greeting())
+            if peer.incarnation > self._incarnations.get(peer.name, 0):
+                self._refuse_second_process(peer, await self._find(peer.name))
+            self._remember_start(peer)
         except GreetingRefused as error:
             name = printable_name(first.greeting.sender) if first is not None else UNNAMED
             self._on_refused(name, context.peer(), str(error))
             await _refuse(context, str(error))
+        # The node may have begun to stop while the sender was looked for.
+        await self._require_attached(context)
+        return peer
+
+    def _refuse_second_process(self, peer: Introduction, answering: Mapping[str, int]) -> None:
+        """Raise GreetingRefused unless this start of a peer is the only one that may be running."""
+        for address, incarnation in answering.items():
+            if incarnation != peer.incarnation:
+                raise GreetingRefused(runs_already(peer.name, address))
+        inbound = self._inbound.get(peer.name)
+        if inbound is None or inbound.peer.incarnation == peer.incarnation:
+            return
+        # After a power failure a stream stays open until a ping is missed. Who answers in its place need not wait.
+        if not answering or inbound.peer.peer_address != peer.peer_address:
+            raise GreetingRefused(
+                f"another process of {peer.name} is still connected to {self._identity.name}; "
+                "if it has ended, this one is accepted within seconds"
+            )
+
+    def _remember_start(self, peer: Introduction) -> None:
+        """Take this start of a peer as its latest. Raise GreetingRefused if a later one was accepted."""
+        latest = self._incarnations.get(peer.name, 0)
+        if peer.incarnation < latest:
+            raise GreetingRefused(
+                f"{peer.name} started again since: this start has number {peer.incarnation}, and {latest} was here "
+                "before; if its clock was set back, let it start once more when it is right"
+            )
+        self._incarnations.pop(peer.name, None)
+        self._incarnations[peer.name] = peer.incarnation
+        while len(self._incarnations) > SENDERS_MAX:
+            del self._incarnations[next(iter(self._incarnations))]
 
 
 class _Greeted(Protocol):

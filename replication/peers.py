@@ -5,8 +5,9 @@ Implements the port Transport. One task a peer: a slow or dead one costs the oth
 Guarantees: `send`, `send_snapshot`, `send_digest` and `peers_changed` never wait. The loss of a peer is reported in the
 event loop's turn in which a stream to it breaks or a dial is refused. While the peer's own stream to this node is open
 a refused dial is no loss: it lives, and only the way there is closed.
-A member is dialed at the address that the configuration has. A node that greets and is in no configuration known here
-(it leads, and this node has yet to learn of its group) is dialed at the address that it gave, as long as it is heard.
+A member is dialed at the address that the configuration has, unless `moves` says that it has left it. A node that
+greets and is in no configuration known here (it leads, and this node has yet to learn of its group) is dialed at the
+address that it gave, as long as it is heard.
 A member that greets and cannot be reached at the configuration's address is looked for where it says that it is, too.
 Leaves to the caller: telling it about the inbound side (`greeted`, `unheard`, `hears`), what is sent, and stopping it.
 """
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from enum import Enum
 from typing import Any, Final, Protocol
 
@@ -24,7 +26,7 @@ from google.protobuf.message import DecodeError
 from redan.raft.v1 import raft_pb2, raft_pb2_grpc
 from replication.core.membership import MEMBERS_MAX, Configuration
 from replication.core.messages import InstallSnapshot, Message
-from replication.peer_channel import Dialer, problem_of
+from replication.peer_channel import Dialer, is_timeout, longer_greeting, problem_of
 from replication.peer_greeting import GreetingRefused, Introduction, NodeIdentity
 from replication.peer_link import LinkBroken, PeerLink
 from replication.peer_secret import Proof
@@ -38,6 +40,8 @@ REASONS_MAX: Final = 2
 """A member has two addresses at most: that of the configuration, and its own word."""
 SNAPSHOT_PAUSE_SECONDS: Final = 1.0
 """Between a snapshot that failed and the report of it: the core asks for another as soon as it hears."""
+FIND_SECONDS: Final = 1.0
+"""For asking which process of a peer answers: half of the time that its greeting, which waits meanwhile, may take."""
 
 
 class PeerEvent(Enum):
@@ -76,6 +80,8 @@ class Peers:
         # hears: whether a peer has an open stream to this node. on_event: told what happened, to whom, and why.
         self.introductions: dict[str, Introduction] = {}
         """What each peer last said of itself. Bound: members, and those who greeted."""
+        self.moves: Mapping[tuple[str, str], str] = {}
+        """Where to dial a member instead, by its name and an address that it has left; set before the first links."""
         self._identity = identity
         self._dialer = dialer
         self._snapshots = snapshots
@@ -91,6 +97,10 @@ class Peers:
         """Of links that have ended."""
         self._said: dict[str, list[str]] = {}
         """Why each peer could not be reached, as far as it was logged: a reason for each address that was tried."""
+        self._forward_seconds = dialer.options.greeting_seconds
+        """How long the next Forward stream may take to open."""
+        self._forward_problem: tuple[str, str] | None = None
+        """To whom the last Forward stream could not be opened and why, if that was logged."""
         self._is_stopped = False
 
     def attach(self, listener: PeersListener) -> None:
@@ -122,7 +132,8 @@ class Peers:
         What is sent to them in this turn still goes: the news of their removal.
         """
         name = self._identity.name
-        self._members = {peer: configuration.addresses.get(peer, "") for peer in configuration.members if peer != name}
+        written = {peer: configuration.addresses.get(peer, "") for peer in configuration.members if peer != name}
+        self._members = {peer: self.moves.get((peer, address), address) for peer, address in written.items()}
         for peer, address in self._members.items():
             if address:
                 self._dial(peer, address, in_return=False)
@@ -188,6 +199,38 @@ class Peers:
         response: raft_pb2.IntroduceResponse = await self._call(address, "Introduce", request, timeout_seconds)
         return response
 
+    async def ask_member(self, name: str, address: str, timeout_seconds: float) -> raft_pb2.IntroduceResponse | None:
+        """Return what a node of this name and cluster says at an address; None if there is none.
+
+        Raises TimeoutError if nobody has answered or refused the connection in time.
+        """
+        identity = self._identity
+        request = raft_pb2.IntroduceRequest(
+            cluster_id=identity.cluster_id, name=identity.name, peer_address=identity.peer_address
+        )
+        try:
+            async with asyncio.timeout(timeout_seconds):
+                response = await self.introduce(address, request, timeout_seconds)
+        except (grpc.aio.AioRpcError, OSError) as error:
+            if is_timeout(error):
+                raise TimeoutError from error
+            return None
+        # A node that has just started has not read yet which cluster it belongs to.
+        return response if response.name == name and response.cluster_id in ("", identity.cluster_id) else None
+
+    async def find(self, peer: str) -> dict[str, int]:
+        """Return, by address, the start of each process of a peer that answers where the peer is known to be."""
+        said = self.introductions[peer].peer_address if peer in self.introductions else ""
+        found: dict[str, int] = {}
+
+        async def ask(address: str) -> None:
+            with suppress(TimeoutError):
+                if (response := await self.ask_member(peer, address, FIND_SECONDS)) is not None:
+                    found[address] = response.incarnation
+
+        await asyncio.gather(*map(ask, {self._members.get(peer, ""), said} - {""}))
+        return found
+
     async def join(self, address: str, request: raft_pb2.JoinRequest, timeout_seconds: float) -> raft_pb2.JoinResponse:
         """Ask the node at ``host:port`` to add a member. Raises grpc.aio.AioRpcError, OSError."""
         response: raft_pb2.JoinResponse = await self._call(address, "Join", request, timeout_seconds)
@@ -203,7 +246,7 @@ class Peers:
         """Make one unary call, on a connection of its own."""
         channel = await self._dialer.channel(address)
         try:
-            proof = await self._dialer.proof(channel)
+            proof = await self._dialer.proof(channel, timeout_seconds)
             begin = getattr(raft_pb2_grpc.RaftServiceStub(channel), method)
             call = begin(request, timeout=timeout_seconds, metadata=proof.metadata)
             response = await call
@@ -221,9 +264,11 @@ class Peers:
             channel = await self._dialer.channel(address)
         except OSError as error:
             raise LinkBroken(str(error)) from error
+        options = self._dialer.options
+        seconds, self._forward_seconds = self._forward_seconds, options.greeting_seconds
         try:
-            async with asyncio.timeout(self._dialer.options.greeting_seconds):
-                call = ForwardCall(channel, await self._dialer.proof(channel))
+            async with asyncio.timeout(seconds):
+                call = ForwardCall(channel, await self._dialer.proof(channel, seconds))
                 await call.write(raft_pb2.ForwardRequest(greeting=self._identity.greeting(peer)))
                 response = await call.read()
             if response is None:
@@ -231,13 +276,32 @@ class Peers:
             self.introductions[peer] = self._identity.accept(response.greeting, expected=peer)
         except (LinkBroken, GreetingRefused, grpc.aio.AioRpcError, OSError) as error:
             await channel.close()
-            raise LinkBroken(
-                f"{peer} takes no commands: {problem_of(error) or 'no greeting within the time'}"
-            ) from error
+            problem = f"{peer} takes no commands: {problem_of(error) or 'no greeting within the time'}"
+            if is_timeout(error):
+                self._forward_seconds = longer_greeting(options, seconds)
+            self._forward_failed(peer, problem)
+            raise LinkBroken(problem) from error
         except asyncio.CancelledError:
             await channel.close()
             raise
+        self._forward_recovered()
         return call
+
+    def _forward_failed(self, peer: str, problem: str) -> None:
+        """Report once that commands cannot go to a peer whose link is open: nothing else would show it."""
+        if self._is_linked(peer) and self._forward_problem != (peer, problem):
+            self._forward_recovered(unless=peer)
+            self._forward_problem = (peer, problem)
+            self._on_event(PeerEvent.UNREACHABLE, peer, problem)
+
+    def _forward_recovered(self, *, unless: str = "") -> None:
+        """Take back the last such report, also if commands go to another leader by now."""
+        reported, self._forward_problem = self._forward_problem, None
+        if reported is not None and (peer := reported[0]) != unless and self._is_linked(peer):
+            self._on_event(PeerEvent.CONNECTED, peer, self.address_of(peer))
+
+    def _is_linked(self, peer: str) -> bool:
+        return peer in self._links and self._links[peer].is_open
 
     # -- inside --------------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ C. a member is reached at the address of the configuration, whatever it says of 
    there may be something in between that the member does not know of.
 
 Guarantees: one change at a time, and none to an address that nobody can connect to.
-Leaves to the caller: members that all move at once. They cannot find each other: names for addresses are for that.
+Leaves to the caller: telling a move from a copy, and finding members that move at once (kvservice/cluster/copies).
 """
 
 from __future__ import annotations

@@ -78,8 +78,8 @@ class RaftServiceServicer:
 
     def Exchange(self, request_iterator, context):
         """Carries messages in batches from the side that dialed. The first request is a greeting, and the stream is refused
-        with FAILED_PRECONDITION if the other side is not that node of that cluster. A later stream of the same sender ends
-        the earlier one.
+        with FAILED_PRECONDITION if the other side is not that node of that cluster, or if another process of the sender
+        still answers. Otherwise a later stream of the same sender ends the earlier one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

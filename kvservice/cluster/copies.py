@@ -1,0 +1,160 @@
+"""Whether a data directory has moved or was copied, decided before its node says anything to the other members.
+
+A copy has the name, the cluster and the secret of a member. If it took part, that member would vote twice and forget
+what it has acknowledged. A node refuses to start in these cases:
+
+A. another process of its name answers at the address that the log has for it, or that the other members have;
+B. it is at a new address, and a member knows that it had entries which this directory lacks;
+C. it is at a new address, ``initial_cluster`` has new addresses for all others too, and one of them still runs at its
+   old address. The whole cluster was copied, and the original of this node is only down.
+
+Otherwise a node at a new address has moved. It dials members that have left their addresses too where
+``initial_cluster`` says, so a cluster that has moved as a whole forms again, and never calls the old addresses.
+
+Guarantees: it works beside members of earlier versions, except for B. A node that listens on the very address that the
+log has for it asks nobody. Nothing is written.
+Leaves to the caller: refusing a second process that has come past this (replication/peer_servicer). A copy that lacks
+nothing, of a member that is down, cannot be told from a move. Nor can copies that reach none of the originals.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvservice.cluster.bootstrap import ASK_SECONDS, BootstrapRefused, answer_of
+from kvservice.observability.logs import Event, Log
+from kvservice.settings.values import parse_address
+from replication.core import membership
+from replication.peer_greeting import ADVICE_FOR_COPIES, runs_already
+
+if TYPE_CHECKING:
+    from kvservice.cluster.opening import Opened
+    from kvservice.cluster.peer_plane import PeerPlane
+    from kvservice.settings.config import Config
+    from redan.raft.v1.raft_pb2 import IntroduceResponse
+
+log = Log("cluster")
+
+
+class _Patience(NamedTuple):
+    """How long a node waits for another process of its name."""
+
+    answer_seconds: float
+    silent_seconds: float
+    """If the address takes connections meanwhile: the process may be paused or very busy."""
+
+
+_AT_OLD_ADDRESS: Final = _Patience(ASK_SECONDS, 30.0)
+_AT_OWN_ADDRESS: Final = _Patience(0.25, 5.0)
+"""Short, because a restart waits for it where the address does not lead back, as when the name of a new pod still has
+the old IP address."""
+
+
+async def refuse_copy(config: Config, plane: PeerPlane, opened: Opened) -> None:
+    """Raise BootstrapRefused if this node runs on a copy; if it has moved, tell its links who has moved with it."""
+    history = [
+        opened.charter.configuration,
+        opened.raft.configuration,
+        *(membership.decode(entry.payload) for entry in opened.end.configurations),
+    ]
+    name, own = config.name, plane.identity.peer_address
+    written = {member: address for member, address in history[-1].addresses.items() if address}
+    if name not in written or len(written) < 2:
+        return
+    old = written.pop(name)
+    if old == plane.bound_address:
+        return
+    if own in (old, ""):
+        await _refuse_other_process(plane, old, _AT_OWN_ADDRESS)
+        return
+
+    answers, _ = await asyncio.gather(_ask_each(plane, written), _refuse_other_process(plane, old, _AT_OLD_ADDRESS))
+    known_by_others = {_address_in(answer, name) for answer in answers.values()}
+    for address in known_by_others - {old, own, ""}:
+        await _refuse_other_process(plane, address, _AT_OLD_ADDRESS)
+    if not opened.raft.is_quarantined:
+        _refuse_stale(name, opened.end.last_index, answers)
+
+    known = {place for configuration in history for place in configuration.addresses.items()}
+    listed = {member.name: str(member.address) for member in config.initial_cluster if member.name in written}
+    # `redan ctl add` is how an operator says that this one node moves, whatever its flags have for the others.
+    if listed and known.isdisjoint(listed.items()) and own not in known_by_others:
+        await _refuse_second_cluster(plane, answers, written, listed)
+    gone = {member for member in listed if member not in answers and listed[member] != written[member]}
+    plane.peers.moves = {(member, address): listed[member] for member, address in known if member in gone}
+
+
+def _address_in(answer: IntroduceResponse, name: str) -> str:
+    """Return the address that the node which answered has for a member; empty if it has none."""
+    try:
+        return answer_of(answer).configuration.addresses.get(name, "")
+    except ValueError:
+        return ""
+
+
+async def _refuse_other_process(plane: PeerPlane, address: str, patience: _Patience) -> None:
+    """Case A. The address may be another name of this very process."""
+    name = plane.identity.name
+    try:
+        answer = await plane.peers.ask_member(name, address, patience.answer_seconds)
+    except TimeoutError:
+        if not await _takes_connections(address, patience.answer_seconds):
+            return
+        missing = f"{name} (a process takes connections at {address}, and does not say who it is)"
+        log.info(Event.CLUSTER_AWAITED, missing=missing, seconds=round(patience.answer_seconds))
+        answer = await _ask(plane, name, address, patience.silent_seconds)
+    if answer is not None and answer.incarnation != plane.identity.incarnation:
+        raise BootstrapRefused(runs_already(name, address))
+
+
+def _refuse_stale(name: str, last_index: int, answers: Mapping[str, IntroduceResponse]) -> None:
+    """Case B."""
+    for member, answer in answers.items():
+        if answer.asker_index > last_index:
+            raise BootstrapRefused(
+                f"this is an old copy of the data directory of {name}: its log ends at entry {last_index}, and "
+                f"{member} knows that {name} had entry {answer.asker_index}. To move {name}, start it on its latest "
+                f"directory or on an empty one. {ADVICE_FOR_COPIES}"
+            )
+
+
+async def _refuse_second_cluster(
+    plane: PeerPlane, answers: Mapping[str, IntroduceResponse], written: Mapping[str, str], listed: Mapping[str, str]
+) -> None:
+    """Case C. A member that answers at both addresses has only got another name."""
+    name = plane.identity.name
+    at_listed = await _ask_each(plane, {member: listed[member] for member in answers if member in listed})
+    for member, answer in answers.items():
+        if member in listed and (member not in at_listed or at_listed[member].incarnation != answer.incarnation):
+            raise BootstrapRefused(
+                f"initial_cluster has new addresses for all members, but {member} still runs at {written[member]}, so "
+                f"this data directory seems to be a copy. To move the whole cluster, stop all its nodes first. To move "
+                f"only {name}, run `redan ctl add {name} {plane.identity.peer_address}` first. {ADVICE_FOR_COPIES}"
+            )
+
+
+async def _ask_each(plane: PeerPlane, addresses: Mapping[str, str]) -> dict[str, IntroduceResponse]:
+    """Return the answers of those members that are at these addresses."""
+    answers = await asyncio.gather(*(_ask(plane, name, address, ASK_SECONDS) for name, address in addresses.items()))
+    return {name: answer for name, answer in zip(addresses, answers, strict=True) if answer is not None}
+
+
+async def _ask(plane: PeerPlane, name: str, address: str, timeout_seconds: float) -> IntroduceResponse | None:
+    with suppress(TimeoutError):
+        return await plane.peers.ask_member(name, address, timeout_seconds)
+    return None
+
+
+async def _takes_connections(address: str, timeout_seconds: float) -> bool:
+    """Tell a process that is silent from a machine that is gone: the kernel accepts connections for the former."""
+    try:
+        place = parse_address(address)
+        async with asyncio.timeout(timeout_seconds):
+            _, writer = await asyncio.open_connection(place.host, place.port)
+    except (OSError, ValueError):
+        return False
+    writer.close()
+    return True
