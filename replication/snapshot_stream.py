@@ -222,14 +222,14 @@ class SnapshotSender:
     async def _stream(self, address: str) -> AsyncIterator[tuple[RawStream, Proof]]:
         channel = await self._dialer.channel(address)
         try:
-            proof = await self._dialer.proof(channel)
+            proof = await self._dialer.proof(channel, self._dialer.options.greeting_seconds_max)
             yield channel.stream_stream(TRANSFER_SNAPSHOT)(metadata=proof.metadata), proof
         finally:
             await channel.close()
 
     async def _send_once(self, call: RawStream, proof: Proof, transfer: _Transfer) -> None:
         """Send what the receiver lacks. Raise AioRpcError, InvalidStateError, TimeoutError, OSError if it breaks."""
-        async with asyncio.timeout(self._dialer.options.greeting_seconds):
+        async with asyncio.timeout(self._dialer.options.greeting_seconds_max):
             await call.write(transfer.header)
             response = await _response(call)
             await proof.check(call)

@@ -19,6 +19,8 @@ from typing import Final
 
 from kvservice.cluster.addresses import Movers
 from kvservice.cluster.admin import furthest_voter
+from kvservice.cluster.bootstrap import BootstrapRefused
+from kvservice.cluster.copies import refuse_copy
 from kvservice.cluster.levels import Levels
 from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, charter_of, set_aside_snapshots
@@ -125,6 +127,11 @@ class Group:
         charter = await charter_of(config, self._directory, self._disk, self._peers, is_unreadable=self.is_unreadable)
         self._peers.enter(charter)
         opened = await self._replica.open(charter, self._start_log, self._until_durable)
+        try:
+            await refuse_copy(config, self._peers, opened)
+        except BootstrapRefused:
+            await self.close(seal=False)
+            raise
         self.node = self._new_node(opened)
         seen = service.this_node
         seen.wal_stats = opened.wal.stats

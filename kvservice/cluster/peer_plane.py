@@ -108,6 +108,7 @@ class PeerPlane:
             self.identity,
             introduce=self._introduce,
             join=self._join,
+            find=lambda sender: self.peers.find(sender),
             on_greeted=self._greeted,
             on_unheard=lambda sender: self.peers.unheard(sender),
             on_refused=self._log_refusal,
@@ -148,6 +149,11 @@ class PeerPlane:
             identity.peer_address = ""
         addresses = listed or {config.name: own.peer}
         self.first = Configuration(tuple(sorted(addresses)), addresses=addresses)
+
+    @property
+    def bound_address(self) -> str:
+        """Where this plane listens."""
+        return self._server.address
 
     def newcomer(self, *, may_found: bool) -> Newcomer:
         """Return how this node presents itself while it has no cluster."""
@@ -197,7 +203,7 @@ class PeerPlane:
 
     # -- what others ask ----------------------------------------------------------------------------------------------
 
-    def _introduce(self, _request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
+    def _introduce(self, request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
         identity, charter, node = self.identity, self._charter, self._node
         response = raft_pb2.IntroduceResponse(
             cluster_id=identity.cluster_id,
@@ -217,6 +223,8 @@ class PeerPlane:
             response.term = node.term
             response.commit_index = node.commit_index
             response.leader = node.leader_id or ""
+            progress = node.raft.progress.get(request.name)
+            response.asker_index = max(progress.match if progress else 0, self.hearing.index_of(request.name))
         return response
 
     async def _join(self, request: raft_pb2.JoinRequest) -> raft_pb2.JoinResponse:
