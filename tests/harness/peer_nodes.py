@@ -136,6 +136,7 @@ class PeerNode:
             self.identity,
             introduce=self._introduce,
             join=self._join,
+            find=lambda sender: self.peers.find(sender),
             on_greeted=lambda introduction: self.peers.greeted(introduction),
             on_unheard=lambda sender: self.peers.unheard(sender),
             on_defect=self.defects.append,
@@ -181,7 +182,10 @@ class PeerNode:
         await until(lambda: all(self.peers.links[other.name].is_open for other in others))
 
     def _introduce(self, request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
-        return raft_pb2.IntroduceResponse(name=self.name, cluster_id=self.identity.cluster_id, leader=request.name)
+        identity = self.identity
+        return raft_pb2.IntroduceResponse(
+            name=self.name, cluster_id=identity.cluster_id, leader=request.name, incarnation=identity.incarnation
+        )
 
     async def _join(self, request: raft_pb2.JoinRequest) -> raft_pb2.JoinResponse:
         if not request.name:
