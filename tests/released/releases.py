@@ -1,7 +1,7 @@
 """What users of earlier releases have, and how a test gets at it.
 
 Guarantees: each folder here that has an ``expected.json`` is a release; ``unpack`` gives a copy of its data that a test
-    may write to, and ``check_contents`` compares a whole keyspace with what the release left.
+    may write to, and ``check_contents`` compares the strings of a node with what the release left.
 Leaves to the caller: to change nothing in those folders. README.md here says what each file holds.
 """
 
@@ -11,15 +11,20 @@ import hashlib
 import json
 import subprocess
 import time
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import redis
 
+from tests.harness.process import NodeProcess
+
 HERE: Final = Path(__file__).resolve().parent
 RELEASES: Final = tuple(sorted(path.parent for path in HERE.glob("*/expected.json")))
+LEVELS: Final = {"7aa5e95": 1, "b11048f": 2}
+"""The feature level of each release."""
 NO_DEADLINE: Final = -1
+DATABASES: Final = 16
 # So many keys that differ are shown.
 SHOWN_MAX: Final = 10
 # Written to see that the three nodes were ready; expected.json leaves it out.
@@ -50,7 +55,20 @@ def archives(count: int) -> list[Path]:
 
 def label(path: Path) -> str:
     """Name an archive or a release in the output of pytest."""
-    return str(path.relative_to(HERE)).removesuffix(".tar.gz")
+    return str(path.relative_to(HERE)).partition(".")[0]
+
+
+def having(name: str) -> list[Path]:
+    """Return the files of this name of all releases; the older ones do not have every file."""
+    found = [release / name for release in RELEASES if (release / name).exists()]
+    assert found, name
+    return found
+
+
+def level_of(node: NodeProcess) -> int:
+    """Return the feature level that a node has reached."""
+    with node.client() as client:
+        return int(client.info("raft")["redan_feature_level"])
 
 
 def unpack(archive: Path, folder: Path) -> None:
@@ -64,12 +82,12 @@ def expected_contents(archive: Path) -> Contents:
     return {key: Held(*held) for key, held in written.items()}
 
 
-def contents(client: redis.Redis, databases: int) -> Contents:
-    """Return what a node holds in its databases."""
+def contents(client: redis.Redis, databases: int, only: Container[str] | None) -> Contents:
+    """Return what a node holds in its databases: all keys, or only some."""
     found: Contents = {}
     for database in range(databases):
         client.execute_command("SELECT", database)
-        names = sorted(client.keys())
+        names = sorted(name for name in client.keys() if only is None or f"{database}:{name.hex()}" in only)  # noqa: SIM118
         with client.pipeline(transaction=False) as pipeline:
             for name in names:
                 pipeline.get(name).execute_command("PEXPIRETIME", name).object("encoding", name)
@@ -79,10 +97,13 @@ def contents(client: redis.Redis, databases: int) -> Contents:
     return found
 
 
-def check_contents(client: redis.Redis, expected: Mapping[str, Held], databases: int = 16) -> None:
-    """Assert that a node holds what is expected and nothing else; a key whose deadline has passed has to be gone."""
+def check_contents(client: redis.Redis, expected: Mapping[str, Held], only: Container[str] | None = None) -> None:
+    """Assert that a node holds what is expected and nothing else, among all keys or ``only`` some.
+
+    A key whose deadline has passed has to be gone.
+    """
     asked_at_ms = time.time() * 1000
-    found = contents(client, databases)
+    found = contents(client, DATABASES, only)
     living = {key: held for key, held in expected.items() if not held.is_over(asked_at_ms)}
     for key, held in living.items():
         if held.value.startswith("sha256:") and key in found:

@@ -9,14 +9,14 @@ import pytest
 from tests.harness.backups import back_up, restored
 from tests.harness.cluster_processes import ClusterProcesses, store
 from tests.released.programs import released_program
-from tests.released.releases import RELEASES, label
+from tests.released.releases import LEVELS, level_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
-@pytest.mark.timeout(300)
-@pytest.mark.parametrize("release", RELEASES, ids=label)
-def test_a_renewed_member_is_backed_up_beside_an_old_one(release: Path, tmp_path: Path) -> None:
+def test_beside_a_release_without_backups_only_a_stale_backup_is_taken(tmp_path: Path) -> None:
     cluster, target = ClusterProcesses(tmp_path, 2), tmp_path / "target"
-    released_program(release.name).is_run_by(cluster["n1"])
+    released_program("7aa5e95").is_run_by(cluster["n1"])
     with cluster:
         assert "--stale" in back_up(target, cluster["n2"], code=1)
         store(cluster["n1"].client(), "city", "Riga")
@@ -24,3 +24,18 @@ def test_a_renewed_member_is_backed_up_beside_an_old_one(release: Path, tmp_path
         assert "upgrade the node" in back_up(target, cluster["n1"], "--stale")
     with restored(target, tmp_path / "new") as node:
         assert node.client().get("city") == b"Riga"
+
+
+def test_beside_a_release_with_backups_the_old_and_the_new_member_are_backed_up(tmp_path: Path) -> None:
+    cluster = ClusterProcesses(tmp_path, 2)
+    released_program("b11048f").is_run_by(cluster["n1"])
+    with cluster:
+        for name, member in cluster.nodes.items():
+            with member.client() as client:
+                store(client, "backed up from", name)
+            back_up(tmp_path / f"target-{name}", member)
+        cluster.until_all_applied()
+        assert [level_of(member) for member in cluster.running()] == [LEVELS["b11048f"]] * 2
+    for name in cluster.nodes:
+        with restored(tmp_path / f"target-{name}", tmp_path / f"from-{name}") as node, node.client() as client:
+            assert client.get("backed up from") == name.encode()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import shutil
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,8 +13,11 @@ import pytest
 
 from kvservice.cli.program import run_command
 from kvservice.cli.settings import EXIT_CLEAN
+from replication.feature_level import NEWEST_LEVEL
+from tests.harness.backups import redan, restored
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import NodeProcess
+from tests.released.answers import check_answers, questions
 from tests.released.releases import (
     NO_DEADLINE,
     Contents,
@@ -21,7 +25,9 @@ from tests.released.releases import (
     archives,
     check_contents,
     expected_contents,
+    having,
     label,
+    level_of,
     unpack,
 )
 
@@ -30,7 +36,9 @@ PEER_PORTS: Final = (17401, 17402, 17403)
 
 each_archive_of_one = pytest.mark.parametrize("archive", archives(1), ids=label)
 each_archive_of_three = pytest.mark.parametrize("archive", archives(3), ids=label)
-with_and_without_compiled_modules = pytest.mark.parametrize("compiled", ["yes", "no"])
+with_and_without_compiled_modules = pytest.mark.parametrize(
+    "compiled", ["yes", pytest.param("no", marks=pytest.mark.slow)]
+)
 
 
 @pytest.fixture
@@ -52,6 +60,33 @@ def write_more(node: NodeProcess, held: Contents) -> Contents:
     written = {f"0:{key.encode().hex()}": Held(value.encode().hex(), -1, "embstr") for key, value in later.items()}
     kept = {key: what for key, what in held.items() if key != deleted}
     return {**kept, **written, changed: Held(b"changed later".hex(), -1, "embstr")}
+
+
+def check_keys(node: NodeProcess, archive: Path, held: Contents) -> None:
+    """Compare the keys of a node. A release that asks questions lists only a few of its strings."""
+    with node.client() as client:
+        check_contents(client, held, held.keys() | expected_contents(archive).keys() if questions(archive) else None)
+
+
+def unpacked_cluster(archive: Path, compiled: str, folder: Path) -> ClusterProcesses:
+    """Return three nodes on the data of an archive, not started. With stale reads each answers from its own copy."""
+    cluster = ClusterProcesses(folder, len(PEER_PORTS), "--read-mode", "stale", ports=PEER_PORTS)
+    (folder / "unpacked").mkdir()
+    unpack(archive, folder / "unpacked")
+    for name, node in cluster.nodes.items():
+        (folder / "unpacked" / name).rename(node.data_dir)
+        node.environment["REDAN_COMPILED"] = compiled
+    return cluster
+
+
+def check_answers_before_and_after_a_restart(node: NodeProcess, archive: Path) -> None:
+    """The first start reads what the release wrote, the second a snapshot of today."""
+    with node:
+        assert level_of(node) == NEWEST_LEVEL
+        check_answers(node, archive, consume=False)
+        assert node.stop() == EXIT_CLEAN
+    with node:
+        check_answers(node, archive, consume=True)
 
 
 @each_archive_of_one
@@ -79,11 +114,11 @@ def test_a_node_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
     with node, node.client() as client:
         # Transactions came later, and work from the first command on.
         assert client.pipeline(transaction=True).dbsize().ping().execute() == [client.dbsize(), True]
-        check_contents(client, held)
+        check_keys(node, archive, held)
         held = write_more(node, held)
         assert node.stop() == EXIT_CLEAN
-    with node, node.client() as client:
-        check_contents(client, held)
+    with node:
+        check_keys(node, archive, held)
 
 
 @with_and_without_compiled_modules
@@ -92,19 +127,12 @@ def test_a_node_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
 def test_each_member_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
     archive: Path, compiled: str, tmp_path: Path
 ) -> None:
-    # With stale reads each member answers from its own copy.
-    cluster = ClusterProcesses(tmp_path, len(PEER_PORTS), "--read-mode", "stale", ports=PEER_PORTS)
-    (tmp_path / "unpacked").mkdir()
-    unpack(archive, tmp_path / "unpacked")
-    for name, node in cluster.nodes.items():
-        (tmp_path / "unpacked" / name).rename(node.data_dir)
-        node.environment["REDAN_COMPILED"] = compiled
+    cluster = unpacked_cluster(archive, compiled, tmp_path)
 
     def check_each_member(held: Contents) -> None:
         cluster.until_all_applied()
         for node in cluster.running():
-            with node.client() as client:
-                check_contents(client, held)
+            check_keys(node, archive, held)
 
     held = expected_contents(archive)
     with cluster:
@@ -114,3 +142,45 @@ def test_each_member_holds_what_the_release_wrote_and_keeps_it_with_new_writes(
         assert [node.stop() for node in cluster.running()] == [EXIT_CLEAN] * len(PEER_PORTS)
     with cluster:
         check_each_member(held)
+
+
+@with_and_without_compiled_modules
+@pytest.mark.parametrize("archive", [archive for archive in archives(1) if questions(archive)], ids=label)
+def test_a_node_answers_as_the_release_did(archive: Path, compiled: str, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    node = NodeProcess(tmp_path)
+    node.environment["REDAN_COMPILED"] = compiled
+    check_answers_before_and_after_a_restart(node, archive)
+
+
+@with_and_without_compiled_modules
+@pytest.mark.parametrize("archive", [archive for archive in archives(3) if questions(archive)], ids=label)
+@pytest.mark.usefixtures("_own_ports")
+def test_each_member_answers_as_the_release_did(archive: Path, compiled: str, tmp_path: Path) -> None:
+    with unpacked_cluster(archive, compiled, tmp_path) as cluster:
+        cluster.until_all_applied()
+        for node in cluster.running():
+            check_answers(node, archive, consume=False)
+        check_answers(cluster.followers()[0], archive, consume=True)
+
+
+@with_and_without_compiled_modules
+@pytest.mark.parametrize("archive", having("backup.tgz"), ids=label)
+def test_a_backup_of_a_release_is_sound_and_restores_what_it_held(archive: Path, compiled: str, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    redan("backups", "verify", tmp_path / "backup")
+    node = restored(tmp_path / "backup", tmp_path / "restored")
+    node.environment["REDAN_COMPILED"] = compiled
+    check_answers_before_and_after_a_restart(node, archive)
+
+
+@pytest.mark.parametrize("archive", having("backup.tgz"), ids=label)
+def test_the_log_in_a_backup_of_a_release_leads_from_its_first_snapshot_to_what_it_held(
+    archive: Path, tmp_path: Path
+) -> None:
+    unpack(archive, tmp_path)
+    _first, *later = sorted((tmp_path / "backup" / "snapshots").iterdir())
+    for snapshot in later:
+        shutil.rmtree(snapshot)
+    with restored(tmp_path / "backup", tmp_path / "restored") as node:
+        check_answers(node, archive, consume=True)

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import re
 import urllib.request
 from collections.abc import Iterable, Iterator, Mapping
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 from typing import Any
 
@@ -12,12 +15,14 @@ import pytest
 import yaml
 
 from kvservice.cli.program import run_command
+from tests.harness.backups import endpoint_of, until
 from tests.harness.process import ROOT, NodeProcess
-from tests.released.releases import RELEASES, label
+from tests.released.releases import RELEASES, having, label
 
 CHART = ROOT / "helm" / "redan"
 # `#name = value` and `#REDAN_NAME=value`: the examples show each default behind such a mark. A remark may follow.
 SHOWN_DEFAULT = re.compile(r"^#([A-Za-z_]+)( = |=)(.*?)(?:  # .*)?$", re.MULTILINE)
+PROSE = {"description", "summary", "title", "example", "examples", "tags"}
 
 each_release = pytest.mark.parametrize("release", RELEASES, ids=label)
 # A secret is given as it is or in a file, and never both ways at once.
@@ -36,6 +41,11 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 def lines(release: Path, name: str) -> list[str]:
     return (release / name).read_text().splitlines()
+
+
+def fetched(node: NodeProcess, path: str) -> str:
+    with urllib.request.urlopen(f"http://{endpoint_of(node, 'admin')}{path}", timeout=30) as response:
+        return response.read().decode()
 
 
 def gone(offered: Iterable[str], today: Iterable[str]) -> list[str]:
@@ -80,10 +90,70 @@ def test_every_field_of_info_is_there(release: Path, node: NodeProcess) -> None:
 
 @each_release
 def test_every_metric_is_there_with_its_type(release: Path, node: NodeProcess) -> None:
-    host, port = node.addresses["admin"]
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=30) as response:
-        today = re.findall(r"^# TYPE (.+)$", response.read().decode(), re.MULTILINE)
-    assert gone(lines(release, "metrics.txt"), today) == []
+    def lacking() -> list[str]:
+        today = re.findall(r"^# TYPE (.+)$", fetched(node, "/metrics"), re.MULTILINE)
+        return gone(lines(release, "metrics.txt"), today)
+
+    # Those of the disk are there once the node has looked at it.
+    until(lambda: not lacking(), lambda: f"missing: {lacking()}")
+
+
+@pytest.mark.parametrize("names", having("config-names.txt"), ids=label)
+def test_config_get_knows_every_name(names: Path, node: NodeProcess) -> None:
+    with node.client() as client:
+        assert gone(names.read_text().splitlines(), client.config_get("*")) == []
+
+
+@pytest.mark.parametrize("document", having("openapi.json"), ids=label)
+def test_the_http_api_has_every_route_parameter_and_field_and_requires_no_more(
+    document: Path, node: NodeProcess
+) -> None:
+    assert breaks(json.loads(document.read_text()), json.loads(fetched(node, "/openapi.json"))) == []
+
+
+def test_a_break_of_the_http_api_is_found() -> None:
+    text = having("openapi.json")[0].read_text()
+    for before, after in (
+        ('"/v1/keys"', '"/v2/keys"'),
+        ('"name": "prefix"', '"name": "start"'),
+        ('"ttl_ms": {', '"ttl": {'),
+        ('"type": "integer"', '"type": "string"'),
+        ('"required": false', '"required": true'),
+        ('"required": [\n', '"required": ["more",\n'),
+    ):
+        assert breaks(json.loads(text), json.loads(text.replace(before, after))), after
+
+
+def breaks(offered: dict[str, Any], today: dict[str, Any]) -> list[str]:
+    """Return what an OpenAPI document no longer says, and what it newly requires of a request."""
+    old, new = set(facts(offered)), set(facts(today))
+    requests = {fact for fact in new - old if "/requestBody/" in fact or "/parameters/" in fact}
+    required = {fact for fact in requests if re.search(r"/required(/=.*|=True)$", fact)}
+    # What a new route or a new optional object requires breaks nobody.
+    known = {fact.rpartition("/")[0] for fact in old}
+    return gone(old, new) + sorted(
+        fact for fact in required if (fact.rpartition("/parameters/")[0] or fact.rpartition("/required")[0]) in known
+    )
+
+
+def facts(document: dict[str, Any]) -> Iterator[str]:
+    """Yield each statement about a route as `/v1/keys/get/parameters/limit/schema/type=integer`, without prose."""
+
+    def walk(value: Any, path: str, within: frozenset[str]) -> Iterator[str]:
+        if isinstance(value, list):
+            for item in value:
+                yield from walk(item, f"{path}/{item.get('name', '') if isinstance(item, dict) else ''}", within)
+        elif not isinstance(value, dict):
+            yield f"{path}={value}"
+        else:
+            for name, inner in value.items():
+                if name == "$ref" and inner not in within:
+                    yield from walk(reduce(getitem, inner.split("/")[1:], document), path, within | {inner})
+                elif name not in PROSE or path.endswith("/properties"):
+                    yield f"{path}/{name}"
+                    yield from walk(inner, f"{path}/{name}", within)
+
+    return walk(document["paths"], "", frozenset())
 
 
 @each_release

@@ -7,14 +7,16 @@ from pathlib import Path
 import pytest
 import redis
 
+from persistence.snapshot_format import FORMAT_VERSION
 from replication.feature_level import NEWEST_LEVEL
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, missing
+from tests.harness.cluster_processes import ClusterProcesses, Writer, missing
 from tests.released.programs import TODAY, Program, released_program
-from tests.released.releases import RELEASES, label
+from tests.released.releases import LEVELS, RELEASES, label, level_of
 
 WRITES = 100
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)  # Ten starts, under writes.
 @pytest.mark.parametrize("release", RELEASES, ids=label)
 def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(release: Path, tmp_path: Path) -> None:
@@ -25,7 +27,8 @@ def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(release:
     with cluster, Writer(cluster) as writer:
         for name, node in cluster.nodes.items():
             if name != "n1":
-                assert level_of(cluster["n1"]) == 1
+                assert level_of(cluster["n1"]) == LEVELS[release.name]
+            if name != "n1" and LEVELS[release.name] == 1:
                 with pytest.raises(redis.ResponseError, match="needs every member of the cluster to run a newer"):
                     cluster["n1"].client().pipeline(transaction=True).incr("renewed").execute()
             writer.wait_for(WRITES)
@@ -47,24 +50,19 @@ def test_no_acknowledged_write_is_lost_while_new_nodes_replace_old_ones(release:
         acknowledged = writer.stop()
         cluster.until_all_applied()
         assert {node.name: missing(node, acknowledged) for node in cluster.running()} == {"n1": [], "n2": [], "n3": []}
-        check_old_program_is_refused(cluster, old)
+        check_old_program_is_refused(cluster, old, LEVELS[release.name])
 
 
-def level_of(node: ClusterNode) -> int:
-    return int(node.client().info("raft")["redan_feature_level"])
-
-
-def check_old_program_is_refused(cluster: ClusterProcesses, old: Program) -> None:
+def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level: int) -> None:
     """Go back to the old program on one node: neither its data nor the other members let it take part."""
     node = cluster["n3"]
     node.stop()
     old.is_run_by(node)
     node.launch()
     assert node.wait() == 3
-    assert "has format version 3, this program reads 2; start the version that wrote it" in node.log_path.read_text()
+    refusal = f"has format version {FORMAT_VERSION}, this program reads {level + 1}; start the version that wrote it"
+    assert refusal in node.log_path.read_text()
     cluster.lose_disk(node)
     node.launch()
-    refusal = (
-        "n3 runs a version that is too old: it reads feature level 1, and the cluster has reached 2; start n3 with"
-    )
+    refusal = f"it reads feature level {level}, and the cluster has reached {NEWEST_LEVEL}; start n3 with"
     cluster.until(lambda: refusal in node.log_path.read_text(), "the old program to say why it is refused")
