@@ -29,6 +29,8 @@ class Conditions(NamedTuple):
     """Those of the keys whose histories are judged (`kvservice.simulation.workloads`)."""
     patient: tuple[str, ...] = ()
     """Nodes whose election timeout is twice that of the others."""
+    first_level: int | None = None
+    """The feature level of the program that the founders run until their first restart."""
     entry_pause_us: int = 0
     """How long an entry stands still wherever a command may pause (`kvservice.keyspace.pausing`); 0: none does."""
 

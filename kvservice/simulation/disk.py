@@ -3,7 +3,7 @@
 Model, harsher than a real disk where that costs nothing:
 - A power cut keeps, of the 512-byte sectors written since their last sync, any subset; each sector old or new.
 - Names (create, rename, unlink) survive from `fsync_dir` of their directory on; of later ones a power cut keeps a
-  prefix, in order, as a journal does. Directories themselves survive at once.
+  prefix, in order, as a journal does. Directories themselves, and their renaming, survive at once.
 - `pwritev_durable` makes durable what it wrote and nothing else.
 - A failed sync leaves the pages readable but clean: a later sync reports success without writing them, as Linux does.
 - A write that fails has written half. A full disk refuses what makes a file longer.
@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from persistence.disk import OpenMode
 from persistence.errors import DiskFailed
@@ -27,6 +27,7 @@ ENOENT: Final = 2
 EIO: Final = 5
 ENOSPC: Final = 28
 
+Named = TypeVar("Named")
 KeepSector = Callable[[], bool]
 """Whether a power cut keeps the next sector that was written but not synced."""
 
@@ -176,6 +177,11 @@ class SimulatedDisk:
         file = self._names[path]
         file.cache[offset : offset + len(content)] = content
 
+    def remove_tree(self, directory: Path) -> None:
+        """Remove a directory with all that is in it, durably; nothing if there is none."""
+        if directory in self._directories:
+            self._rename_tree(directory, None)
+
     def wipe(self) -> None:
         """Lose everything, as a new disk in the place of the old one."""
         is_full, calls, syncs = self.is_full, self.calls, self.syncs
@@ -252,8 +258,12 @@ class SimulatedDisk:
         self._file(handle)
 
     def rename(self, source: Path, target: Path) -> None:
-        """Give a file another name, replacing what had that name."""
+        """Give a file or directory another name, replacing what had that name."""
         self._begin("rename", target)
+        if source in self._directories:
+            self._rename_tree(source, target)
+            self._end()
+            return
         if source not in self._names:
             raise DiskFailed("rename", str(target), ENOENT)
         self._change_names(target.parent, {source: None, target: self._names[source]})
@@ -275,7 +285,7 @@ class SimulatedDisk:
         self._check_power()
         if directory not in self._directories:
             raise DiskFailed("listdir", str(directory), ENOENT)
-        return sorted(path.name for path in self._names if path.parent == directory)
+        return sorted(path.name for path in (*self._names, *self._directories) if path.parent == directory)
 
     def make_dirs(self, directory: Path) -> None:
         """Create a directory and its parents where they do not exist yet."""
@@ -319,6 +329,21 @@ class SimulatedDisk:
     def _change_names(self, directory: Path, changes: dict[Path, SimulatedFile | None]) -> None:
         _apply(self._names, changes)
         self._pending.append((directory, changes))
+
+    def _rename_tree(self, source: Path, target: Path | None) -> None:
+        """Move a directory, or remove it if there is no target."""
+
+        def moved(names: dict[Path, Named]) -> dict[Path, Named]:
+            outside = {path: named for path, named in names.items() if not path.is_relative_to(source)}
+            if target is None:
+                return outside
+            return outside | {target / path.relative_to(source): names[path] for path in names if path not in outside}
+
+        self._names, self._durable_names = moved(self._names), moved(self._durable_names)
+        self._directories = set(moved(dict.fromkeys(self._directories)))
+        self._pending = [
+            (directory, moved(changes)) for changed, changes in self._pending for directory in moved({changed: None})
+        ]
 
     def _check_power(self) -> None:
         if self._is_off:

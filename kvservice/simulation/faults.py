@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final
 from kvservice.simulation.disk import EIO, SECTOR_BYTES
 from kvservice.simulation.host import Host
 from kvservice.simulation.network import Weather
+from persistence.data_dir import DAMAGED
 from persistence.errors import StorageError
 from persistence.log_reading import read_log
 from replication.core.membership import ADD_LEARNER, DEMOTE, PROMOTE, REMOVE, Change
@@ -309,7 +310,8 @@ def _rotten_places(host: Host, frames: list[tuple[Path, int]]) -> list[tuple[Pat
 
     Damage to the very last frame cannot be told from a tear as long as no later frame says that it was durable.
     """
-    places = {path: len(host.disk.content(path)) for path in host.disk.paths() if path.suffix == ".snap"}
+    snapshots = [path for path in host.disk.paths() if path.suffix == ".snap" and path.parent.name != DAMAGED]
+    places = {path: len(host.disk.content(path)) for path in snapshots}
     for path, offset in frames[:-1]:
         places[path] = max(places.get(path, 0), offset)
     return [(path, end) for path, end in sorted(places.items()) if end > 0] if frames else []

@@ -19,11 +19,10 @@ from typing import TYPE_CHECKING, Any, Final
 from kvservice.keyspace.history import Change, Position
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.disk import PowerCut, SimulatedDisk
-from kvservice.simulation.rules import DurableLog
-from persistence.errors import StorageError
-from replication.core.messages import HardState
+from kvservice.simulation.rules import DurableLog, RuleBroken
+from persistence.errors import Damaged, StorageError
 from replication.core.settings import Settings
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.feature_level import NEWEST_LEVEL
 
 if TYPE_CHECKING:
     from kvservice.simulation.process import Process
@@ -41,7 +40,7 @@ def _nothing() -> None:
 
 
 class Host:
-    """A machine. must_have_log: a log was made here, so none is damage. is_damaged: the disk has lost something."""
+    """A machine. has_log: a log was made here. is_damaged: the disk has lost something."""
 
     def __init__(self, name: str, world: World, random: Random) -> None:
         self.name = name
@@ -56,13 +55,13 @@ class Host:
         """How many snapshots its processes have loaded."""
         self.feature_level = 0
         """What its program can read; 0 before it was started."""
-        self.must_have_log = False
+        self.has_log = False
         self.is_damaged = False
         self.has_rotted = False
         """Some of its bytes were changed, and may be found at any later time."""
         self.was_member = False
-        self.quarantine: HardState | None = None
-        """What the directory says beside its log: the log has to begin anew, in quarantine."""
+        self.is_wiped = False
+        """Its disk was replaced by an empty one."""
         self.is_retired = False
         """Removed from the cluster: it is not started again."""
         self.is_paused = False
@@ -119,8 +118,8 @@ class Host:
         self._starts += 1
         self.incarnation += 1
         # In some runs all begin with an earlier version, and have today's from their next start on.
-        is_old = self.world.seed % 5 == 1 and self.name in self.world.founders and self.incarnation == 1
-        self.feature_level = OLDEST_LEVEL if is_old else NEWEST_LEVEL
+        is_first = self.name in self.world.founders and self.incarnation == 1
+        self.feature_level = self.world.first_level if is_first else NEWEST_LEVEL
         self.is_paused = False
         self.world.trace("%s starts, incarnation %d", self.name, self.incarnation)
         self.process = process = Process(self)
@@ -142,6 +141,7 @@ class Host:
         if self.is_paused or self._is_waiting:
             self._inbox.append((act, arguments))
             return
+        self.world.acting = self
         try:
             process.catch_up()
             act(*arguments)
@@ -152,9 +152,17 @@ class Host:
             self.world.count("killed at a crash point")
             self.kill()
         except StorageError as error:
+            if isinstance(error, Damaged):
+                self.finds_damage(str(error))
             self.world.trace("%s stops: %s", self.name, error)
             self.world.count("stopped by its disk")
             self.kill()
+
+    def finds_damage(self, error: str) -> None:
+        """Note that its process cannot read a file. Raises RuleBroken unless a fault has changed bytes here."""
+        if not self.has_rotted:
+            raise RuleBroken("no damage by itself", f"{self.name}: {error}")
+        self.world.count("damage found")
 
     def kill(self) -> None:
         """End the process; its disk keeps everything that was written."""
@@ -200,8 +208,8 @@ class Host:
         """Put an empty disk in the place of the old one. Nobody runs."""
         assert self.process is None
         self.disk.wipe()
-        self.must_have_log = self.has_rotted = False
-        self.quarantine = HardState(0, "")
+        self.has_log = self.has_rotted = False
+        self.is_wiped = True
         self.durable.is_doubtful = True
 
     def retire(self) -> None:

@@ -1,7 +1,7 @@
 """One life of a simulated node: the shipped core, driver, log and keyspace, with simulated time, disk and network.
 
-Order of a start: log opened and its tail repaired → snapshot → log read → core → driver → replay. With damage the log
-is begun anew, in quarantine, as `kvservice.process.server` does it.
+It starts as a real node does, through `kvservice.cluster.replica`: data directory → charter → log → snapshot → core →
+driver → replay. Only the charter of an empty directory comes from the world, and not from asking the other nodes.
 
 Guarantees: nothing here waits; the disk works in turns, each writes what was queued and then reports it.
 Leaves to the caller: being called through `Host.enter` only.
@@ -12,17 +12,21 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from kvservice.cluster import charter as charters
+from kvservice.cluster.charter import Charter
+from kvservice.cluster.opening import Opened, Opening, stored_charter
+from kvservice.cluster.replica import Replica
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.host import Host
 from kvservice.simulation.rules import RuleBroken
+from kvservice.simulation.scheduler import SimulatedScheduler
 from kvservice.simulation.snapshots import SimulatedSnapshots
 from kvservice.simulation.state import SimulatedState
 from kvservice.simulation.streams import SimulatedStream
-from kvservice.snapshots.replay import new_raft
+from persistence.data_dir import DAMAGED, DataDir
 from persistence.disk_pace import DiskPace
-from persistence.errors import Damaged
-from persistence.snapshot import SnapshotMeta, newest_valid, remove_temporaries
-from persistence.wal import Wal, WalOptions
+from persistence.errors import StorageError
+from persistence.wal import Wal
 from replication.core import membership
 from replication.core.membership import Configuration
 from replication.core.messages import (
@@ -40,14 +44,12 @@ from replication.entry_reader import read_entries
 from replication.leased_node import LeasedNode
 from replication.node import TICK_MS, Node
 from replication.ports import Fetched
-from replication.salvage import salvage
-from replication.snapshot_receiver import remove_partial_snapshots
 from replication.storage import LogEnd, Storage
 
 if TYPE_CHECKING:
     from kvservice.simulation.world import World
 
-OPTIONS: Final = WalOptions("always", 1000, 64 * 1024)
+SALT: Final = b"simulate"
 HOUSEKEEPING_US: Final = 500_000
 NEVER_US: Final = 1 << 62
 
@@ -87,7 +89,7 @@ class Process:
         self.world: World = host.world
         self._clock = host.world.clock
         self.incarnation = host.incarnation
-        self.log_directory = host.directory / "wal"
+        self.scheduler = SimulatedScheduler(self._clock, host.random, self.later)
         self.snapshots = host.directory / "snapshots"
         self.streams: list[SimulatedStream] = []
         """Those that other nodes have opened to this one, and this one to others."""
@@ -99,13 +101,14 @@ class Process:
         self._sessions: list[ClientSession] = []
         self._is_writing = False
         self._pace = DiskPace()
-        self._is_ready = False
         self._ticked_us = 0
         """The moment of the last tick that was counted."""
         self._wakes_us = NEVER_US
         """When the event is due that the next tick which is not idle will be called by."""
         self._configurations: list[Configuration] = []
         self._committed_at_election = 0
+        self._has_log = False
+        self.replica: Replica
         self.wal: Wal
         self.storage: WatchedStorage
         self.node: Node
@@ -113,43 +116,71 @@ class Process:
     # ---- starting
 
     def boot(self) -> None:
-        """Recover from the disk and go on. Raises StorageError when that cannot be."""
-        host, disk = self.host, self.host.disk
-        for directory in (self.log_directory, self.snapshots):
-            disk.make_dirs(directory)
-        try:
-            if host.quarantine is None and host.must_have_log | (host.name in self.world.founders):
-                meta, end = self._recover()
-            else:
-                meta, end = None, self._begin_anew(host.quarantine or HardState(0, ""))
-        except Damaged as error:
-            if not host.has_rotted:
-                raise RuleBroken("no damage by itself", f"{host.name}: {error}") from error
-            self.world.trace("%s finds damage: %s", host.name, error)
-            self.world.count("damage found at a start")
-            meta, end = None, self._begin_anew(salvage(self.log_directory, disk).hard_state)
-        if host.is_damaged and not end.hard_state.quarantined:
+        """Begin to recover from the disk. What that raises ends the process later."""
+        self.scheduler.spawn(self._start())
+
+    async def _start(self) -> None:
+        host, state = self.host, self.state
+        # What an earlier start has set aside was taken away by an operator.
+        host.disk.remove_tree(host.directory / DAMAGED)
+        identity = host.name.encode()
+        directory = DataDir.open(host.directory, host.disk, identity=identity, make_salt=lambda: SALT, lock=False)
+        opening = Opening(
+            state.config, directory, host.disk, self.scheduler, host.settings, host.random.randrange, WatchedStorage
+        )
+        self.replica = Replica(
+            opening, state.service, spawn=self.scheduler.spawn, on_failed=_stop, other_refusal=lambda: None
+        )
+        charter = stored_charter(directory) or self._enter_cluster(directory)
+        opened = await self.replica.open(charter, self._log_opened, self._until_durable)
+        self.node = self._new_node(opened)
+        self.replica.attach(self.node, self.snapshot_files)
+        state.attach(self.node)
+        self.is_up = True
+        self.world.network.attach(host.name, self)
+        self._ticked_us = self._clock.now_us
+        self.node.start()
+        await self.replica.replay()
+        await state.levels.settle(self.node, self.scheduler)
+        state.ready(self.replica.refusal)
+        self._housekeep()
+
+    def _enter_cluster(self, directory: DataDir) -> Charter:
+        """Give an empty directory the charter that `kvservice.cluster.bootstrap` would conclude."""
+        world = self.world
+        is_founder = self.host.name in world.founders and not self.host.is_wiped
+        members = world.founding if is_founder else world.configuration
+        charter = Charter("simulated", members, is_quarantined=not is_founder, latest=members)
+        directory.write_charter(charters.encode(charter))
+        return charter
+
+    def _log_opened(self, opened: Opened) -> None:
+        """Show the rules what the start has found."""
+        host, end = self.host, opened.end
+        assert isinstance(opened.storage, WatchedStorage)
+        self.wal, self.storage, self._has_log = opened.wal, opened.storage, True
+        host.has_log = True
+        if opened.charter.is_quarantined:
+            self.world.count("quarantines")
+            self.world.rules.loses_disk(host.name)
+            host.durable.is_doubtful = True
+            host.durable.hard_state = None
+            host.is_damaged = False
+        elif host.is_damaged and not end.hard_state.quarantined:
             self._check_damage_was_harmless(end)
         self._note_durable(end)
         self.world.rules.found(host.name, end.hard_state)
         if not end.hard_state.quarantined:
             self._is_whole()
-        configuration = membership.decode(meta.configuration) if meta is not None and meta.configuration else None
-        if configuration is None:
-            configuration = self.world.founding_for(host.name)
-        applied = meta.last_index if meta is not None else 0
-        self.snapshot_files.last_index = applied
-        self.world.rules.started(host.name, applied)
-        raft = new_raft(
-            host.name,
-            end,
-            applied,
-            configuration=configuration,
-            settings=host.settings,
-            chance=host.random.randrange,
-        )
+        self.world.rules.started(host.name, self.state.machine.index)
+
+    async def _until_durable(self) -> None:
+        await self.scheduler.in_thread(self.write_queued)
+
+    def _new_node(self, opened: Opened) -> Node:
+        host, raft = self.host, opened.raft
         kind = LeasedNode if raft.settings.read_lease else Node
-        self.node = kind(
+        node = kind(
             raft,
             self.storage,
             self.state,
@@ -158,60 +189,15 @@ class Process:
             steady_clock_ms=host.steady_clock_ms,
             reader=self,
             crash_point=host.reach,
-            last_stamp_ms=end.last_stamp_ms,
+            last_stamp_ms=opened.end.last_stamp_ms,
             outcome_timeout_ms=self.world.outcome_timeout_ms,
             large_bytes=self.world.large_bytes,
+            on_failed=_stop,
         )
-        if isinstance(self.node, LeasedNode):
+        if isinstance(node, LeasedNode):
             # In ms of which a tick has ten, whatever it lasts: one quartz drives both.
-            self.node.lease_clock_ms = lambda: self._clock.now_us * TICK_MS // self._tick_us
-        self.state.attach(self.node)
-        self.is_up = True
-        self.world.network.attach(host.name, self)
-        self._ticked_us = self.world.clock.now_us
-        self.node.start()
-        self._tick()
-        self._housekeep()
-
-    def _recover(self) -> tuple[SnapshotMeta | None, LogEnd]:
-        host, disk = self.host, self.host.disk
-        self.wal, report = Wal.open(self.log_directory, disk, OPTIONS, salt=b"simulate", must_exist=host.must_have_log)
-        host.must_have_log = True
-        if report.torn is not None:
-            self.world.count("torn tails cut")
-        remove_temporaries(self.snapshots, disk)
-        remove_partial_snapshots(self.snapshots, disk)
-        choice = newest_valid(self.snapshots, disk, log_first_index=self.wal.first_index)
-        if choice.damaged and not host.has_rotted:
-            raise RuleBroken("no damage by itself", f"{host.name}: {choice.damaged[0]}")
-        meta = self.state.load(choice.newest.path) if choice.newest is not None else None
-        self.storage = WatchedStorage(self.wal)
-        index, term = (meta.last_index, meta.last_term) if meta is not None else (0, 0)
-        return meta, self.storage.recover(index, term)
-
-    def _begin_anew(self, hard_state: HardState) -> LogEnd:
-        """Begin an empty log that says durably that this node has lost what it had, or may have had."""
-        host, disk = self.host, self.host.disk
-        # The charter says so first, durably: if this is cut short, it is begun once more.
-        host.quarantine = hard_state = hard_state._replace(quarantined=True)
-        host.durable.is_doubtful = True
-        self.world.rules.loses_disk(host.name)
-        host.durable.hard_state = None
-        for directory in (self.log_directory, self.snapshots):
-            for name in disk.listdir(directory):
-                disk.unlink(directory / name)
-            disk.fsync_dir(directory)
-        self.state = SimulatedState(self)
-        self.wal, _ = Wal.open(self.log_directory, disk, OPTIONS, salt=b"simulate")
-        self.storage = WatchedStorage(self.wal)
-        end = self.storage.recover(0, 0)
-        self.storage.append(hard_state, [], 0, 0)
-        self.wal.write_queued()
-        host.must_have_log = True
-        host.is_damaged = False
-        host.quarantine = None
-        self.world.count("quarantines")
-        return end._replace(hard_state=hard_state)
+            node.lease_clock_ms = lambda: self._clock.now_us * TICK_MS // self._tick_us
+        return node
 
     def _check_damage_was_harmless(self, end: LogEnd) -> None:
         """Damage that was not found must not have taken anything that was durable."""
@@ -254,23 +240,11 @@ class Process:
             return
         due = passed_us // self._tick_us
         self._ticked_us += due * self._tick_us
-        if self._is_ready:
-            self.node.pass_ticks(due)
-            return
-        for _ in range(due):
-            self._tick()
+        self.node.pass_ticks(due)
 
     def skip_ticks(self) -> None:
         """Have stood still: one tick is due then and no more, see `kvservice.cluster.ticks`."""
         self._ticked_us = max(self._ticked_us, self.world.clock.now_us - self._tick_us)
-
-    def _tick(self) -> None:
-        self.node.tick()
-        if not self._is_ready:
-            self.node.replay_some(lambda: False)
-            if self.node.is_replayed:
-                self._is_ready = True
-                self.state.ready()
 
     def _wake(self, due_us: int) -> None:
         """Be there when a tick is due that is not idle."""
@@ -294,7 +268,7 @@ class Process:
         """Let the disk begin a turn if something waits for it, and sleep until the next tick that is not idle; hot."""
         if not self.is_up:
             return
-        ticks = self.node.ticks_until_due() if self._is_ready else 1
+        ticks = self.node.ticks_until_due()
         wakes_us = self._ticked_us + ticks * self._tick_us
         if wakes_us < self._wakes_us:
             self._wakes_us = wakes_us
@@ -325,6 +299,8 @@ class Process:
 
     def write_queued(self) -> int | None:
         """Write what is queued, durably, and note that it is. Raises PowerCut, DiskFailed."""
+        if not self._has_log:
+            return None
         storage, durable = self.storage, self.host.durable
         queued, storage.queued = storage.queued, []
         storage.is_waiting = False
@@ -347,7 +323,8 @@ class Process:
 
     def end(self, *, resets: bool) -> None:
         """End all sessions; without a reset their clients have to find out by themselves."""
-        if self.is_up:
+        self.scheduler.end()
+        if self._has_log:
             self.host.durable.begins(self.storage.queued)
         for stream in self.streams:
             stream.party_ended(self, resets=resets)
@@ -370,7 +347,7 @@ class Process:
 
     def submit(self, session: ClientSession, commands: list[list[bytes]]) -> None:
         """Run commands of a session."""
-        if self.is_up and not session.is_closed:
+        if not session.is_closed:
             self.state.submit(session, commands)
 
     # ---- the network
@@ -441,6 +418,11 @@ class Process:
         raft = self.node.raft
         self._committed_at_election = raft.log.committed
         self.world.rules.leads(self.host.name, term, raft.configuration)
+
+
+def _stop(error: StorageError) -> None:
+    """End the process, as a real node does when its disk fails."""
+    raise error
 
 
 def _terms(end: LogEnd) -> Sequence[tuple[int, int]]:

@@ -45,6 +45,8 @@ class SimulatedSnapshots:
         self._world = process.host.world
         self._directory = process.snapshots
         self._walk: SnapshotWalk | None = None
+        self.is_suspended = False
+        """Whether none may begin: the keys are about to be replaced."""
         self.last_index = 0
         """Up to here the state is in the newest one that this process has begun or found."""
 
@@ -62,7 +64,7 @@ class SimulatedSnapshots:
         content = self._host.disk.content(found[0].path)
         duration_us = self._world.network.transfer_us(self._host.name, peer, len(content))
         target = self._world.hosts.get(peer)
-        if duration_us is None or target is None or target.process is None:
+        if duration_us is None or target is None or target.process is None or not target.process.is_up:
             self._failed_later(50_000, peer)
             return
         received = target.process.snapshot_files.arrives
@@ -128,7 +130,7 @@ class SimulatedSnapshots:
     def take(self) -> None:
         """Begin a snapshot of the state, unless one is being written."""
         machine = self._process.state.machine
-        if self._walk is not None or not machine.index or machine.is_paused or self._process.node.is_restoring:
+        if self._walk is not None or not machine.index or machine.is_paused or self.is_suspended:
             return
         meta = meta_of(machine)
         path = snapshot_path(self._directory, meta.last_index, meta.last_term)
@@ -141,10 +143,7 @@ class SimulatedSnapshots:
 
     def _walk_on(self, writer: SnapshotWriter) -> None:
         walk = self._walk
-        if walk is None or self._process.state.machine.snapshot is not walk:
-            # The state was replaced meanwhile.
-            self._walk = None
-            return
+        assert walk is not None
         chunk = walk.next_slice(SLICE_KEYS)
         if chunk is not None:
             writer.put(chunk)

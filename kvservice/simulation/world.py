@@ -18,6 +18,7 @@ from random import Random
 from typing import Final
 
 from kvservice.keyspace.machine import Machine
+from kvservice.observability.logs import Event, diverted
 from kvservice.simulation.clients import Client, Door
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import ANY, Conditions
@@ -35,6 +36,7 @@ from replication.core.membership import Change, ChangeKind, Configuration
 from replication.core.quorum import is_granted
 from replication.core.raft import Role, Settings
 from replication.errors import ReplicationError
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
 SECOND_US: Final = 1_000_000
 CORE_SECONDS: Final = 30
@@ -58,6 +60,14 @@ LARGE_BYTES: Final = (16 << 10, 16 << 10, 200, 0)
 DRIFT: Final = 0.01
 LEASE_DRIFT: Final = 0.05
 """By how much ticks may be fast or slow. With leases, two machines differ by nearly 1/9, and a lease stands 1/7."""
+UPGRADES_EVERY: Final = 5
+"""Of so many seeds one begins with an earlier version, each earlier feature level in turn."""
+
+
+def _first_level_of(seed: int) -> int:
+    earlier = range(OLDEST_LEVEL, NEWEST_LEVEL)
+    turn, place = divmod(seed, UPGRADES_EVERY)
+    return earlier[turn % len(earlier)] if place == 1 else NEWEST_LEVEL
 
 
 class World:
@@ -72,6 +82,9 @@ class World:
         self.ledger = Ledger(Random(random.random()), [WORKLOADS[name] for name in types])
         self.counts: Counter[str] = Counter()
         self.hosts: dict[str, Host] = {}
+        self.acting: Host
+        """The machine whose process ran last."""
+        self.first_level = conditions.first_level or _first_level_of(seed)
         self.configuration = Configuration(())
         """The newest that any node has applied."""
         self._configuration_index = -1
@@ -96,7 +109,7 @@ class World:
         self.fault_kinds = list(conditions.faults) or some_kinds
         self.fault_mean_us = conditions.fault_mean_us or random.choice((1_000_000, 3_000_000, 10_000_000, 20_000_000))
         count = conditions.nodes or random.choice((1, 2, 3, 3, 3, 3, 4, 5, 5))
-        self.configuration = self._founding = Configuration(tuple(self.add_host().name for _ in range(count)))
+        self.configuration = self.founding = Configuration(tuple(self.add_host().name for _ in range(count)))
         self._burst_share = random.choice((0.0, 0.0, 0.02, 0.1))
         """Of the faults, those around which clients ask as often as they can: it is then that answers may be wrong."""
         self.clients: list[Client] = []
@@ -155,14 +168,10 @@ class World:
         client = Client(name, self.clock, chance, self.ledger, self._doors, self._usual_pause_us, only_reads=only_reads)
         self.clients.append(client)
 
-    def founding_for(self, name: str) -> Configuration:
-        """Return the members that a node begins with when its disk does not say."""
-        return self._founding if name in self._founding.voters else self.configuration
-
     @property
     def founders(self) -> tuple[str, ...]:
         """Names of the first members."""
-        return self._founding.voters
+        return self.founding.voters
 
     def members(self) -> list[Host]:
         """Return the machines that belong to the cluster, by the newest configuration."""
@@ -236,7 +245,7 @@ class World:
         host = self.hosts[self.random.choice(configuration.voters)]
         if not all(self._has_members(name, if_down=True) for name in configuration.voters if name != host.name):
             return None
-        return host if host.must_have_log and not host.is_damaged else None
+        return host if host.has_log and not host.is_damaged else None
 
     def may_change_members(self) -> bool:
         """Tell whether members may change: not while another change runs, or one of them is in doubt."""
@@ -286,12 +295,21 @@ class World:
         """Run cycles until so much virtual time has gone by. Raises what broke."""
         end_us = self.clock.now_us + int(virtual_seconds * SECOND_US)
         garbage = Garbage()
-        while self.clock.now_us < end_us:
-            self._safety(self.random.randrange(20, 90))
-            if self.random.random() < 0.5:
-                self._core()
-            self._liveness()
-            garbage.after(sum(host.incarnation for host in self.hosts.values()))
+        with diverted(self._logged):
+            while self.clock.now_us < end_us:
+                self._safety(self.random.randrange(20, 90))
+                if self.random.random() < 0.5:
+                    self._core()
+                self._liveness()
+                garbage.after(sum(host.incarnation for host in self.hosts.values()))
+
+    def _logged(self, event: str, fields: dict[str, object]) -> None:
+        """Judge what a node logs."""
+        self.trace("%s logs %s %s", self.acting.name, event, fields)
+        if event in (Event.DAMAGE_FOUND, Event.DAMAGE_SET_ASIDE):
+            self.acting.finds_damage(str(fields["error"]))
+        elif event in (Event.COMMAND_DEFECT, Event.DEFECT_FOUND):
+            raise RuleBroken("no internal error", f"{self.acting.name} logs {event}: {fields}")
 
     def _safety(self, seconds: int) -> None:
         self.trace("-- anything may fail: %s", ", ".join(self.fault_kinds))

@@ -182,23 +182,28 @@ def test_relative_times_to_live_pass_in_their_own_time_whatever_clocks_were_set_
 
 
 RENEWED = Conditions(3, ("kill",), 1_000_000, 500_000)
-BEGINS_OLD = 6
 
 
 def levels_of(world: World) -> set[int]:
     return {host.process.state.machine.level for host in world.hosts.values() if host.process is not None}
 
 
-def test_members_that_are_renewed_one_after_the_other_reach_the_newest_level_when_the_last_one_is() -> None:
-    world = World(BEGINS_OLD, RENEWED)
-    assert {host.feature_level for host in world.hosts.values()} == {OLDEST_LEVEL}
+def test_some_runs_begin_at_each_earlier_level() -> None:
+    assert {World(seed).first_level for seed in SEEDS} == set(range(OLDEST_LEVEL, NEWEST_LEVEL + 1))
+
+
+@pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
+def test_members_that_are_renewed_one_after_the_other_reach_the_newest_level_when_the_last_one_is(level: int) -> None:
+    world = World(6, RENEWED._replace(first_level=level))
+    assert {host.feature_level for host in world.hosts.values()} == {level}
     assert levels_of(world) == {OLDEST_LEVEL}
     world.run(40)
     assert {host.feature_level for host in world.hosts.values()} == {NEWEST_LEVEL}
     assert levels_of(world) == {NEWEST_LEVEL}
 
 
-def test_a_level_that_is_raised_too_early_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
+def test_a_level_that_is_raised_too_early_is_noticed(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
     look = Levels.look
 
     def believe_all(levels: Levels, node: Node) -> None:
@@ -207,4 +212,4 @@ def test_a_level_that_is_raised_too_early_is_noticed(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(Levels, "look", believe_all)
     with pytest.raises(RuleBroken, match="nobody gets what it cannot read"):
-        World(BEGINS_OLD, RENEWED).run(40)
+        World(6, RENEWED._replace(first_level=level)).run(40)

@@ -1,0 +1,77 @@
+"""Runs the shipped coroutines of one simulated process on the virtual clock: a `snapshots.scheduler.Scheduler`.
+
+Guarantees: every step of a coroutine is one event of the process, so it can be paused or killed wherever it waits. What
+a step raises comes out of that event.
+Leaves to the caller: coroutines that await nothing but this scheduler.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Generator
+from functools import partial
+from random import Random
+from types import coroutine
+from typing import Final
+
+from kvservice.simulation.clock import VirtualClock
+from kvservice.snapshots.scheduler import Parameters, Result
+
+WORK_SECONDS: Final = 0.001
+"""Added with every look at the clock, which otherwise stands still within an event, so that slices of work end."""
+WAIT_SECONDS_MAX: Final = 0.01
+"""Every wait takes up to so much longer than was asked for, so that other events fall into it."""
+
+
+@coroutine
+def _wait(seconds: float) -> Generator[float, None, None]:
+    yield seconds
+
+
+class SimulatedScheduler:
+    """The scheduler of one process; ``later`` calls back after so many seconds, if the process still lives."""
+
+    def __init__(self, clock: VirtualClock, random: Random, later: Callable[[float, Callable[[], None]], None]) -> None:
+        self._clock = clock
+        self._random = random
+        self._later = later
+        self._worked_seconds = 0.0
+        self._running: list[Coroutine[object, None, None]] = []
+        self._has_ended = False
+
+    def now(self) -> float:
+        """Return the seconds of a steady clock."""
+        self._worked_seconds += WORK_SECONDS
+        return self._clock.now_us / 1_000_000 + self._worked_seconds
+
+    async def sleep(self, seconds: float) -> None:
+        """Let other events happen for so long, and a little longer."""
+        # A coroutine that is being closed may clean up, but must not wait any more.
+        if not self._has_ended:
+            await _wait(seconds + self._random.random() * WAIT_SECONDS_MAX)
+
+    async def in_thread(
+        self, work: Callable[Parameters, Result], /, *args: Parameters.args, **kwargs: Parameters.kwargs
+    ) -> Result:
+        """Call a function after other events have had their turn."""
+        await self.sleep(0)
+        return work(*args, **kwargs)
+
+    def spawn(self, work: Coroutine[object, None, None]) -> None:
+        """Run a coroutine from the next turn on."""
+        self._running.append(work)
+        self._later(0, partial(self._step, work))
+
+    def _step(self, work: Coroutine[object, None, None]) -> None:
+        try:
+            seconds = work.send(None)
+        except StopIteration:
+            self._running.remove(work)
+            return
+        assert isinstance(seconds, float), f"{work!r} waits for {seconds!r}, and not through its scheduler"
+        self._later(seconds, partial(self._step, work))
+
+    def end(self) -> None:
+        """Close the coroutines of a process that has ended."""
+        self._has_ended = True
+        while self._running:
+            self._running.pop().close()
