@@ -151,9 +151,9 @@ def test_nothing_but_data_and_tmp_can_be_written() -> None:
     assert writable == {"/data", "/tmp"}
 
 
-def test_volumes_outlive_the_release_and_not_the_scaling() -> None:
+def test_volumes_outlive_the_release_and_the_scaling() -> None:
     spec = one("StatefulSet")["spec"]
-    assert spec["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Retain", "whenScaled": "Delete"}
+    assert spec["persistentVolumeClaimRetentionPolicy"] == {"whenDeleted": "Retain", "whenScaled": "Retain"}
     assert spec["volumeClaimTemplates"][0]["metadata"]["name"] == "data"
     alone = one("StatefulSet", *ci_options("one-node-values.yaml"))["spec"]
     assert "volumeClaimTemplates" not in alone
@@ -235,6 +235,7 @@ def test_the_number_of_nodes_changes_no_object_but_those_that_count() -> None:
         "PodDisruptionBudget/keys-redan",
         "CronJob/keys-redan-snap",
         "Pod/keys-redan-check",
+        "Pod/keys-redan-rollback",
     }
 
 
@@ -305,7 +306,7 @@ def test_nodes_have_what_they_prove_to_each_other_and_nobody_else_has() -> None:
     others = [
         manifest for manifest in manifests("--set", "snapshots.enabled=true") if manifest["kind"] in ("Pod", "CronJob")
     ]
-    assert len(others) == 3
+    assert len(others) == 4
     assert "redan-cluster" not in json.dumps(others)
 
 

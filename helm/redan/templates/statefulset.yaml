@@ -26,7 +26,8 @@ spec:
   {{- if .Values.persistence.enabled }}
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: {{ .Values.persistence.retention.whenDeleted }}
-    whenScaled: {{ .Values.persistence.retention.whenScaled }}
+    {{- /* Earlier charts had Delete as their default, which --reuse-values and copies of their values.yaml keep. */}}
+    whenScaled: {{ if .Values.persistence.retention.confirmDeleteWhenScaled }}{{ .Values.persistence.retention.whenScaled }}{{ else }}Retain{{ end }}
   {{- end }}
   # Nothing below may depend on replicaCount: scaling must not replace pods.
   template:
