@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -143,18 +143,18 @@ async def test_peers_find_each_other_once_the_secret_is_right(tmp_path: Path) ->
             await n2.has_opened(n1)
 
 
-async def one_empty_request() -> AsyncIterator[bytes]:
-    yield b""
-
-
 @pytest.mark.parametrize("method", METHODS)
 async def test_no_call_is_answered_without_a_proof_or_with_one_that_was_used(tmp_path: Path, method: str) -> None:
     async with PeerNode("n1", tmp_path / "1", secret=SECRET) as n1, grpc.aio.insecure_channel(n1.address) as channel:
-        call: grpc.aio.StreamStreamMultiCallable[bytes, bytes] = channel.stream_stream(method)
 
         async def refusal(metadata: tuple[tuple[str, str | bytes], ...]) -> str:
+            # Nothing is written into a stream: gRPC loses the status if a write meets the refusal.
+            if method in (INTRODUCE, JOIN):
+                answer = channel.unary_unary(method)(b"", metadata=metadata, timeout=30)
+            else:
+                answer = channel.stream_stream(method)(metadata=metadata, timeout=30).read()
             with pytest.raises(grpc.aio.AioRpcError) as caught:
-                await call(one_empty_request(), metadata=metadata, timeout=30).read()
+                await answer
             assert caught.value.code() is grpc.StatusCode.UNAUTHENTICATED
             return caught.value.details() or ""
 

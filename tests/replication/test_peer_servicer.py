@@ -48,24 +48,66 @@ async def test_a_node_that_is_in_no_cluster_yet_is_unavailable_and_reached_later
         await n1.has_opened(n2)
 
 
-async def test_a_later_start_ends_the_streams_of_earlier_ones_and_an_earlier_is_refused(tmp_path: Path) -> None:
+async def test_a_later_start_is_refused_while_the_first_answers_and_an_earlier_one_afterwards(tmp_path: Path) -> None:
+    async with PeerNode("n2", tmp_path / "2") as n2, PeerNode("n1", tmp_path / "b", incarnation=6) as new:
+        async with PeerNode("n1", tmp_path / "a", incarnation=5) as old:
+            old.knows(n2)
+            await n2.has_opened(old)
+            new.knows(n2)
+            await until(lambda: new.peers.links["n2"].problem or new.peers.links["n2"].is_open)
+            assert f"another process of n1 answers at {old.address}" in new.peers.links["n2"].problem
+            with pytest.raises(LinkBroken, match="another process of n1 answers"):
+                await new.peers.open_forward("n2")
+            with pytest.raises(grpc.aio.AioRpcError, match="another process of n1 answers"):
+                await new.peers.inspect("n2", "activity", 30)
+            old.peers.send("n2", [HEARTBEAT])
+            await until(lambda: n2.listener.received)
+            assert (n2.listener.received, n2.listener.lost) == ([("n1", 5, HEARTBEAT)], [])
+        await new.has_opened(n2)
+        async with PeerNode("n1", tmp_path / "a", incarnation=5) as old:
+            old.knows(n2)
+            await until(lambda: "this start has number 5, and 6 was here" in old.peers.links["n2"].problem)
+        assert new.peers.links["n2"].is_open
+
+
+@pytest.mark.parametrize("claims_the_address", [False, True])
+async def test_a_copy_that_greets_first_does_not_lock_the_member_out(tmp_path: Path, claims_the_address: bool) -> None:
     async with (
         PeerNode("n2", tmp_path / "2") as n2,
-        PeerNode("n1", tmp_path / "a", incarnation=5) as old,
-        PeerNode("n1", tmp_path / "b", incarnation=6) as new,
+        PeerNode("n1", tmp_path / "a", incarnation=5) as member,
+        PeerNode("n1", tmp_path / "b", incarnation=6) as copy,
     ):
+        if claims_the_address:
+            copy.identity.peer_address = member.address
+        n2.knows(member)
+        copy.knows(n2)
+        await until(lambda: copy.peers.links["n2"].problem or copy.peers.links["n2"].is_open)
+        assert "another process of n1 answers" in copy.peers.links["n2"].problem
+        member.knows(n2)
+        await member.has_opened(n2)
+
+
+async def test_a_stream_that_was_left_open_keeps_out_all_but_the_start_that_answers_in_its_place(
+    tmp_path: Path,
+) -> None:
+    async with PeerNode("n2", tmp_path / "2") as n2, PeerNode("n1", tmp_path / "a", incarnation=5) as old:
+        n2.knows(old)
         old.knows(n2)
         await old.has_opened(n2)
-        new.knows(n2)
-        await new.has_opened(n2)
-        await until(lambda: not old.peers.links["n2"].is_open)
-        assert [peer for peer, _ in n2.listener.lost] == ["n1"], "the earlier start has ended"
-        await until(lambda: "this start has number 5, and 6 was here" in old.peers.links["n2"].problem)
-        new.peers.send("n2", [HEARTBEAT])
-        old.peers.send("n2", [HEARTBEAT])
-        await until(lambda: n2.listener.received)
-        assert n2.listener.received == [("n1", 6, HEARTBEAT)]
-        assert new.peers.links["n2"].is_open
+        # As after a power failure: nobody answers at its address, and n2 has not seen its stream end.
+        await old.server.stop()
+        async with PeerNode("n1", tmp_path / "b", incarnation=7) as elsewhere:
+            elsewhere.knows(n2)
+            await until(lambda: elsewhere.peers.links["n2"].problem or elsewhere.peers.links["n2"].is_open)
+            assert "another process of n1 is still connected to n2" in elsewhere.peers.links["n2"].problem
+        async with PeerNode("n1", tmp_path / "a", port=int(old.address.rpartition(":")[2]), incarnation=6) as new:
+            new.knows(n2)
+            await new.has_opened(n2)
+            await until(lambda: not old.peers.links["n2"].is_open)
+            new.peers.send("n2", [HEARTBEAT])
+            old.peers.send("n2", [HEARTBEAT])
+            await until(lambda: n2.listener.received)
+            assert n2.listener.received == [("n1", 6, HEARTBEAT)]
 
 
 async def test_a_second_stream_of_the_same_start_takes_the_place_of_the_first_without_a_loss(tmp_path: Path) -> None:
