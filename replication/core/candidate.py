@@ -17,12 +17,16 @@ D. if one is refused and all have answered but the leader that is gone, the vote
 
 Who may campaign: a voter that is not in quarantine, does not know that it was removed, and has applied every membership
 change that it knows to be committed: otherwise it might count a majority of members that are no more.
+
+A contained node does not campaign, with one exception. It still refuses its vote to a shorter log, so it may be the
+only node that can be elected. After CONTAINED_TIMEOUTS without a leader it therefore asks once. If it wins, it passes
+its log on, and its driver hands over.
 Reference: Raft thesis, sections 3.4, 3.10 (transfer) and 9.6 (pre-vote).
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from replication.core.follower import become_follower
 from replication.core.leader import become_leader
@@ -34,12 +38,17 @@ from replication.core.state import HURRIED_ELECTIONS_MAX
 if TYPE_CHECKING:
     from replication.core.raft import Raft
 
+CONTAINED_TIMEOUTS: Final = 6
+"""Of the shortest election timeout, so 2.4 s by default: any other node that can win has won by then."""
+
 
 def tick(raft: Raft) -> None:
     """Let 10 ms pass without a leader being heard of."""
     raft.election_elapsed += 1
     if raft.election_elapsed < raft.election_timeout:
         return
+    if raft.is_contained:
+        raft.leaderless_ticks += raft.election_elapsed
     if raft.leader is not None:
         raft.hurried_elections = HURRIED_ELECTIONS_MAX
     elif raft.hurried_elections:
@@ -58,15 +67,22 @@ def may_campaign(raft: Raft) -> bool:
         and raft.configuration.is_voter(raft.name)
         and not raft.is_quarantined
         and not raft.is_removed
+        and (not raft.is_contained or _is_last_resort(raft))
         and raft.snapshot is None
         and not raft.log.has_unapplied_configuration
     )
+
+
+def _is_last_resort(raft: Raft) -> bool:
+    """Tell whether nobody but this contained node seems able to be elected."""
+    return raft.is_sole_voter or raft.leaderless_ticks >= CONTAINED_TIMEOUTS * raft.settings.election_ticks_min
 
 
 def campaign(raft: Raft, is_transfer: bool = False) -> None:
     """Ask for votes; without a pre-vote if the leader has asked for it."""
     assert may_campaign(raft)
     raft.leader = None
+    raft.leaderless_ticks = 0
     raft.is_transfer = is_transfer
     if raft.settings.pre_vote and not is_transfer:
         become_pre_candidate(raft)

@@ -59,7 +59,7 @@ def become_follower(raft: Raft, term: int, leader: str | None) -> None:
 
 def follow(raft: Raft, leader: str) -> None:
     """Hear from the leader of this term."""
-    raft.election_elapsed = raft.busy_ticks = 0
+    raft.election_elapsed = raft.busy_ticks = raft.leaderless_ticks = 0
     raft.is_campaign_due = False
     if raft.leader != leader:
         assert raft.leader is None, "two leaders in one term"

@@ -184,8 +184,11 @@ def nudge(raft: Raft, peer: str, progress: Progress) -> None:
 
 
 def send_snapshot(raft: Raft, peer: str, progress: Progress) -> None:
-    """Have the driver send its newest snapshot; not to a peer of which nothing is heard, it would not arrive."""
-    if not progress.recent_active:
+    """Have the driver send its newest snapshot; not to a peer of which nothing is heard, it would not arrive.
+
+    A contained node sends none: the peer would take over a state that is known to differ.
+    """
+    if not progress.recent_active or raft.is_contained:
         return
     log = raft.log
     raft.send(peer, InstallSnapshot(raft.term, log.base_index, log.base_term, raft.configuration))

@@ -51,6 +51,7 @@ class RaftState:
         "heartbeat_elapsed",
         "hurried_elections",
         "is_campaign_due",
+        "is_contained",
         "is_pre_vote",
         "is_quarantined",
         "is_removed",
@@ -59,6 +60,7 @@ class RaftState:
         "is_transfer",
         "leader",
         "leader_committed",
+        "leaderless_ticks",
         "log",
         "lost_commit_index",
         "lost_peers",
@@ -131,6 +133,11 @@ class RaftState:
         self.is_removed = False
         """The driver has found out that a later configuration, which never came here, does not count this node: it
         stands for no election until a leader speaks to it again."""
+        self.is_contained = False
+        """The driver has found out that this node's state machine differs from that of the others. Its log is sound, so
+        it votes and acknowledges; it sends no snapshot, and leaves elections to others (core/candidate)."""
+        self.leaderless_ticks = 0
+        """Ticks that a contained node has waited for a leader since it last heard one, or asked for votes itself."""
         self.votes: dict[str, bool] = {}
 
     def _init_following(self) -> None:
