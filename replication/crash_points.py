@@ -21,6 +21,14 @@ CRASH_POINTS: Final = {
     "restoring": "a received snapshot is about to take the place of the state",
     "restored": "it has",
 }
+REPAIR_CRASH_POINTS: Final = {
+    "repair-received": "the snapshot of another node is on disk, and nothing says yet that it is to be used",
+    "repair-decided": "it is durable that this snapshot replaces the node's own",
+    "repair-moved": "one of the node's own snapshots was moved away",
+    "repair-installed": "the other node's snapshot is among the snapshots",
+    "repair-loaded": "it is in memory, with the entries behind it",
+}
+"""The steps of the repair of a node that has diverged (kvservice/cluster/repair)."""
 
 
 def no_crash(_point: str) -> None:

@@ -84,6 +84,10 @@ class Node:
 
     on_event: Callable[[], None] | None = None
     """Set by who lets ticks go by uncounted: called before the next thing that happens here."""
+    proposed_index = 0
+    """Index of the last entry with commands that this node proposed since its start."""
+    keeps_log = False
+    """Set while a snapshot of another node is awaited, behind which this log is to be applied once more."""
     _unfinished = 0
     """Index of the entry that the machine goes on with in later turns; 0: there is none."""
     _restore_next: InstallSnapshot | None = None
@@ -353,6 +357,8 @@ class Node:
         size = len(payload)
         self._current.append((entry.index, entry.term, size, batch))
         self.bytes_pending += size
+        if size:
+            self.proposed_index = entry.index
         self._crash_point("proposed")
         ready = self.raft.ready()
         assert ready is not None, "an entry was appended"
@@ -412,7 +418,7 @@ class Node:
             wanted = progress.match + 1
             if wanted < before_index and self._storage.bytes_from(wanted) <= self._kept_bytes:
                 before_index = wanted
-        if before_index > self._purged_before:
+        if before_index > self._purged_before and not self.keeps_log:
             self._purged_before = before_index
             self._storage.purge(before_index)
             self._log.compact(before_index - 1)
@@ -765,6 +771,22 @@ class Node:
         self._restoring = snapshot
         self._crash_point("restoring")
         self.machine.restore(snapshot)
+
+    def hold(self) -> bool:
+        """Apply nothing until ``restored``, so that the machine can be given another state of the same entry.
+
+        The node goes on voting and storing entries. Returns False, and holds nothing, while the machine is busy.
+        """
+        replay, log = self._replay, self._log
+        if self._restoring is not None or self._unfinished or not (replay.is_finished or replay.is_caught_up):
+            return False
+        self._restoring = InstallSnapshot(self.term, log.applied, log.term_of(log.applied) or 0, self.configuration)
+        return True
+
+    @property
+    def has_newer_snapshot(self) -> bool:
+        """Whether a snapshot of the leader waits to be loaded next: the log before it is gone."""
+        return self._restore_next is not None
 
     def restored(self) -> None:
         """Learn that the machine's state is that of the snapshot which it was told to restore."""

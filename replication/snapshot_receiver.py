@@ -135,6 +135,8 @@ class SnapshotReceiver:
         # on_received: called on the event loop with the sender's name and what the durable file holds.
         self.received = 0
         self.bytes_received = 0
+        self.for_repair: Callable[[str], SnapshotReceiver | None] = lambda _sender: None
+        """Returns who takes a snapshot that was sent for a repair; None if this node has not asked that sender."""
         self._directory = directory
         self._disk = disk
         self._on_received = on_received
@@ -154,6 +156,12 @@ class SnapshotReceiver:
 
         ``read`` gives raw requests, and anything else at the end; ``write`` takes raw responses.
         """
+        receiver = self.for_repair(header.greeting.sender) if header.is_repair else self
+        if receiver is None:
+            raise TransferRefused(f"this node does not wait for the state of {header.greeting.sender}")
+        await receiver._receive(header, read, write)
+
+    async def _receive(self, header: raft_pb2.SnapshotHeader, read: Read, write: Write) -> None:
         for number in (header.term, header.last_index, header.last_term, header.size_bytes):
             if not 0 < number <= NUMBER_MAX:
                 raise TransferRefused(f"the header of a snapshot has the number {number}")

@@ -146,7 +146,10 @@ class SnapshotSender:
         identity: NodeIdentity,
         dialer: Dialer,
         on_useless: Callable[[Path | None, str], None] = lambda _path, _reason: None,
+        *,
+        is_repair: bool = False,
     ) -> None:
+        # is_repair: its snapshots are for nodes that have asked for them, to replace a state that has diverged.
         # on_useless: told which snapshot is damaged and how, or with None that there is none that could be sent.
         self.rate = RateLimit(dialer.options.snapshot_bytes_per_second)
         self.bytes_sent = 0
@@ -156,6 +159,7 @@ class SnapshotSender:
         self._identity = identity
         self._dialer = dialer
         self._on_useless = on_useless
+        self._is_repair = is_repair
 
     async def send(self, peer: str, address: str, message: InstallSnapshot) -> None:
         """Send the newest snapshot, of ``message.last_index`` or later; return once the peer has installed it.
@@ -275,6 +279,7 @@ class SnapshotSender:
             size_bytes=snapshot.size_bytes,
             transfer_id=snapshot.transfer_id,
             configuration=meta.configuration or membership.encode(message.configuration),
+            is_repair=self._is_repair,
         )
         return raft_pb2.TransferSnapshotRequest(header=header).SerializeToString()
 

@@ -62,6 +62,8 @@ class StateDigest(NamedTuple):
     digest: int
     report: bytes = b""
     """What the node reports of its health. It travels with the digest, so that it costs no message of its own."""
+    containment: bytes = b""
+    """Whether it has stopped serving because its state differs; empty from a version that never does."""
 
 
 class Batch(NamedTuple):
@@ -97,7 +99,8 @@ def encode_request(messages: Sequence[Message], digest: StateDigest | None = Non
         if type(message) is AppendEntries and message.entries:
             payloads.append([entry.payload for entry in message.entries])
     if digest is not None:
-        request.state_digest.index, request.state_digest.digest, request.state_digest.report = digest
+        told = request.state_digest
+        told.index, told.digest, told.report, told.containment = digest
     rest = request.SerializeToString()
     if not payloads:
         return rest
@@ -229,7 +232,7 @@ def decode_request(content: bytes) -> Batch:
     digest: StateDigest | None = None
     if request.HasField("state_digest"):
         told = request.state_digest
-        digest = StateDigest(_checked("index", told.index), told.digest, told.report)
+        digest = StateDigest(_checked("index", told.index), told.digest, told.report, told.containment)
     return Batch(messages, digest)
 
 

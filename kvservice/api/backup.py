@@ -133,10 +133,12 @@ class BackupService:
         return min(PIECE_BYTES_MAX, self._edge.config.grpc_max_message_bytes // 2)
 
     def _node(self) -> Node:
-        """Return the node. Raise Loading while it has no state to give out."""
+        """Return the node. Raise Loading while it has no state to give out, and Diverged while that differs."""
         node = self._service.node
         if isinstance(node, StartingNode) or node.is_restoring or not node.is_replayed:
             raise Loading
+        if (refusal := self._service.divergence.refusal) is not None:
+            raise type(refusal)
         return node
 
     def _readable_index(self) -> int:

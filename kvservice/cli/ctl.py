@@ -47,7 +47,7 @@ def status(
     """Show every member, as it sees itself and as the leader sees it; exit code 1 if something is wrong."""
     from kvservice.cluster.overview import HEADINGS, overview
 
-    seen = _attempt(lambda: overview(connection.cluster_client(timeout), connection.endpoints))
+    seen = attempt(lambda: overview(connection.cluster_client(timeout), connection.endpoints))
     if output == "json":
         print(json.dumps(seen.as_json(), indent=2))
     else:
@@ -72,7 +72,7 @@ def members(
     from redan.cluster.v1 import cluster_pb2
 
     client = connection.cluster_client(timeout)
-    _print_members(_attempt(lambda: client.call("ListMembers", cluster_pb2.ListMembersRequest())).members, output)
+    _print_members(attempt(lambda: client.call("ListMembers", cluster_pb2.ListMembersRequest())).members, output)
 
 
 @app.command(epilog=examples("redan ctl add n4 10.0.0.4:7401"))
@@ -90,7 +90,7 @@ def add(
     request = cluster_pb2.AddMemberRequest(name=checked(parse_member_name, name), peer_address=address)
     checked(parse_reachable_address, address)
     client = connection.cluster_client(timeout)
-    _print_members(_attempt(lambda: client.call("AddMember", request)).members, output)
+    _print_members(attempt(lambda: client.call("AddMember", request)).members, output)
 
 
 @app.command(epilog=examples("redan ctl promote n4"))
@@ -110,7 +110,7 @@ def promote(
     catch_up = Duration(nanos=int(timeout * 0.8e9) % 1_000_000_000, seconds=int(timeout * 0.8))
     request = cluster_pb2.PromoteMemberRequest(name=checked(parse_member_name, name), catch_up_timeout=catch_up)
     client = connection.cluster_client(timeout)
-    _print_members(_attempt(lambda: client.call("PromoteMember", request)).members, output)
+    _print_members(attempt(lambda: client.call("PromoteMember", request)).members, output)
 
 
 @app.command(epilog=examples("redan ctl remove n2"))
@@ -129,7 +129,7 @@ def remove(
 
     request = cluster_pb2.RemoveMemberRequest(name=checked(parse_member_name, name), force=force)
     client = connection.cluster_client(timeout)
-    _print_members(_attempt(lambda: client.call("RemoveMember", request)).members, output)
+    _print_members(attempt(lambda: client.call("RemoveMember", request)).members, output)
 
 
 @app.command(epilog=examples("redan ctl transfer", "redan ctl transfer n3"))
@@ -147,7 +147,7 @@ def transfer(
 
     request = cluster_pb2.TransferLeadershipRequest(name=checked(parse_member_name, name) if name else "")
     client = connection.cluster_client(timeout)
-    response = _attempt(lambda: client.call("TransferLeadership", request))
+    response = attempt(lambda: client.call("TransferLeadership", request))
     if output == "json":
         print(json.dumps({"leader": response.leader, "term": response.term}))
     else:
@@ -167,7 +167,7 @@ def snapshot(
     taken = []
     for one in connection.endpoints:
         client = replace(connection, endpoints=(one,)).cluster_client(timeout)
-        response = _attempt(lambda client=client: client.call("TakeSnapshot", cluster_pb2.TakeSnapshotRequest()))
+        response = attempt(lambda client=client: client.call("TakeSnapshot", cluster_pb2.TakeSnapshotRequest()))
         taken.append((one, response.last_index, response.bytes))
     if output == "json":
         print(json.dumps([{"endpoint": one, "last_index": index, "bytes": size} for one, index, size in taken]))
@@ -175,7 +175,7 @@ def snapshot(
         print(table(("ENDPOINT", "INDEX", "BYTES"), [(one, str(index), str(size)) for one, index, size in taken]))
 
 
-def _attempt(call: Any) -> Any:
+def attempt(call: Any) -> Any:
     """Return what a call returns; print why it failed and end if it does."""
     from kvservice.cluster.client import CallFailed
 

@@ -20,6 +20,7 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.completion import COMPLETE_VARIABLE, stand_in
 from kvservice.cli.help_text import examples
 from kvservice.cli.migration import app as migration_app
+from kvservice.cli.repair import app as ctl_app
 from kvservice.cli.settings import (
     EXIT_CLEAN,
     EXIT_DATA_DIRECTORY,
@@ -28,7 +29,6 @@ from kvservice.cli.settings import (
     config_print_command,
     serve_command,
 )
-from kvservice.cli.txn import app as ctl_app
 from kvservice.settings.printable import printable
 
 app = typer.Typer(

@@ -104,6 +104,7 @@ class Administration:
         self._require_member(name)
         if self._members.configuration.is_voter(name):
             return
+        self._require_sound(name)
         await self._until_caught_up(node, name, catch_up_seconds)
         await self._change(node, Change(ChangeKind.PROMOTE, name))
 
@@ -140,6 +141,7 @@ class Administration:
             raise ChangeRefused(f"{target}: {Refusal.NOT_A_VOTER.value}")
         if target == self._members.name:
             return target
+        self._require_sound(target)
         # Commands wait while it lasts, so nobody is tried who does not answer.
         if not await _until(lambda: self._is_active(node, target), ANSWER_SECONDS):
             raise TransferFailed(f"{target} does not answer; {self._leads(node)}")
@@ -172,6 +174,10 @@ class Administration:
             raise UnknownMember(
                 f"'{name}' is not a member; members are {', '.join(self._members.configuration.members)}"
             )
+
+    def _require_sound(self, name: str) -> None:
+        if self._members.is_contained(name):
+            raise ChangeRefused(f"the data of {name} has diverged; repair it first")
 
     def _check_address(self, node: AdministeredNode, name: str, address: str) -> None:
         """Raise ChangeRefused for an address of another member, or of a member that answers where it is."""
@@ -264,11 +270,11 @@ class Administration:
 
 
 def furthest_voter(members: Members, progress: Mapping[str, Progress]) -> str:
-    """Return the other voter that was heard of lately and has most of the log; "" if there is none."""
+    """Return the other voter that serves, was heard of lately and has most of the log; "" if there is none."""
     candidates = [
         (progress[name].match, progress[name].recent_active, name)
         for name in members.configuration.voters
-        if name != members.name and name in progress and progress[name].is_heard
+        if name != members.name and name in progress and progress[name].is_heard and not members.is_contained(name)
     ]
     return max(candidates)[-1] if candidates else ""
 

@@ -16,11 +16,13 @@ from typing import Any, Final
 
 import grpc
 from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
 from google.rpc import error_details_pb2  # type: ignore[import-untyped]
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
 from kvservice.errors import NotLeader
 from redan.cluster.v1 import cluster_pb2
+from redan.repair.v1 import repair_pb2
 
 NOT_LEADER: Final = NotLeader.reason
 PAUSE_SECONDS: Final = 0.1
@@ -29,7 +31,10 @@ LEADER_SECONDS: Final = 5.0
 """How long those who answer may know of no leader: ten elections, and leader_wait_ms, at the defaults."""
 PROBE_SECONDS: Final = 2.0
 """How long one endpoint gets when there are others."""
-_SERVICE: Final = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"]
+_METHODS: Final = {
+    **cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name,
+    **repair_pb2.DESCRIPTOR.services_by_name["RepairService"].methods_by_name,
+}
 
 
 class CallFailed(Exception):  # noqa: N818 - it says what happened
@@ -47,7 +52,7 @@ def _plain_channel(endpoint: str) -> grpc.Channel:
 
 
 class ClusterClient:
-    """Calls ClusterService at one of several endpoints."""
+    """Calls ClusterService and RepairService at one of several endpoints."""
 
     def __init__(
         self,
@@ -65,15 +70,29 @@ class ClusterClient:
 
     def ask(self, endpoint: str, method: str, request: Message, timeout_seconds: float) -> Any:
         """Call one endpoint. Raises grpc.RpcError."""
-        described = _SERVICE.methods_by_name[method]
-        response = getattr(cluster_pb2, described.output_type.name)
+        described = _METHODS[method]
+        response = GetMessageClass(described.output_type)
         with self._open_channel(endpoint) as channel:
             call = channel.unary_unary(
-                f"/{_SERVICE.full_name}/{method}",
+                f"/{described.containing_service.full_name}/{method}",
                 request_serializer=type(request).SerializeToString,
                 response_deserializer=response.FromString,
             )
             return call(request, timeout=timeout_seconds, metadata=self._metadata)
+
+    def call_long(self, method: str, request: Message) -> Any:
+        """Make one call that may take all of the time, at the first endpoint that answers. Raises CallFailed."""
+        for endpoint in self._endpoints:
+            try:
+                if endpoint != self._endpoints[-1]:
+                    self.ask(endpoint, "Status", cluster_pb2.StatusRequest(), PROBE_SECONDS)
+            except grpc.RpcError:
+                continue
+            break
+        try:
+            return self.ask(endpoint, method, request, self._timeout_seconds)
+        except grpc.RpcError as error:
+            raise explained(endpoint, error)[0] from None
 
     def call(self, method: str, request: Message) -> Any:
         """Call the first endpoint that answers, or the leader that it names. Raises CallFailed."""

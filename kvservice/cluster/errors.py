@@ -6,11 +6,13 @@ Tree::
     ├── UnknownMember        no member has this name
     ├── ChangeRefused        the configuration does not admit the change
     ├── NotCaughtUp          a learner lacks too much of the log to be given a vote
+    ├── RepairRefused        a member that a repair or a comparison needs does not answer, or is too old
     └── QuorumAtRisk         after the removal no majority would answer
     NotAppliedError
     ├── NotTheLeader         another node carries this out; ``metadata`` say which and where
     ├── TransferFailed       the voter that was to lead did not take over
     ├── Removed              this node belongs to the cluster no more: data commands go to another one
+    ├── Diverged             this node's data differs from that of the others: data commands go to another one
     └── ChangeInProgress     another change of the members, or a hand-over, is under way
 
 Guarantees: as those of kvservice.errors; ``metadata`` go into the ErrorInfo of the status.
@@ -51,6 +53,13 @@ class QuorumAtRisk(RequestError):
     reason = "QUORUM_AT_RISK"
 
 
+class RepairRefused(RequestError):
+    """A member that a repair or a comparison needs does not answer, or runs a version without them."""
+
+    grpc_status = "FAILED_PRECONDITION"
+    reason = "REPAIR_REFUSED"
+
+
 class NotTheLeader(NotLeader):
     """Another node carries this out."""
 
@@ -70,6 +79,14 @@ class Removed(NotAppliedError):
     resp_prefix = "CLUSTERDOWN"
     reason = "REMOVED"
     default_text = "This node was removed from the cluster; connect to a member"
+
+
+class Diverged(NotAppliedError):
+    """This node's data differs from that of the other members, so it serves nobody until it is repaired."""
+
+    resp_prefix = "CLUSTERDOWN"
+    reason = "DIVERGED"
+    default_text = "This node's data has diverged from the cluster's; use another node until it is repaired"
 
 
 class TransferFailed(NotAppliedError):

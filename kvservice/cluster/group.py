@@ -15,11 +15,12 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from pathlib import Path
 from time import CLOCK_BOOTTIME, clock_gettime_ns
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvservice.cluster.addresses import Movers
 from kvservice.cluster.admin import furthest_voter
 from kvservice.cluster.bootstrap import BootstrapRefused
+from kvservice.cluster.comparison import Comparison
 from kvservice.cluster.copies import refuse_copy
 from kvservice.cluster.levels import Levels
 from kvservice.cluster.members import Members
@@ -27,6 +28,8 @@ from kvservice.cluster.opening import Opened, Opening, charter_of, set_aside_sna
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.readiness import reasons_of
 from kvservice.cluster.removal import Removal
+from kvservice.cluster.repair import Repair
+from kvservice.cluster.repair_transfers import RepairTransfers
 from kvservice.cluster.replica import Replica
 from kvservice.cluster.ticks import Ticks
 from kvservice.dispatch.service import Service
@@ -35,6 +38,7 @@ from kvservice.forwarding.streams import dial, serve_forward
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.snapshots.reload import Reload
+from kvservice.snapshots.scheduler import EVENT_LOOP
 from kvservice.snapshots.taking import Snapshots
 from persistence.data_dir import DataDir
 from persistence.disk import Disk
@@ -47,6 +51,7 @@ from replication.leased_node import LeasedNode
 from replication.node import Node
 from replication.peer_greeting import Introduction
 from replication.ports import CrashPoint
+from replication.snapshot_receiver import SnapshotReceiver
 from replication.threaded_reader import ThreadedReader
 from replication.wire import StateDigest
 
@@ -55,10 +60,15 @@ HAND_OVER_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.005
 DIGEST_TICKS: Final = 100
 """Peers are told of our state, and compared with it, once a second."""
-NO_DIGEST: Final = StateDigest(0, 0)
-"""Told by a node that has computed none since its start, or since its state was replaced: nothing to compare with."""
 
 log = Log("cluster")
+
+
+class Repairs(NamedTuple):
+    """What an operator works with when members have diverged."""
+
+    comparison: Comparison
+    repair: Repair
 
 
 class Group:
@@ -95,8 +105,10 @@ class Group:
         self._on_failed = on_failed
         self._ticks = Ticks(loop, self._passed, has_leases=config.read_mode == "lease")
         self._ticks_to_digest = DIGEST_TICKS
-        self._index_told = 0
-        """Index of the last applied entry when digests were exchanged last."""
+        self._report = b""
+        """What this node last reported of its health."""
+        self.repairs: Repairs | None = None
+        self._transfers: RepairTransfers | None = None
         self._reader: ThreadedReader | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._leader_seen: tuple[str | None, int] = (None, 0)
@@ -111,6 +123,7 @@ class Group:
             spawn=self._spawn,
             on_failed=on_failed,
             other_refusal=lambda: self._removal.refusal,
+            crash_point=crash_point,
         )
         self._levels = Levels(service, self._level_said_by)
         peers.identity.cluster_level = lambda: service.machine.level
@@ -207,6 +220,21 @@ class Group:
         self._peers.on_met = self._met
         self._peers.on_useless_snapshot = self._snapshot_useless
         self._peers.attach(node, lambda stream: serve_forward(service, stream), self._digest_received)
+        self._members.is_contained = self._replica.containment.is_contained
+        self._transfers = RepairTransfers(node, self._peers, self._directory, self._disk, self.snapshots, self._tell)
+        repair = Repair(
+            service,
+            node,
+            self._replica,
+            self._replica.containment,
+            self._transfers,
+            EVENT_LOOP,
+            spawn=self._spawn,
+            on_failed=self._on_failed,
+        )
+        receiver = SnapshotReceiver(self._replica.repair_files.received, self._disk, repair.received)
+        self._peers.take_repairs(receiver, repair.wants)
+        self.repairs = Repairs(Comparison(service, node, self._peers), repair)
 
     # -- what it is ---------------------------------------------------------------------------------------------------
 
@@ -218,6 +246,8 @@ class Group:
     def reasons_not_ready(self) -> list[str]:
         """Return why clients should not be sent here, once the log is read; empty when they should."""
         reasons = reasons_of(self.node)
+        if self._service.divergence.refusal is not None:
+            reasons.append("diverged")
         if self._removal.is_removed or (self._members.cluster_id and self._members.name not in self._members):
             reasons.append("not a member")
         return reasons
@@ -242,6 +272,7 @@ class Group:
         for peer in node.raft.overdue_peers():
             self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
         self._removal.passed(node, ticks)
+        self._replica.containment.hand_over()
         if self._is_quarantined and not node.raft.is_quarantined:
             self._is_quarantined = False
             log.info(Event.QUARANTINE_ENDED, index=node.applied_index)
@@ -265,16 +296,16 @@ class Group:
         return introduction.feature_level if introduction is not None else 0
 
     def _exchange_digests(self) -> None:
-        """Tell the others our newest checkpoint, and compare theirs that were ahead of us."""
-        machine = self._service.machine
-        if machine.index == self._index_told and not machine.is_paused:
-            machine.digests.mark(machine.index)
-        self._index_told = machine.index
-        self._service.divergence.compare_again()
-        newest = machine.digests.checkpoint()
-        # Without one too: it is all that nodes which follow hear of each other (kvservice/cluster/hearing).
-        digest = StateDigest(*newest) if newest is not None else NO_DIGEST
-        self._peers.peers.send_digest(digest._replace(report=self._peers.own_report()))
+        """Compare checkpoints of the others that were ahead of us, act on it, and tell them our newest."""
+        assert self.repairs is not None
+        self._replica.containment.look()
+        self.repairs.repair.look()
+        self._report = self._peers.own_report()
+        self._tell()
+
+    def _tell(self) -> None:
+        # Without a checkpoint too: it is all that nodes which follow hear of each other (kvservice/cluster/hearing).
+        self._peers.peers.send_digest(self._replica.containment.digest()._replace(report=self._report))
 
     async def _ask_whether_removed(self) -> None:
         is_removed = await self._peers.is_removed()
@@ -283,14 +314,14 @@ class Group:
 
     def _digest_received(self, peer: str, digest: StateDigest) -> None:
         """Take a checkpoint of a peer's state."""
-        if peer in self._members:
+        if peer in self._members and self.repairs is not None:
             self._peers.hearing.told(peer, digest.covered_index)
-            self._service.divergence.heard(peer, digest.covered_index, digest.digest)
+            self._replica.containment.heard(peer, digest)
+            self.repairs.repair.look()
             self._peers.on_report(peer, digest.report)
 
     def _configuration_changed(self, configuration: Configuration) -> None:
         self._peers.configuration_changed(configuration, self._service.machine.index)
-        self._service.divergence.keep(configuration.members)
 
     def _old_entries_damaged(self, error: StorageError) -> None:
         """Take a snapshot for the peer that needed entries which cannot be read."""
@@ -355,6 +386,10 @@ class Group:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks)
+        if self._transfers is not None:
+            self._transfers.stop()
+            if seal:
+                self._replica.containment.stopped()
         if self._reader is not None:
             reader, self._reader = self._reader, None
             await asyncio.to_thread(reader.close)

@@ -7,6 +7,7 @@ Leaves to the caller: telling it of configurations and of nodes met (process/ser
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from kvservice.settings.config import Config
@@ -55,6 +56,8 @@ class Members:
         """Index of its entry; 0 if it is the first one."""
         self.problems: dict[str, str] = {}
         """Why members cannot be reached from here, by name."""
+        self.is_contained: Callable[[str], bool] = lambda _name: False
+        """Tells whether a member has stopped serving because its state differs (cluster/containment)."""
         self._met: dict[str, Addresses] = {}
 
     def configuration_changed(self, configuration: Configuration, index: int) -> None:

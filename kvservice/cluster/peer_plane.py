@@ -82,6 +82,7 @@ class PeerPlane:
         self._charter: Charter | None = None
         self._node: Node | None = None
         self._receiver: SnapshotReceiver | None = None
+        self._repair_receiver: SnapshotReceiver | None = None
         self._snapshots_sent = 0
         self.first = Configuration(())
         """What the settings say of the first members; told to others that found a cluster."""
@@ -177,6 +178,12 @@ class PeerPlane:
         self.peers.attach(node)
         self.servicer.attach(Attached(node, self._receiver, forward, on_digest))
 
+    def take_repairs(self, receiver: SnapshotReceiver, is_wanted: Callable[[str], bool]) -> None:
+        """Give ``receiver`` the snapshots that members send for a repair, if wanted; call after ``attach``."""
+        assert self._receiver is not None
+        self._repair_receiver = receiver
+        self._receiver.for_repair = lambda sender: receiver if is_wanted(sender) else None
+
     def configuration_changed(self, configuration: Configuration, index: int) -> None:
         """Take over who the members are."""
         before = self._members.configuration
@@ -197,9 +204,11 @@ class PeerPlane:
         """End links, streams and the server; may be called without a start."""
         await self.peers.stop()
         await self._server.stop()
-        if self._receiver is not None:
-            receiver, self._receiver = self._receiver, None
-            await receiver.stop()
+        receivers = self._receiver, self._repair_receiver
+        self._receiver = self._repair_receiver = None
+        for receiver in receivers:
+            if receiver is not None:
+                await receiver.stop()
 
     # -- what others ask ----------------------------------------------------------------------------------------------
 

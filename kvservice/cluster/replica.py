@@ -5,7 +5,8 @@ Order: ``open`` (log → snapshot → core → quarantine) → the caller makes 
 A real node (cluster/group) and a simulated one (simulation/process) both start through this class, so it waits only
 through its `Scheduler` and does not use asyncio.
 
-Guarantees: a quarantine that has just begun is durable before ``open`` returns. The charter follows the members.
+Guarantees: a quarantine that has just begun is durable before ``open`` returns. The charter follows the members. A node
+that was contained is so again before it serves, and a repair that was cut short is finished before a snapshot is read.
 Leaves to the caller: the threads of the log, the network, ticks, and taking snapshots.
 """
 
@@ -13,25 +14,32 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
 from typing import Final, Protocol
 
 from kvservice.cluster import charter as charters
 from kvservice.cluster.charter import Charter
+from kvservice.cluster.containment import Containment
 from kvservice.cluster.opening import Opened, Opening, open_group
+from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.dispatch.service import Service
 from kvservice.errors import Loading, RedanError
 from kvservice.keyspace.machine import Machine
 from kvservice.node_commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots import replay as recovery
+from kvservice.snapshots.reload import Twin
 from persistence.errors import StorageError
 from persistence.snapshot import snapshot_path
 from replication.core.membership import Configuration
-from replication.core.messages import InstallSnapshot
-from replication.node import Node
+from replication.core.messages import Entry, InstallSnapshot
+from replication.crash_points import no_crash
+from replication.node import FETCH_BYTES_MAX, Node
+from replication.ports import CrashPoint
 
 FIRST_TOKEN: Final = 0
 """Of what is written before there is a node, whose own begin at 1."""
+POLL_SECONDS: Final = 0.001
 
 log = Log("cluster")
 
@@ -41,6 +49,10 @@ class SnapshotTaker(Protocol):
 
     is_suspended: bool
     last_index: int
+
+    @property
+    def in_progress(self) -> bool:
+        """Whether one is being written."""
 
 
 class Replica:
@@ -54,6 +66,7 @@ class Replica:
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_failed: Callable[[StorageError], None],
         other_refusal: Callable[[], RedanError | None],
+        crash_point: CrashPoint = no_crash,
     ) -> None:
         # spawn: runs a coroutine beside other work. on_failed: the node has stopped for want of its disk.
         # other_refusal: why clients are not served although the state is loaded.
@@ -66,6 +79,10 @@ class Replica:
         """What clients are told while a received snapshot is loaded."""
         self._is_writing_charter = False
         self._node: Node | None = None
+        self._crash_point = crash_point
+        self.repair_files = RepairFiles(opening.directory, opening.disk, crash_point)
+        self._last_run = Record()
+        self.containment: Containment
         self._charter: Charter
         self._snapshots: SnapshotTaker
 
@@ -77,6 +94,7 @@ class Replica:
         ``start_log`` makes the log take appends; ``until_durable`` returns when what was just appended is durable.
         """
         service = self._service
+        self._last_run = await self._opening.scheduler.in_thread(self.repair_files.open)
         machines = [service.machine]
         opened, machine = await open_group(
             self._opening, lambda: machines.pop() if machines else self.new_machine(), charter
@@ -104,6 +122,14 @@ class Replica:
         service.runner.wall_clock_ms = node.log_time.now_ms
         service.runner.on_configuration.append(self._configuration_changed)
         service.runner.on_restore = self._restore
+        self.containment = Containment(
+            service,
+            node,
+            self.repair_files,
+            self._last_run,
+            other_refusal=self._other_refusal,
+            on_failed=self._on_failed,
+        )
 
     async def replay(self) -> None:
         """Apply what the log holds; see snapshots/replay."""
@@ -119,13 +145,13 @@ class Replica:
     @property
     def refusal(self) -> RedanError | None:
         """What clients are told instead of being served, once the log is read; None in the ordinary course."""
-        if self._node is not None and self._node.is_restoring:
-            return self._loading
-        return self._other_refusal()
+        is_loading = self._node is not None and self._node.is_restoring
+        return self._service.divergence.refusal or (self._loading if is_loading else self._other_refusal())
 
     # -- the charter --------------------------------------------------------------------------------------------------
 
     def _configuration_changed(self, configuration: Configuration) -> None:
+        self._service.divergence.keep(configuration.members)
         if self._charter.latest != configuration:
             self._charter = self._charter._replace(latest=configuration)
             self._spawn(self._write_charter())
@@ -173,8 +199,71 @@ class Replica:
             self._on_failed(error)
             return
         service.machine.replace_by(fresh)
+        service.divergence.state_replaced()
         self._snapshots.is_suspended = False
         self._snapshots.last_index = max(self._snapshots.last_index, snapshot.last_index)
         if service.refusal is self._loading:
-            service.refusal = self._other_refusal()
+            service.refusal = service.divergence.refusal or self._other_refusal()
         node.restored()
+
+    # -- repairs (cluster/repair) -------------------------------------------------------------------------------------
+
+    def hold(self) -> bool:
+        """Apply no entry and begin no snapshot until ``go_on``; False, and nothing is held, if that cannot be now."""
+        assert self._node is not None
+        if not self._node.hold():
+            return False
+        self._snapshots.is_suspended = True
+        return True
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether no snapshot is being written, and every entry that was applied can be read from the disk."""
+        assert self._node is not None
+        return not self._snapshots.in_progress and self._node.raft.log.durable >= self._service.machine.index
+
+    async def replace_by_repair(self, snapshot: InstallSnapshot) -> Path:
+        """Replace the held state by that of another node, brought to the same entry. Raises StorageError.
+
+        Returns the directory with the old snapshots.
+        """
+        machine, node, opening = self._service.machine, self._node, self._opening
+        assert node is not None
+        path = snapshot_path(opening.directory.snapshots, snapshot.last_index, snapshot.last_term)
+        self._crash_point("repair-received")
+        kept = await opening.scheduler.in_thread(self.repair_files.install, path.name, machine.index)
+        self._snapshots.last_index = snapshot.last_index
+        await recovery.free_keys(machine, opening.scheduler)
+        # Beside the service's machine, so that nobody is told a second time of what these entries do.
+        twin = Twin(self.new_machine())
+        await recovery.load_file(path, opening.disk, twin.machine, opening.scheduler)
+        twin.loaded()
+        while twin.machine.index < machine.index:
+            found = await self._read(twin.machine.index + 1, machine.index)
+            if node.has_newer_snapshot:
+                return kept
+            if isinstance(found, StorageError):
+                raise found
+            for entry in found:
+                twin.note(entry)
+            assert not twin.failure, "the log is read without a hole"
+        self._crash_point("repair-loaded")
+        twin.machine.configuration = machine.configuration
+        machine.replace_by(twin.machine)
+        machine.digests.mark(machine.index)
+        self._service.divergence.state_replaced()
+        return kept
+
+    async def _read(self, first_index: int, last_index: int) -> list[Entry] | StorageError:
+        assert self._node is not None
+        results: list[list[Entry] | StorageError] = []
+        self._node.reader.read(first_index, last_index, FETCH_BYTES_MAX, results.append)
+        while not results:
+            await self._opening.scheduler.sleep(POLL_SECONDS)
+        return results[0]
+
+    def go_on(self) -> None:
+        """End what ``hold`` began."""
+        assert self._node is not None
+        self._snapshots.is_suspended = False
+        self._node.restored()

@@ -5,8 +5,8 @@ us waits here until our own state has come so far.
 
 Guarantees: what was found stays until a later checkpoint of the same peer says otherwise, which happens when its state,
 or ours, was replaced by a snapshot: the digest is a chain, so two nodes that differed once never agree by themselves.
-Each change is logged. Nothing is repaired: which of two states is right cannot be told from them.
-Leaves to the caller: sending, calling ``compare_again`` about once a second, and what an operator does.
+Each change is logged. The checkpoints that peers tell are also compared with each other.
+Leaves to the caller: sending, calling ``compare_again`` about once a second, and what follows (cluster/containment).
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from kvservice.observability.logs import Event, Log
 
 AHEAD_MAX: Final = 16
 """Checkpoints of one peer that wait for us; of a node that lags further behind only newer ones are compared."""
+TOLD_MAX: Final = 32
+"""Checkpoints of one peer that are kept to compare it with others: half a minute under load."""
 
 log = Log("cluster")
 
@@ -50,6 +52,12 @@ class Divergence:
         self._peers: dict[str, PeerDigest] = {}
         self._ahead: dict[str, deque[tuple[int, int]]] = {}
         """(index, digest) that peers told and that we have not reached, oldest first."""
+        self._told: dict[str, dict[int, int]] = {}
+        """The newest checkpoints of each peer: digest by index."""
+        self.equal_until: dict[str, int] = {}
+        """For each peer, the index of the last checkpoint that was equal."""
+        self.differs_since: dict[str, int] = {}
+        """For each peer that differs now, the index of the first checkpoint that did."""
         self.refusal: RedanError | None = None
         """What callers are told while this node does not serve because its state differs (cluster/containment)."""
         self.on_refusing: list[Callable[[], None]] = []
@@ -57,6 +65,11 @@ class Divergence:
 
     def heard(self, peer: str, index: int, digest: int) -> None:
         """Take a checkpoint of a peer."""
+        if index:
+            told = self._told.setdefault(peer, {})
+            told[index] = digest
+            if len(told) > TOLD_MAX:
+                del told[min(told)]
         if not self._compare(peer, index, digest):
             ahead = self._ahead.setdefault(peer, deque(maxlen=AHEAD_MAX))
             if not ahead or index > ahead[-1][0]:
@@ -79,6 +92,11 @@ class Divergence:
         before = self._peers.get(peer, PeerDigest())
         if index >= before.index:
             self._peers[peer] = PeerDigest(Agreement.EQUAL if equal else Agreement.DIVERGED, index)
+            if equal:
+                self.equal_until[peer] = index
+                self.differs_since.pop(peer, None)
+            else:
+                self.differs_since.setdefault(peer, index)
             if not equal and before.agreement is not Agreement.DIVERGED:
                 log.error(Event.STATE_DIVERGED, peer=peer, index=index)
             elif equal and before.agreement is Agreement.DIVERGED:
@@ -87,9 +105,22 @@ class Divergence:
 
     def keep(self, members: Collection[str]) -> None:
         """Forget nodes that are no members any more."""
-        for of_peer in (self._peers, self._ahead):
+        for of_peer in (self._peers, self._ahead, self._told, self.equal_until, self.differs_since):
             for peer in [peer for peer in of_peer if peer not in members]:
                 del of_peer[peer]
+
+    def state_replaced(self) -> None:
+        """Forget what was found: it was about a state that this node has no more."""
+        for of_peer in (self._peers, self.equal_until, self.differs_since):
+            of_peer.clear()
+
+    def between(self, one: str, other: str) -> PeerDigest:
+        """Compare two peers at the newest checkpoint that both have told."""
+        ones, others = self._told.get(one, {}), self._told.get(other, {})
+        index = max(ones.keys() & others.keys(), default=0)
+        if not index:
+            return PeerDigest()
+        return PeerDigest(Agreement.EQUAL if ones[index] == others[index] else Agreement.DIVERGED, index)
 
     def with_peer(self, peer: str) -> PeerDigest:
         """Return the newest comparison with a peer."""

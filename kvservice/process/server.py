@@ -179,6 +179,7 @@ class Server:
             crash_point=_crash_point(),
             on_failed=self._disk_failed,
         )
+        vitals.repairs = lambda: self.group.repairs if self.is_started else None
         self.user_files = UserFiles(self.service, lambda: not self.reasons_not_ready())
 
     async def _bind(self) -> None:

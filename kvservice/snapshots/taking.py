@@ -34,6 +34,7 @@ SLICE_SECONDS: Final = 0.001
 SLICE_KEYS: Final = 500
 PAUSE_SECONDS: Final = 0.001
 """Between slices, so that commands get the larger part of the loop."""
+POLL_SECONDS: Final = 0.01
 KEPT: Final = 2
 
 log = Log("snapshots")
@@ -172,6 +173,16 @@ class Snapshots:
         if self.changes_since_last and not self.is_suspended:
             self._start()
             await self._until_idle()
+
+    async def save_now(self) -> bool:
+        """Take a snapshot that begins after this call, changed or not; tell whether it was written."""
+        while self.in_progress or self._machine.is_paused:  # noqa: ASYNC110 - both end by themselves
+            await asyncio.sleep(POLL_SECONDS)
+        if self.is_suspended:
+            return False
+        self._start()
+        await self._until_idle()
+        return self.last_ok
 
     async def _until_idle(self) -> None:
         if self.in_progress:

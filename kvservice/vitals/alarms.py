@@ -111,17 +111,26 @@ def _of_members(facts: Facts) -> Iterator[Alarm]:
             remove = f"redan ctl remove {name} {facts.ctl_options}"
             alarm = _alarm("member_down", name, f"{name} does not answer", text, START, remove)
             yield replace(alarm, since=int(facts.now_s - member.silent_s))
-        elif member.not_ready and facts.leader is not None:
+        elif member.not_ready and facts.leader is not None and name not in facts.diverged:
             text = f"It says: {', '.join(member.not_ready)}. If it makes no progress, look at its disk and its network."
             yield _alarm("member_not_ready", name, f"{name} is not ready", text, status)
-    diverged = facts.diverged
-    for name in diverged:
-        text = "It applied the same log as the others and holds other data. " + (
-            "Stop it, move its data directory away and keep that for a report. Start it again, and it copies the data."
-            if len(diverged) == 1
-            else "Which node is right is not known: compare their data, and delete nothing."
-        )
-        yield _alarm("diverged", name, f"The data of {name} differs", text, status, level="down")
+    for name in facts.diverged:
+        yield _diverged(name, facts)
+
+
+def _diverged(name: str, facts: Facts) -> Alarm:
+    report = facts.reports.get(name, Report())
+    text = "It applied the same log as the others and holds other data. "
+    if "diverged" in report.not_ready:
+        text += "It has stopped serving. "
+        text += f"It does not repair itself: {report.repair_obstacle}. " if report.repair_obstacle else ""
+    if "diverged" in report.not_ready and not report.repair_obstacle:
+        text += "It loads the data of another member. If that does not end, "
+    else:
+        text += "A majority can be wrong too, so "
+    text += "look at the keys that differ, and name the member to trust. Delete nothing."
+    commands = f"redan ctl diff {facts.ctl_options}", f"redan ctl repair --trust NAME {facts.ctl_options}"
+    return _alarm("diverged", name, f"The data of {name} differs", text, *commands, level="down")
 
 
 def _no_majority(facts: Facts) -> Alarm:

@@ -72,7 +72,9 @@ class Facts(Struct, frozen=True):
 
     @property
     def diverged(self) -> list[str]:
-        """The members whose data differs from that of the most others; both of two."""
+        """The members that have stopped serving for it; else those that differ from the most others, both of two."""
+        if contained := [member.name for member in self.members if "diverged" in member.not_ready]:
+            return contained
         pairs = {frozenset((name, other)) for name, report in self.reports.items() for other in report.differs_from}
         if not pairs:
             return []

@@ -8,6 +8,7 @@ Leaves to the caller: the rights to what it answers (vitals/answers).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from shlex import quote
 from time import monotonic, time
@@ -15,6 +16,7 @@ from typing import Final
 
 from msgspec import msgpack
 
+from kvservice.cluster.group import Repairs
 from kvservice.cluster.hearing import SILENT_SECONDS
 from kvservice.cluster.members import Members
 from kvservice.cluster.peer_plane import PeerPlane
@@ -72,7 +74,10 @@ class Vitals:
         self._members = members
         self._hears = peers.hearing.hears
         self._roster = Roster(members.name, node.started_s, peers.hearing.hears)
+        self.repairs: Callable[[], Repairs | None] = lambda: None
+        """Returns who compares and repairs members; None until the node has loaded its state."""
         self._reporter = Reporter(node, health, members, lag, snapshots)
+        self._reporter.repair_obstacle = lambda: repairs.repair.obstacle() if (repairs := self.repairs()) else ""
         self._inspection = Inspection(node, members, peers, snapshots, disk)
         self._survey = Survey(node.machine)
         self._samples = Samples(time())

@@ -32,6 +32,8 @@ class Report(Struct, frozen=True, omit_defaults=True):
     """On the leader: the members that it hears, and how many entries each lacks."""
     differs_from: list[str] = []
     """Members whose data is not the same as its own."""
+    repair_obstacle: str = ""
+    """Why it does not repair itself, if it has stopped serving for that reason."""
     disk: DiskSpace | None = None
     snapshot_failed: bool = False
     memory_bytes: int = 0

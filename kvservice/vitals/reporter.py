@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
@@ -57,6 +58,7 @@ class Reporter:
     """Makes the reports of one node."""
 
     def __init__(self, node: ThisNode, health: NodeHealth, members: Members, lag: LoopLag, snapshots: Path) -> None:
+        self.repair_obstacle: Callable[[], str] = str
         self._disk: DiskSpace | None = None
         self._certificate_ends: dict[str, int] = {}
         self._node = node
@@ -82,14 +84,16 @@ class Reporter:
         if counted != self._counted:
             self._counted, self._traffic = counted, traffic_of(stats)
         names = self._members.configuration.members
+        not_ready = list(self._health.reasons_not_ready())
         return Report(
             version=redan_version(),
             started_s=node.started_s,
             role=group.role,
             term=node.consensus.term,
-            not_ready=list(self._health.reasons_not_ready()),
+            not_ready=not_ready,
             lags={peer.name: peer.lag_entries for peer in group.peers() if peer.is_active},
             differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
+            repair_obstacle=self.repair_obstacle() if "diverged" in not_ready else "",
             disk=self._disk,
             snapshot_failed=not node.snapshots.last_ok,
             memory_bytes=node.machine.memory.used_bytes,

@@ -1,25 +1,16 @@
-"""Real nodes that are damaged, have diverged, were removed or have moved: what they say, and how they come back."""
+"""Real nodes that are damaged, were removed or have moved: what they say, and how they come back."""
 
 from __future__ import annotations
 
-import asyncio
-import random
-import urllib.request
 from pathlib import Path
 
 import pytest
 import redis
 
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
-from kvservice.snapshots import replay as recovery
 from persistence.disk import RealDisk
-from persistence.errors import DiskFailed
-from persistence.snapshot import SnapshotFile, SnapshotMeta, SnapshotWriter, list_snapshots
-from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, Writer, free_ports
+from persistence.snapshot import SnapshotFile, list_snapshots
+from tests.harness.cluster_processes import ClusterNode, ClusterProcesses, free_ports
 from tests.harness.process import PLANES, NodeProcess, readyz
-
-SLICE_KEYS = 100
 
 
 def flip(path: Path) -> None:
@@ -36,14 +27,6 @@ def snapshots_of(node: NodeProcess) -> list[SnapshotFile]:
 def set_aside(node: NodeProcess) -> list[str]:
     """Return what the node has moved away, without the number that each name begins with."""
     return sorted(path.name.partition("-")[2] for path in (node.data_dir / "damaged").iterdir())
-
-
-def metric(node: NodeProcess, name: str, peer: str) -> float:
-    """Return one sample of /metrics."""
-    host, port = node.addresses["admin"]
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=30) as response:
-        lines = response.read().decode().splitlines()
-    return next(float(line.split()[-1]) for line in lines if line.startswith(f'{name}{{peer="{peer}"}}'))
 
 
 def has_bound(node: NodeProcess) -> bool:
@@ -97,69 +80,6 @@ def test_a_node_that_joins_gets_a_new_snapshot_where_the_leaders_is_damaged(tmp_
         assert set_aside(leader) == [damaged.path.name]
         assert joined.client().dbsize() == 1201
         assert leader.wait_for_events("snapshot_not_sent")[0]["peer"] == "n2"
-
-
-# -- divergence --------------------------------------------------------------------------------------------------------
-
-
-def falsify(node: NodeProcess, key: bytes, value: bytes) -> None:
-    """Give a stopped node's newest snapshot another value of a key, as a defect would: all checksums are right."""
-    disk = RealDisk()
-    newest, *_ = snapshots_of(node)
-    machine = Machine(TABLE, 16, random.Random)
-    meta = asyncio.run(recovery.load_file(newest.path, disk, machine))
-    machine.databases[0].set(key, value)
-    walk = machine.begin_walk()
-    failures: list[DiskFailed] = []
-    again = SnapshotMeta(meta.last_index, meta.last_term, meta.stamp_ms, meta.configuration)
-    writer = SnapshotWriter(newest.path.parent, disk, again, lambda _path: None, failures.append, threaded=False)
-    while (chunk := walk.next_slice(SLICE_KEYS)) is not None:
-        assert writer.put(chunk)
-    writer.finish(walk.items, walk.digest.to_bytes(8, "big"))
-    writer.run()
-    assert failures == []
-
-
-def test_one_write_that_answers_something_else_on_one_node_shows_though_none_comes_after_it(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
-        cluster["n1"].client().set("key", "1")
-        wrong = cluster.followers()[0]
-        assert wrong.stop() == 0
-        falsify(wrong, b"key", b"5")
-        wrong.start()
-        leader = cluster.leader()
-        # The first entry of a second is compared anyway, what comes after it when nothing more comes.
-        client = leader.client()
-        assert [client.incr("other"), client.incr("key")] == [1, 2]
-        cluster.until(lambda: metric(leader, "redan_state_divergence", wrong.name) == 1, "the metric to show it")
-
-
-def test_a_state_that_has_diverged_is_shown_and_a_new_copy_heals_it(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster, Writer(cluster, "count") as writer:
-        cluster["n1"].client().set("key", "right")
-        writer.wait_for(20)
-        wrong = cluster.followers()[0]
-        assert wrong.stop() == 0
-        falsify(wrong, b"key", b"wrong")
-        wrong.start()
-        leader = cluster.leader()
-        cluster.until(lambda: metric(leader, "redan_state_divergence", wrong.name) == 1, "the metric to show it")
-        with pytest.raises(RuntimeError, match=f"{wrong.name} has diverged from the leader: see docs/trouble.md"):
-            cluster.ctl("status", at=leader)
-        cluster.until(lambda: leader.has_said("state_diverged", peer=wrong.name), "the leader to say so")
-        cluster.until(lambda: wrong.has_said("state_diverged", peer=leader.name), "the wrong one to say so too")
-        named = f"The data of {wrong.name} differs"
-        cluster.until(
-            lambda: [alarm.title for alarm in wrong.status().verdict.alarms if alarm.kind == "diverged"] == [named],
-            "the wrong one to blame itself alone",
-        )
-        # What the operators' guide says: stop it, move its directory away, start it.
-        wrong.stop()
-        wrong.data_dir.rename(tmp_path / "kept")
-        wrong.start()
-        cluster.until(lambda: metric(leader, "redan_state_divergence", wrong.name) == 0, "the metric to show it")
-        assert writer.stop()
-        cluster.until(lambda: cluster.ctl("status", at=leader)["problems"] == [], "all to be well")
 
 
 # -- membership --------------------------------------------------------------------------------------------------------

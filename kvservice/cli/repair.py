@@ -1,0 +1,142 @@
+"""`redan ctl diff` and `redan ctl repair`: in which keys the members differ, and whose state is to count.
+
+Guarantees: exit codes 0 (diff: all members were compared and are equal; repair: all have the trusted state), 1
+otherwise, 2 usage. What is printed with `-o json` is one JSON document.
+Leaves to the caller: deciding which member is right (docs/trouble.md).
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+from typing import Annotated, Any, Final
+
+import typer
+
+from kvservice.cli.complaint import complain
+from kvservice.cli.connection import Connection, checked, connects
+from kvservice.cli.ctl import Output, attempt, table
+from kvservice.cli.help_text import examples
+from kvservice.cli.keys import as_json, escaped
+from kvservice.cli.settings import EXIT_FAILURE
+from kvservice.cli.txn import app
+from kvservice.settings.printable import printable
+from kvservice.settings.values import parse_member_name
+
+__all__ = ["app"]
+
+LAST_DEADLINE_MS: Final = 253_402_300_799_000
+"""The end of the year 9999: a later one has no date."""
+
+LongTimeout = Annotated[
+    float, typer.Option("--timeout", metavar="SECONDS", min=0.1, max=86_400, help="For the whole command.")
+]
+
+
+@app.command(epilog=examples("redan ctl diff", "redan ctl diff --limit 1000 -o json"))
+@connects
+def diff(
+    connection: Connection,
+    limit: Annotated[int, typer.Option("--limit", min=1, max=1000, help="Keys to show at most.")] = 100,
+    output: Output = "table",
+    timeout: LongTimeout = 3600.0,
+) -> None:
+    """Show the keys in which the members differ; exit code 1 if there are any."""
+    from redan.repair.v1 import repair_pb2
+
+    client = connection.cluster_client(timeout)
+    found = attempt(lambda: client.call_long("CompareMembers", repair_pb2.CompareMembersRequest(limit=limit)))
+    if output == "json":
+        print(json.dumps(_differences_as_json(found), indent=2))
+    else:
+        _print_differences(found)
+    for member in found.not_compared:
+        complain(f"{member} was not compared: it does not answer, runs an earlier version, or is behind")
+    if found.keys or found.tables or found.not_compared:
+        raise typer.Exit(EXIT_FAILURE)
+
+
+@app.command(epilog=examples("redan ctl repair --trust n1"))
+@connects
+def repair(
+    connection: Connection,
+    trust: Annotated[
+        str, typer.Option("--trust", metavar="NAME", help="The member whose data is right.", show_default=False)
+    ],
+    output: Output = "table",
+    timeout: LongTimeout = 3600.0,
+) -> None:
+    """Replace the data of every member that has diverged from the trusted one, one member at a time."""
+    from redan.repair.v1 import repair_pb2
+
+    request = repair_pb2.RepairMembersRequest(trusted=checked(parse_member_name, trust))
+    client = connection.cluster_client(timeout)
+    done = attempt(lambda: client.call_long("RepairMembers", request))
+    if output == "json":
+        print(json.dumps({"repaired": list(done.repaired), "left": {each.name: each.reason for each in done.left}}))
+    else:
+        for member in done.repaired:
+            print(printable(f"{member} has loaded the state of {trust}"))
+        if not done.repaired and not done.left:
+            print(printable(f"no member has diverged from {trust}"))
+    for each in done.left:
+        complain(f"{each.name} was not repaired: it {each.reason}")
+    if done.left:
+        raise typer.Exit(EXIT_FAILURE)
+
+
+def _differences_as_json(found: Any) -> dict[str, Any]:
+    keys = [
+        {
+            "database": key.database,
+            **as_json("key", key.key),
+            "values": dict.fromkeys(found.members)
+            | {
+                value.member: {
+                    "type": value.type,
+                    "length": value.length,
+                    **as_json("beginning", value.beginning if value.type == "string" else None),
+                    "deadline_ms": value.deadline_ms or None,
+                    "digest": f"{value.digest:016x}",
+                }
+                for value in key.values
+            },
+        }
+        for key in found.keys
+    ]
+    return {
+        "index": found.index,
+        "members": list(found.members),
+        "not_compared": list(found.not_compared),
+        "keys": keys,
+        "has_more": found.has_more,
+        "tables": list(found.tables),
+    }
+
+
+def _print_differences(found: Any) -> None:
+    print(printable(f"{', '.join(found.members)} at entry {found.index}"))
+    rows = []
+    for key in found.keys:
+        held = {value.member: _described(value) for value in key.values}
+        rows.append([str(key.database), escaped(key.key), *(held.get(member, "-") for member in found.members)])
+    print(table(("DB", "KEY", *found.members), rows) if rows else "no key differs")
+    if found.has_more:
+        print("more keys differ than are shown")
+    if found.tables:
+        print(printable(f"state beside keys differs: {', '.join(found.tables)}"))
+
+
+def _described(value: Any) -> str:
+    """Return a value in few words; where they do not say all, the digest tells which members hold the same."""
+    digest = f"#{value.digest >> 40:06x}"
+    if value.type != "string":
+        text = f"{value.type} of {value.length} {digest}"
+    elif value.length > len(value.beginning):
+        text = f'"{escaped(value.beginning)}"... of {value.length} bytes {digest}'
+    else:
+        text = f'"{escaped(value.beginning)}"'
+    if value.deadline_ms:
+        ends = datetime.fromtimestamp(min(value.deadline_ms, LAST_DEADLINE_MS) / 1000, UTC)
+        text += f" until {ends.isoformat(timespec='milliseconds')}"
+    return text

@@ -1,0 +1,223 @@
+"""In which keys the members differ: what `redan ctl diff` shows.
+
+Writes go on meanwhile, so all members have to look at the same entry. They are given a moment of the log's time that
+is a little ahead, and each begins a walk before the first entry of that time; if none comes, at the last entry. Each
+says which entry that was, and the question is repeated if they did not meet.
+
+Guarantees: keys are compared only between states of one entry. It needs no leader, and works on a node that has
+stopped serving. A member walks once at a time, in slices of about 1 ms.
+Leaves to the caller: the right to see keys and values.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+from time import monotonic
+from typing import Final, NamedTuple
+
+import grpc
+from msgspec import DecodeError, Struct, msgpack
+
+from kvservice.cluster.errors import RepairRefused
+from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.dispatch.service import Service
+from kvservice.keyspace.image import SnapshotWalk
+from kvservice.keyspace.key_digests import BUCKETS, KeyDigest, KeyDigests
+from kvservice.keyspace.state_tables import FORMS
+from replication.core.messages import Entry
+from replication.node import Node
+
+TOPIC: Final = "key digests"
+LEADS_MS: Final = (200, 500, 1500, 4000)
+"""How far ahead the moment is, at each attempt."""
+IDLE_SECONDS: Final = 0.2
+"""If no entry has come so long after the moment, none is on its way."""
+BEHIND_SECONDS: Final = 10.0
+"""What a member that is behind gets to reach the moment."""
+WALK_SECONDS: Final = 3600.0
+"""For hundreds of millions of keys; the operator's own deadline usually comes first."""
+SLICE_KEYS: Final = 200
+PAUSE_SECONDS: Final = 0.001
+POLL_SECONDS: Final = 0.01
+
+
+class Question(Struct, frozen=True):
+    """What a member is asked."""
+
+    stamp_ms: int
+    lead_ms: int
+    buckets: list[int]
+
+
+class Answer(Struct, frozen=True):
+    """The state of a member behind one entry."""
+
+    index: int
+    tables: dict[str, int]
+    sums: list[int] = []
+    keys: list[KeyDigest] = []
+
+
+class Differences(NamedTuple):
+    """What a comparison has found."""
+
+    entry_index: int
+    members: list[str]
+    not_compared: list[str]
+    keys: list[dict[str, KeyDigest]]
+    """For each key that differs, what the members that have it hold."""
+    has_more: bool
+    tables: list[str]
+    """The kinds of state beside keys that differ."""
+
+
+class Comparison:
+    """Asks the members, and answers them."""
+
+    def __init__(self, service: Service, node: Node, peers: PeerPlane) -> None:
+        self._service = service
+        self._node = node
+        self._peers = peers
+        self._is_walking = False
+        peers.servicer.topics[TOPIC] = self._answer
+
+    # -- asking -------------------------------------------------------------------------------------------------------
+
+    async def differences(self, keys_max: int) -> Differences:
+        """Compare the members that answer. Raises RepairRefused if there are several and no two could be compared."""
+        members = self._node.configuration.members
+        answers = await self._ask_all(members, [])
+        sums = zip(*(answer.sums for answer in answers.values()), strict=True)
+        buckets = [bucket for bucket, found in enumerate(sums) if len(set(found)) > 1]
+        if buckets:
+            answers = await self._ask_all(list(answers), buckets[:keys_max])
+        held: dict[tuple[int, bytes, int], dict[str, KeyDigest]] = {}
+        for member, answer in answers.items():
+            for key in answer.keys:
+                held.setdefault((key.database, key.key, key.key_crc), {})[member] = key
+        keys = [
+            held[name]
+            for name in sorted(held)
+            if len(held[name]) < len(answers) or len({key.digest for key in held[name].values()}) > 1
+        ]
+        first = next(iter(answers.values()))
+        tables = [
+            name
+            for name, digest in first.tables.items()
+            if any(answer.tables.get(name, digest) != digest for answer in answers.values())
+        ]
+        has_more = max(len(buckets), len(keys)) > keys_max
+        not_compared = sorted(set(members) - set(answers))
+        return Differences(first.index, sorted(answers), not_compared, keys[:keys_max], has_more, tables)
+
+    async def _ask_all(self, members: Sequence[str], buckets: list[int]) -> dict[str, Answer]:
+        """Return the answers of the most members that looked at the same entry."""
+        met: dict[str, Answer] = {}
+        for lead_ms in LEADS_MS:
+            question = msgpack.encode(Question(self._node.now_ms + lead_ms, lead_ms, buckets))
+            found = await asyncio.gather(*(self._ask(member, question) for member in members))
+            answers = {member: answer for member, answer in zip(members, found, strict=True) if answer is not None}
+            for index, count in Counter(answer.index for answer in answers.values()).most_common(1):
+                if count > len(met):
+                    met = {member: answer for member, answer in answers.items() if answer.index == index}
+            if len(met) >= len(answers):
+                break
+        if not met or len(met) < min(2, len(members)):
+            raise RepairRefused(
+                "no two members could be compared: they have to run this version, answer, be at the same entry, and "
+                "not be busy with another comparison"
+            )
+        return met
+
+    async def _ask(self, member: str, question: bytes) -> Answer | None:
+        with suppress(grpc.aio.AioRpcError, OSError, DecodeError):
+            if member == self._node.raft.name:
+                return msgpack.decode(await self._answer(question), type=Answer)
+            if self._peers.hearing.hears(member):
+                return msgpack.decode(
+                    await self._peers.peers.inspect(member, TOPIC, WALK_SECONDS, question), type=Answer
+                )
+        return None
+
+    # -- answering ----------------------------------------------------------------------------------------------------
+
+    async def _answer(self, content: bytes) -> bytes:
+        """Return an Answer; nothing if this node cannot give one now."""
+        try:
+            question = msgpack.decode(content, type=Question)
+        except DecodeError:
+            return b""
+        if self._is_walking or self._service.runner.follow is not None or len(question.buckets) > BUCKETS:
+            return b""
+        self._is_walking = True
+        walk = _Walk(self._service, question)
+        try:
+            await self._begin_at_the_moment(walk, question)
+            return await walk.answer(self._node)
+        finally:
+            walk.end()
+            self._is_walking = False
+
+    async def _begin_at_the_moment(self, walk: _Walk, question: Question) -> None:
+        runner, node = self._service.runner, self._node
+
+        def before(entry: Entry) -> None:
+            if entry.stamp_ms >= question.stamp_ms:
+                walk.begin()
+
+        idle_s = monotonic() + min(question.lead_ms, LEADS_MS[-1]) / 1000 + IDLE_SECONDS
+        runner.follow = before
+        try:
+            while not walk.has_begun and (now_s := monotonic()) < idle_s + BEHIND_SECONDS:
+                if now_s >= idle_s and not (node.lag_entries or node.is_restoring or runner.machine.is_paused):
+                    walk.begin()
+                await asyncio.sleep(POLL_SECONDS)
+        finally:
+            if runner.follow is before:
+                runner.follow = None
+
+
+class _Walk:
+    """One pass over this node's keys."""
+
+    def __init__(self, service: Service, question: Question) -> None:
+        self._machine = service.machine
+        self._buckets = question.buckets
+        self._walk: SnapshotWalk | None = None
+        self._stamp_ms = 0
+        self._found = Answer(0, {})
+
+    @property
+    def has_begun(self) -> bool:
+        return self._walk is not None
+
+    def begin(self) -> None:
+        """Keep the state as it is now, unless that was done; call between entries."""
+        machine = self._machine
+        if self._walk is None:
+            self._walk = SnapshotWalk(machine.databases)
+            machine.add_reader(self._walk)
+            self._stamp_ms = machine.clock.stamp_ms
+            tables = {form.name: machine.tables.of(its_class).digest for its_class, form in FORMS.items()}
+            tables["answers to request ids"] = machine.once.digest
+            self._found = Answer(machine.index, {name: digest % (1 << 64) for name, digest in tables.items()})
+
+    async def answer(self, node: Node) -> bytes:
+        """Walk; give up if the state is to be replaced, which waits for this."""
+        if self._walk is None:
+            return b""
+        digests = KeyDigests(self._stamp_ms, self._buckets)
+        while (chunk := self._walk.next_slice(SLICE_KEYS)) is not None:
+            digests.add(chunk)
+            await asyncio.sleep(PAUSE_SECONDS)
+            if node.is_restoring:
+                return b""
+        sums = [] if self._buckets else digests.sums
+        return msgpack.encode(Answer(self._found.index, self._found.tables, sums, digests.keys))
+
+    def end(self) -> None:
+        if self._walk is not None:
+            self._machine.remove_reader(self._walk)

@@ -1,0 +1,310 @@
+"""The repair of a node that has diverged: it loads the state of another member, and keeps its term, vote and log.
+
+Order: the node is contained → it takes a last snapshot of its own → it says whose state it wants → that member takes a
+snapshot and sends it → the node stops applying → the files are exchanged (cluster/repair_files) → the snapshot is
+loaded, and the entries behind it are applied once more from the node's own log → it goes on applying. It serves again
+when a comparison has shown that it agrees (cluster/containment).
+
+A majority can be wrong, and then the odd node may be the only one that knows what clients were told. So a node repairs
+itself only if every member runs a version of REPAIR_LEVEL, all other voters agree, and it has answered no write since
+the digests were last equal. Otherwise an operator names the member to trust (``trust``).
+
+Guarantees: one node at a time is repaired. A repair that is given up has changed nothing. It needs no leader, so it
+also works where every node is contained.
+Leaves to the caller: taking and carrying snapshots (`Courier`), and calling ``look`` once a second. It waits only
+through a `Scheduler`, so the simulator runs it as it is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Final, NamedTuple, Protocol
+
+from msgspec.structs import replace
+
+from kvservice.cluster.containment import SILENT_LOOKS, Containment, Status
+from kvservice.cluster.errors import ChangeInProgress, RepairRefused, UnknownMember
+from kvservice.cluster.replica import Replica
+from kvservice.cluster.standing import Standing, agree_since_difference
+from kvservice.dispatch.divergence import Agreement
+from kvservice.dispatch.service import Service
+from kvservice.observability.logs import Event, Log
+from kvservice.snapshots.scheduler import Scheduler
+from persistence.errors import StorageError
+from replication.core.messages import InstallSnapshot
+from replication.node import Node
+
+REPAIR_LEVEL: Final = 3
+"""Earlier versions diverge when they restart, often two in the same way: their majority shows nothing."""
+POLL_SECONDS: Final = 0.05
+RESEND_SECONDS: Final = 2.0
+"""Before a state is sent to the same member again: it has said by then whether it still wants it."""
+RESEND_SECONDS_MAX: Final = 60.0
+"""The pause doubles: a receiver with a full disk must not keep the source taking snapshots."""
+SETTLE_SECONDS: Final = 2.0 * SILENT_LOOKS
+"""For digests to be exchanged and compared."""
+
+log = Log("repair")
+
+
+class Courier(Protocol):
+    """What a repair needs of the world."""
+
+    def tell(self) -> None:
+        """Tell the others this node's digest and status now."""
+
+    async def take_snapshot(self) -> bool:
+        """Take a snapshot of the state as it is now; tell whether it was written."""
+
+    async def send_snapshot(self, peer: str) -> None:
+        """Send the newest snapshot for a repair; return when it has arrived or the attempt has failed."""
+
+
+class Outcome(NamedTuple):
+    """What came of an operator's choice."""
+
+    repaired: list[str]
+    left: dict[str, str]
+    """The members that are not known to have the trusted state, and why."""
+
+
+class GivenUp(Exception):  # noqa: N818 - it says what happened
+    """A repair ends before it has changed anything; the text says why."""
+
+
+class Repair:
+    """One node's part in repairs: as the one that is repaired, as the source, and as the one that an operator asks."""
+
+    def __init__(
+        self,
+        service: Service,
+        node: Node,
+        replica: Replica,
+        containment: Containment,
+        courier: Courier,
+        scheduler: Scheduler,
+        *,
+        spawn: Callable[[Coroutine[None, None, None]], None],
+        on_failed: Callable[[StorageError], None],
+    ) -> None:
+        self._service = service
+        self._divergence = service.divergence
+        self._node = node
+        self._name = containment.name
+        self._replica = replica
+        self._containment = containment
+        self._courier = courier
+        self._scheduler = scheduler
+        self._spawn = spawn
+        self._on_failed = on_failed
+        self._received: InstallSnapshot | None = None
+        self._is_sending = False
+        self._is_asked = False
+        """Whether an operator's call is under way here."""
+
+    def _statuses(self) -> dict[str, Status]:
+        """Return what the members that answer say, this node included."""
+        told = {member: self._containment.status_of(member) for member in self._node.configuration.members}
+        return {member: status for member, status in told.items() if status is not None}
+
+    def _say(self, **fields: object) -> None:
+        self._containment.status = replace(self._containment.status, **fields)
+        self._courier.tell()
+
+    def look(self) -> None:
+        """Begin what is due: sending this node's state to a member that wants it, or loading that of another."""
+        node, containment = self._node, self._containment
+        if node.is_stopped or node.is_restoring or not node.is_replayed or containment.status.is_repairing:
+            return
+        statuses = self._statuses()
+        for member, status in statuses.items():
+            if status.wants_state_of == self._name and not self._is_sending:
+                self._is_sending = True
+                self._spawn(self._send(member))
+        if any(status.is_repairing for status in statuses.values()):
+            return
+        orders = [status.order for status in statuses.values() if status.order is not None]
+        for target, source in orders:
+            if target == self._name and source in self._divergence.differs_since:
+                self._begin(source, is_automatic=False)
+                return
+        if containment.status.is_contained and not orders and not self.obstacle():
+            voters = self._other_voters()
+            self._begin(node.leader_id if node.leader_id in voters else voters[0], is_automatic=True)
+
+    def _other_voters(self) -> list[str]:
+        configuration = self._node.configuration
+        return [peer for peer in self._node.raft.peers if configuration.is_voter(peer)]
+
+    def obstacle(self) -> str:
+        """Return why this contained node does not repair itself; nothing if it may."""
+        containment, divergence, voters = self._containment, self._divergence, self._other_voters()
+        if self._service.machine.tables.level < REPAIR_LEVEL:
+            return "not every member runs a version that repairs"
+        if silent := [voter for voter in voters if not containment.hears(voter)]:
+            return f"{silent[0]} does not answer"
+        if (
+            containment.standing is not Standing.DIFFERS_FROM_MAJORITY
+            or any(voter not in divergence.differs_since for voter in voters)
+            or not all(agree_since_difference(divergence, voters[0], voter) for voter in voters[1:])
+        ):
+            return "the other voters are no majority that agrees without exception"
+        if containment.may_have_answered:
+            return "it may have answered writes since the digests were last equal"
+        return ""
+
+    # -- as the source ------------------------------------------------------------------------------------------------
+
+    async def _send(self, peer: str) -> None:
+        def is_wanted() -> bool:
+            status = self._containment.status_of(peer)
+            return status is not None and status.wants_state_of == self._name
+
+        pause_seconds = RESEND_SECONDS
+        try:
+            while is_wanted() and not self._containment.status.is_repairing:
+                if await self._courier.take_snapshot():
+                    await self._courier.send_snapshot(peer)
+                await self._settle(lambda: not is_wanted(), pause_seconds)
+                pause_seconds = min(2 * pause_seconds, RESEND_SECONDS_MAX)
+        finally:
+            self._is_sending = False
+
+    # -- as the one that is repaired ----------------------------------------------------------------------------------
+
+    def wants(self, sender: str) -> bool:
+        """Tell whether this node waits for a snapshot of that member."""
+        return sender == self._containment.status.wants_state_of
+
+    def received(self, sender: str, snapshot: InstallSnapshot) -> None:
+        """Learn that a snapshot is complete and durable in the directory for repairs."""
+        if self.wants(sender):
+            self._received = snapshot
+            self._say(wants_state_of="")
+
+    def _begin(self, source: str, *, is_automatic: bool) -> None:
+        self._containment.contain(f"an operator trusts {source}")
+        self._containment.remember()
+        if not self._node.is_stopped:
+            log.warning(Event.REPAIR_STARTED, source=source, automatic=is_automatic)
+            self._say(is_repairing=True)
+            self._spawn(self._repair(source, is_automatic=is_automatic))
+
+    async def _repair(self, source: str, *, is_automatic: bool) -> None:
+        node, replica = self._node, self._replica
+
+        async def until(condition: Callable[[], bool]) -> None:
+            while True:
+                if reason := self._reason_to_give_up(source, is_automatic=is_automatic):
+                    raise GivenUp(reason)
+                if condition():
+                    return
+                await self._scheduler.sleep(POLL_SECONDS)
+
+        try:
+            # What is about to be replaced is evidence, and may be the only record of what clients were told.
+            if not await self._courier.take_snapshot():
+                raise GivenUp("this node's own state could not be saved")
+            await self._scheduler.in_thread(replica.repair_files.clear_received)
+            node.keeps_log, self._received = True, None
+            self._say(wants_state_of=source)
+            await until(lambda: self._received is not None)
+            snapshot = self._received
+            assert snapshot is not None
+            await until(lambda: node.applied_index >= snapshot.last_index and replica.hold())
+            try:
+                await until(lambda: replica.is_settled or node.has_newer_snapshot)
+                if node.has_newer_snapshot or node.raft.log.term_of(snapshot.last_index) != snapshot.last_term:
+                    raise GivenUp(f"this node's log does not reach back to the state of {source}")
+            except GivenUp:
+                replica.go_on()
+                raise
+            kept = await replica.replace_by_repair(snapshot)
+            self._containment.state_repaired()
+            log.warning(Event.REPAIR_FINISHED, source=source, index=snapshot.last_index, kept=str(kept))
+            replica.go_on()
+        except GivenUp as reason:
+            log.error(Event.REPAIR_FAILED, source=source, error=str(reason))
+            await self._scheduler.sleep(RESEND_SECONDS)
+        except StorageError as error:
+            node.stop()
+            self._on_failed(error)
+            return
+        node.keeps_log = False
+        self._say(is_repairing=False, wants_state_of="")
+
+    def _reason_to_give_up(self, source: str, *, is_automatic: bool) -> str:
+        statuses = self._statuses()
+        if self._node.is_stopped:
+            return "this node stops"
+        if source not in statuses:
+            return f"{source} does not answer"
+        for member, status in statuses.items():
+            # Of two that began in the same second, the first by name goes on.
+            if status.is_repairing and (member < self._name or member == source):
+                return f"{member} is being repaired"
+            if is_automatic and status.order is not None and status.order[1] == self._name:
+                return "an operator trusts this node"
+        return self.obstacle() if is_automatic else ""
+
+    # -- as the one that an operator asks -----------------------------------------------------------------------------
+
+    async def trust(self, trusted: str) -> Outcome:
+        """Have every member that differs from ``trusted`` load its state, one after the other.
+
+        If this is cancelled, the repair that is under way goes on, and no further one begins.
+        Raises UnknownMember, RepairRefused, ChangeInProgress.
+        """
+        members = self._node.configuration.members
+        if trusted not in members:
+            raise UnknownMember(f"'{trusted}' is not a member; members are {', '.join(members)}")
+        if self._is_asked or any(status.order is not None for status in self._statuses().values()):
+            raise ChangeInProgress("another repair is under way; try again when it has ended")
+        self._is_asked = True
+        try:
+            return await self._bring_all_to(trusted)
+        finally:
+            self._is_asked = False
+            self._say(order=None)
+
+    async def _bring_all_to(self, trusted: str) -> Outcome:
+        containment, node = self._containment, self._node
+        others = [member for member in node.configuration.members if member != trusted]
+        await self._settle(lambda: all(self._compare(member, trusted) is not Agreement.UNKNOWN for member in others))
+        if problem := self._unable(trusted):
+            raise RepairRefused(f"{trusted} {problem}; nothing was changed")
+        repaired = []
+        # The leader last, so that clients are served for as long as possible.
+        for member in sorted(others, key=lambda member: member == node.leader_id):
+            if self._compare(member, trusted) is not Agreement.DIVERGED or self._unable(member):
+                continue
+            self._say(order=(member, trusted))
+            while self._compare(member, trusted) is not Agreement.EQUAL and not self._unable(member):
+                if problem := self._unable(trusted):
+                    raise RepairRefused(f"{trusted} {problem}; repaired so far: {', '.join(repaired) or 'none'}")
+                await self._scheduler.sleep(POLL_SECONDS)
+            if self._compare(member, trusted) is Agreement.EQUAL:
+                repaired.append(member)
+        left = {
+            member: self._unable(member) or "could not be compared"
+            for member in others
+            if self._compare(member, trusted) is not Agreement.EQUAL or not containment.hears(member)
+        }
+        await self._settle(lambda: not any(map(containment.is_contained, [trusted, *repaired])))
+        return Outcome(repaired, left)
+
+    async def _settle(self, condition: Callable[[], bool], seconds: float = SETTLE_SECONDS) -> None:
+        until = self._scheduler.now() + seconds
+        while not condition() and self._scheduler.now() < until:
+            await self._scheduler.sleep(POLL_SECONDS)
+
+    def _compare(self, one: str, other: str) -> Agreement:
+        if self._name in (one, other):
+            return self._divergence.with_peer(other if one == self._name else one).agreement
+        return self._divergence.between(one, other).agreement
+
+    def _unable(self, member: str) -> str:
+        """Return why a member can take no part in a repair; nothing if it can."""
+        if not self._containment.hears(member):
+            return "does not answer"
+        return "runs a version without repairs" if self._containment.status_of(member) is None else ""

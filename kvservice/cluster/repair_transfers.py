@@ -1,0 +1,65 @@
+"""Snapshots for repairs on their way between real nodes: the `Courier` of cluster/repair.
+
+They travel like those of a leader (replication/snapshot_stream): checked, resumed, and limited in rate. They arrive in
+a directory of their own, so that no start takes one for the node's own before the repair has decided so.
+
+Guarantees: a transfer that fails changes nothing on either side.
+Leaves to the caller: receiving (cluster/peer_plane), and ``stop``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.observability.logs import Event, Log
+from kvservice.snapshots.taking import Snapshots
+from persistence.data_dir import DataDir
+from persistence.disk import Disk
+from replication.core.messages import InstallSnapshot
+from replication.node import Node
+from replication.snapshot_stream import SnapshotSender, TransferFailed
+
+log = Log("repair")
+
+
+class RepairTransfers:
+    """Those of one node."""
+
+    def __init__(
+        self,
+        node: Node,
+        peers: PeerPlane,
+        directory: DataDir,
+        disk: Disk,
+        snapshots: Snapshots,
+        tell: Callable[[], None],
+    ) -> None:
+        self._node = node
+        self._peers = peers
+        self._snapshots = snapshots
+        self._tell = tell
+        self._sender = SnapshotSender(directory.snapshots, disk, peers.identity, peers.dialer, is_repair=True)
+
+    def tell(self) -> None:
+        """Tell the others this node's digest and status now."""
+        self._tell()
+
+    async def take_snapshot(self) -> bool:
+        """Take a snapshot of the state as it is now; tell whether it was written."""
+        return await self._snapshots.save_now()
+
+    async def send_snapshot(self, peer: str) -> None:
+        """Send the newest snapshot; a failure is logged, and the peer goes on asking."""
+        node = self._node
+        message = InstallSnapshot(node.term, self._snapshots.taken_index, 0, node.configuration)
+        try:
+            await self._sender.send(peer, self._peers.peers.address_of(peer), message)
+        except TransferFailed as error:
+            log.warning(Event.SNAPSHOT_NOT_SENT, peer=peer, text=str(error))
+        else:
+            log.info(Event.SNAPSHOT_SENT, peer=peer, text="for a repair")
+
+    def stop(self) -> None:
+        """Let the sender's thread end; call it after the last transfer."""
+        self._sender.stop()

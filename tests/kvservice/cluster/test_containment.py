@@ -1,0 +1,217 @@
+"""What a node makes of the digests of others: whether it serves, and whether it may repair itself."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from msgspec import msgpack
+
+from kvservice.cluster.containment import LEADER_LOOKS, NO_DIGEST, SILENT_LOOKS, Containment, Status
+from kvservice.cluster.errors import Diverged
+from kvservice.cluster.repair import Repair
+from kvservice.cluster.repair_files import RECORD, RepairFiles
+from kvservice.dispatch.service import Service
+from kvservice.keyspace.machine import Machine
+from kvservice.keyspace.state_tables import FeatureLevel
+from kvservice.node_commands.registry import TABLE
+from kvservice.observability.stats import Stats
+from kvservice.settings.config import Config
+from kvservice.simulation.disk import SimulatedDisk
+from persistence.data_dir import DataDir
+from persistence.disk import write_file_atomically
+from replication.core.membership import Configuration
+from replication.crash_points import no_crash
+from replication.node import Node
+from replication.wire import StateDigest
+from tests.harness import lone_raft
+
+CONFIG = Config(databases=1)
+SAME = 0
+
+
+def nothing(*_arguments):
+    return None
+
+
+class Member:
+    """n1, which follows n2 and has a log of ``entries``; its peers are what a test says they are."""
+
+    def __init__(self, size=3, disk=None, entries=0, level=3):
+        self.disk = disk or SimulatedDisk()
+        self.machine = Machine(TABLE, 1, random.Random)
+        self.machine.tables.of(FeatureLevel).raise_to(level)
+        self.service = Service(CONFIG, TABLE, self.machine, Stats(CONFIG), nothing, nothing)
+        self.raft = lone_raft.node(size=size, terms=[1] * entries)
+        self.raft.leader = "n2"
+        self.node = Node(self.raft, None, self.service.runner, wall_clock_ms=int, steady_clock_ms=int)
+        self.service.node = self.node
+        directory = DataDir.open(Path("/n1"), self.disk, identity=b"n1", make_salt=lambda: b"12345678", lock=False)
+        files = RepairFiles(directory, self.disk, no_crash)
+        self.containment = Containment(
+            self.service, self.node, files, files.open(), other_refusal=nothing, on_failed=pytest.fail
+        )
+        self.service.refusal = self.service.divergence.refusal
+        courier = SimpleNamespace(tell=nothing)
+        parts = self.service, self.node, None, self.containment, courier, None
+        self.repair = Repair(
+            self.service,
+            self.node,
+            None,
+            self.containment,
+            courier,
+            None,
+            spawn=lambda work: work.close(),
+            on_failed=None,
+        )
+
+    def second(self, **states):
+        """Apply an entry, and hear the peers' digests of it: SAME, or a number that stands for another state."""
+        machine = self.machine
+        index = machine.index + 1
+        if index > self.raft.log.last_index:
+            self.raft.log.append(lone_raft.entries([1], index)[0])
+        machine.begin_entry(index, 1, 1000 * index, b"")
+        machine.end_entry()
+        self.containment.look()
+        for peer, state in states.items():
+            state, status = state if isinstance(state, tuple) else (state, Status())
+            self.containment.heard(peer, StateDigest(index, machine.digests.value ^ state, b"", msgpack.encode(status)))
+        return self
+
+    def answer_a_write(self):
+        self.service.runner.on_write_answered(None)
+
+    def restarted(self):
+        return Member(disk=self.disk, entries=self.raft.log.last_index)
+
+    @property
+    def serves(self):
+        assert isinstance(self.service.refusal, Diverged) is self.raft.is_contained
+        return self.service.refusal is None
+
+    @property
+    def begins_repair(self):
+        self.repair.look()
+        return self.containment.status.is_repairing
+
+
+def test_what_was_applied_last_is_told_once_nothing_comes_after_it():
+    member, told = Member(), []
+    assert member.containment.digest()[:2] == NO_DIGEST[:2]
+    for index in (1, 2):
+        member.machine.begin_entry(index, 1, 5000, b"")
+        member.machine.end_entry()
+    for _ in range(3):
+        member.containment.look()
+        told.append(member.containment.digest().covered_index)
+    assert told == [1, 2, 2]
+
+
+@pytest.mark.parametrize(
+    ("size", "states", "at_once", "in_the_end"),
+    [
+        (3, {"n2": 1, "n3": 1}, False, False),
+        (3, {"n2": SAME, "n3": 1}, True, True),
+        (3, {"n2": 1, "n3": SAME}, True, True),
+        (3, {"n2": 1, "n3": 2}, True, False),
+        (3, {"n2": 1}, True, False),
+        (3, {"n3": 1}, True, True),
+        (3, {"n2": (1, Status(is_contained=True))}, True, True),
+        (2, {"n2": 1}, True, False),
+        (5, {"n2": SAME, "n3": 1, "n4": 1, "n5": 1}, False, False),
+        (5, {"n2": SAME, "n3": 1, "n4": 1, "n5": 2}, True, True),
+    ],
+)
+def test_a_node_stops_serving_if_it_differs_from_a_majority_or_without_one_from_the_leader(
+    size, states, at_once, in_the_end
+):
+    member = Member(size).second(**states)
+    assert member.serves is at_once
+    for _ in range(LEADER_LOOKS):
+        member.second(**states)
+    assert member.serves is in_the_end
+
+
+def test_learners_make_no_majority():
+    member = Member()
+    member.raft.use_configuration(Configuration(("n1", "n2", "n3"), ("n4", "n5")))
+    assert member.second(n3=1, n4=1, n5=1).serves
+
+
+def test_only_a_newer_equal_digest_ends_it_and_no_restart_does():
+    member = Member().second(n2=SAME, n3=SAME)
+    for _ in range(LEADER_LOOKS + 1):
+        member.second(n2=1)
+    assert not member.serves, "that it was equal to n3 before it differed says nothing"
+    member = member.restarted()
+    assert not member.second().serves
+    assert member.second(n2=1, n3=SAME).serves
+    assert member.restarted().serves
+
+
+def test_a_record_that_cannot_be_read_keeps_the_node_from_serving_until_it_has_compared():
+    disk = Member().disk
+    write_file_atomically(disk, Path("/n1") / RECORD, b'{"is_cont')
+    member = Member(disk=disk)
+    assert not member.serves
+    assert member.second(n2=SAME).serves
+
+
+def test_it_repairs_itself_if_its_last_write_was_answered_before_the_digests_were_equal():
+    member = Member()
+    member.answer_a_write()
+    assert member.second(n2=SAME, n3=SAME).second(n2=1, n3=1).begins_repair
+
+
+def test_it_does_not_after_a_write_that_it_answered_or_proposed_since():
+    for do_it in (Member.answer_a_write, lambda member: setattr(member.node, "proposed_index", 2)):
+        member = Member().second(n2=SAME, n3=SAME)
+        do_it(member)
+        assert not member.second(n2=1, n3=1).second(n2=1, n3=1).begins_repair
+        assert "answered writes" in member.repair.obstacle()
+        assert not member.restarted().second(n2=1, n3=1).begins_repair
+
+
+def test_it_does_not_below_the_new_feature_level():
+    assert not Member(level=2).second(n2=1, n3=1).begins_repair
+
+
+@pytest.mark.parametrize("last", [{}, {"n5": 2}, {"n5": SAME}, {"n5": (1, Status(is_repairing=True))}])
+def test_it_does_not_unless_every_other_voter_agrees_and_none_is_being_repaired(last):
+    member = Member(5).second(n2=1, n3=1, n4=1, **last)
+    assert (member.serves, member.begins_repair) == (False, False)
+    assert member.second(n2=1, n3=1, n4=1, n5=1).begins_repair
+
+
+def test_it_does_not_by_what_a_voter_said_before_it_fell_silent():
+    member = Member().second(n2=1, n3=1)
+    for _ in range(SILENT_LOOKS + 1):
+        member.second(n2=1)
+    assert (member.begins_repair, member.repair.obstacle()) == (False, "n3 does not answer")
+
+
+def test_after_a_kill_every_entry_counts_as_answered_and_after_a_clean_stop_none():
+    member = Member().second(n2=SAME, n3=SAME)
+    assert not member.restarted().second(n2=1, n3=1).begins_repair
+    assert member.restarted().second(n2=SAME, n3=SAME).second(n2=1, n3=1).begins_repair
+    member = Member().second(n2=SAME, n3=SAME)
+    member.containment.stopped()
+    assert member.restarted().second(n2=1, n3=1).begins_repair
+
+
+def test_a_clean_stop_vouches_for_the_next_run_only():
+    member = Member().second(n2=SAME, n3=SAME)
+    member.containment.stopped()
+    assert not member.restarted().restarted().second(n2=1, n3=1).begins_repair
+
+
+def test_the_state_that_an_operator_chose_is_not_replaced_by_that_of_the_majority_again():
+    member = Member().second(n2=SAME, n3=SAME)
+    member.containment.contain("an operator trusts a learner")
+    member.service.divergence.state_replaced()
+    member.containment.state_repaired()
+    assert not member.second(n2=1, n3=1).begins_repair
+    assert not member.restarted().second(n2=1, n3=1).begins_repair
