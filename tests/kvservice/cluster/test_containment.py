@@ -55,7 +55,6 @@ class Member:
         )
         self.service.refusal = self.service.divergence.refusal
         courier = SimpleNamespace(tell=nothing)
-        parts = self.service, self.node, None, self.containment, courier, None
         self.repair = Repair(
             self.service,
             self.node,
