@@ -97,11 +97,13 @@ def test_bash_completes_commands_flags_and_values(typed: str, offered: str, tmp_
     assert in_shell("bash", script + '_redan_completion redan; echo "${COMPREPLY[@]}"', tmp_path) == f"{offered}\n"
 
 
+@pytest.mark.tools
 def test_fish_completes_every_setting(tmp_path: Path) -> None:
     lines = in_shell("fish", "redan completion fish | source; complete -C 'redan serve --'", tmp_path).splitlines()
     assert {line.partition("\t")[0] for line in lines} >= {setting.flag for setting in SETTINGS.values()}
 
 
+@pytest.mark.tools
 def test_zsh_completes_a_flag_at_the_tab_key(tmp_path: Path) -> None:
     script = r"""
         zmodload zsh/zpty; zpty shell zsh -f
