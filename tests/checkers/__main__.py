@@ -1,0 +1,100 @@
+"""Run all checkers under all faults for some minutes: python -m tests.checkers --minutes 20"""
+
+from __future__ import annotations
+
+import argparse
+import math
+import os
+import signal
+import sys
+import time
+from collections import Counter
+from random import Random, SystemRandom
+
+from tests.checkers import tools
+from tests.checkers.faults import FAULTS
+from tests.checkers.plan import Plan, Report, counted
+from tests.checkers.run import CHECKERS, run
+
+SETUPS: dict[str, dict] = {
+    "default": {},
+    "lease": {"read_mode": "lease"},
+    "tls": {"tls": True, "nodes": 5, "uncompiled_nodes": 2},
+}
+# With wrong clocks nobody can say when a key or lease must end, so only one setup has them.
+SETUP_WITH_WRONG_CLOCKS = "lease"
+# What a run takes, about: in all, to start and to judge, and for one fault.
+RUN_S = 100
+OVERHEAD_S = 15
+FAULT_S = 4.5
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.checkers", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=20, help="time for all runs together (default: 20)")
+    parser.add_argument("--seed", type=int, default=SystemRandom().randrange(10**9), help="of the first run")
+    parser.add_argument("--checkers", nargs="+", choices=CHECKERS, default=list(CHECKERS))
+    parser.add_argument("--setups", nargs="+", choices=SETUPS, default=list(SETUPS))
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, metavar="FAULT", help=", ".join(FAULTS))
+    parser.add_argument("--python", default=sys.executable, help="interpreter of another installation to check")
+    return parser.parse_args()
+
+
+def pair_up(checkers: list[str], setups: list[str], count: int) -> list[tuple[str, str]]:
+    """Return the checker and setup of each run, so that both change from run to run and all pairs come in turn."""
+    period = math.lcm(len(checkers), len(setups))
+    return [(checkers[at % len(checkers)], setups[(at + at // period) % len(setups)]) for at in range(count)]
+
+
+def choose_faults(seconds: float, runs_left: int, so_far: Counter[str], random: Random) -> list[str]:
+    """Return all faults if they fit into a run, else those that have happened least."""
+    faults = [fault for fault in FAULTS if fault != "clock"]
+    random.shuffle(faults)
+    share_of_the_rest = math.ceil(sum(not so_far[fault] for fault in faults) / runs_left)
+    return sorted(sorted(faults, key=so_far.__getitem__)[: max(1, share_of_the_rest, int(seconds / FAULT_S))])
+
+
+def print_totals(reports: list[Report], seconds: float) -> None:
+    operations: Counter[str] = Counter()
+    for report in reports:
+        operations[report.plan.checker] += report.operations.total()
+    print(f"\n{len(reports)} runs in {seconds / 60:.1f} minutes, {sum(not each.passed for each in reports)} failed")
+    print(f"operations: {counted(operations)}")
+    print(f"faults: {counted(sum((report.faults for report in reports), Counter()))}")
+    print(f"violations: {sum(len(report.violations) for report in reports)}")
+    print(f"digests: equal in {sum(report.digests_are_equal for report in reports)} of {len(reports)} runs")
+    print(f"defects in the logs: {sum(len(report.defects) for report in reports)}")
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    needs_redis = "redis-comparison" in arguments.checkers
+    if absent := tools.missing(tools.HISTORIES, *[tools.REDIS_SERVER] * needs_redis):
+        sys.exit(absent)
+    # Ends the nodes too.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by SIGTERM"))
+    # Nodes start dozens of times, and would compile every module each time.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    began = time.monotonic()
+    total_s = arguments.minutes * 60
+    count = max(len(arguments.checkers), len(arguments.setups), int(total_s / RUN_S))
+    reports: list[Report] = []
+    for number, (checker, setup) in enumerate(pair_up(arguments.checkers, arguments.setups, count)):
+        seed, runs_left = arguments.seed + number, count - number
+        seconds = (began + total_s - time.monotonic()) / runs_left - OVERHEAD_S
+        so_far = sum((report.faults for report in reports), Counter())
+        faults = arguments.faults or choose_faults(seconds, runs_left, so_far, Random(seed))
+        if setup == SETUP_WITH_WRONG_CLOCKS and not arguments.faults:
+            faults = [*faults, "clock"]
+        plan = Plan(checker, seconds, tuple(faults), seed, python=arguments.python, **SETUPS[setup])
+        reports.append(report := run(plan))
+        print(report, flush=True)
+        if not report.passed:
+            flags = f"--checkers {checker} --setups {setup} --seed {seed} --faults {' '.join(faults)}"
+            print(f"  again: python -m tests.checkers --minutes {(seconds + OVERHEAD_S) / 60:.1f} {flags}", flush=True)
+    print_totals(reports, time.monotonic() - began)
+    return 0 if all(report.passed for report in reports) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,198 @@
+"""The faults. Each one ends by itself, and returns False if it is known to have had no effect."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import time
+from collections.abc import Callable
+from random import Random
+
+import grpc
+
+from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
+from tests.checkers.cluster import Cluster, Node, wait_for
+from tests.checkers.resp import ErrorReply
+
+# The leader forgets the watches of a node that it has not heard of for ten seconds.
+LONG_PAUSE_S = 13.0
+# A leader keeps 64 MiB of log for a node that is behind. DEL changes nothing, and is taken also when memory is full.
+BALLAST = ["DEL", *[b"x" * 60_000] * 18]
+BALLAST_COUNT = 68
+CLOCK_OFFSETS_S = (-30, -3, -0.5, 0.5, 3, 30)
+
+
+class Injector:
+    def __init__(self, cluster: Cluster, random: Random):
+        self.cluster = cluster
+        self.random = random
+        self.victim = ""
+        """The node that the last fault was aimed at."""
+
+    def leader(self) -> Node:
+        return self._aim_at(self.cluster.leader())
+
+    def follower(self) -> Node:
+        return self._aim_at(self.random.choice(self.cluster.others(self.cluster.leader())))
+
+    def any_node(self) -> Node:
+        return self.random.choice([self.leader, self.follower])()
+
+    def _aim_at(self, node: Node) -> Node:
+        self.victim = node.name
+        return node
+
+    def a_while(self) -> float:
+        """Return a time that is mostly long enough for an election, and sometimes for clients to be refused."""
+        return self.random.uniform(0.6, 3)
+
+    # Processes
+
+    def kill(self, node: Node) -> bool:
+        node.kill()
+        time.sleep(self.random.random())
+        self.cluster.start(node)
+        return True
+
+    def kill_all(self) -> bool:
+        self.cluster.restart_all()
+        return True
+
+    def restart(self, node: Node) -> bool:
+        node.stop()
+        self.cluster.start(node)
+        return True
+
+    def pause(self, node: Node, seconds: float) -> bool:
+        node.process.send_signal(signal.SIGSTOP)
+        time.sleep(seconds)
+        node.process.send_signal(signal.SIGCONT)
+        return True
+
+    def wipe(self, node: Node) -> bool:
+        node.kill()
+        shutil.rmtree(node.data_dir)
+        if len(self.cluster.all_nodes) > len(self.cluster.nodes):
+            # The members that its flags name may have been replaced.
+            self._point_at_members(node)
+        self.cluster.start(node)
+        self.cluster.wait_until_serves(node)
+        # Losing a second disk before the first is whole again is more than a cluster promises to survive.
+        wait_for(lambda: node.info().get("raft_quarantined") == "0", f"{node.name} to leave quarantine")
+        return True
+
+    def skew_clocks(self) -> bool:
+        """Set the wall clock of every node. They stay wrong during the faults that follow."""
+        leader = self.leader()
+        steps = leader.count_events("clock_stepped")
+        for node in self.cluster.nodes:
+            node.set_clock(self.random.choice(CLOCK_OFFSETS_S))
+        time.sleep(1.2)
+        return leader.count_events("clock_stepped") > steps
+
+    # Links
+
+    def _both_ways(self, node: Node, others: list[Node]) -> list[tuple[Node, Node]]:
+        return [pair for other in others for pair in ((node, other), (other, node))]
+
+    def _cut_for_a_while(self, directions: list[tuple[Node, Node]]) -> bool:
+        is_cut = self.cluster.proxy.cut(directions)
+        time.sleep(self.a_while())
+        self.cluster.proxy.heal(reset=self.random.random() < 0.5)
+        return is_cut
+
+    def isolate(self, node: Node) -> bool:
+        return self._cut_for_a_while(self._both_ways(node, self.cluster.others(node)))
+
+    def cut_one_link(self, node: Node) -> bool:
+        return self._cut_for_a_while(self._both_ways(node, [self.random.choice(self.cluster.others(node))]))
+
+    def cut_one_way(self, node: Node) -> bool:
+        directions = self._both_ways(node, self.cluster.others(node))
+        return self._cut_for_a_while(self.random.choice([directions[0::2], directions[1::2]]))
+
+    def reset_links(self) -> bool:
+        return self.cluster.proxy.order("reset", "all") > 0
+
+    def fall_behind(self, node: Node) -> bool:
+        """Cut a node off until the others have dropped the log that it lacks. It keeps its clients meanwhile."""
+        others = self.cluster.others(node)
+        snapshots = node.count_events("snapshot_received")
+        self.cluster.proxy.cut(self._both_ways(node, others))
+        for _ in range(BALLAST_COUNT):
+            wait_for(lambda: not isinstance(others[0].call(*BALLAST), ErrorReply), "the majority to take a write")
+        # The log is cut behind the older of two snapshots.
+        for other in others * 2:
+            other.call(*BALLAST)
+            other.call("SAVE")
+        self.cluster.proxy.heal(reset=True)
+        self.cluster.wait_until_applied(self.cluster.nodes)
+        return node.count_events("snapshot_received") > snapshots
+
+    # Members
+
+    def _ask_leader(self, method: str, request, done_if: grpc.StatusCode | None = None) -> bool:
+        with self.cluster.channel(self.cluster.leader().ports) as channel:
+            try:
+                getattr(cluster_pb2_grpc.ClusterServiceStub(channel), method)(request, timeout=10)
+            except grpc.RpcError as error:
+                return error.code() == done_if
+        return True
+
+    def transfer(self) -> bool:
+        return self._ask_leader("TransferLeadership", cluster_pb2.TransferLeadershipRequest(name=self.follower().name))
+
+    def _point_at_members(self, node: Node) -> None:
+        node.cluster_flags = ["--join", ",".join(map(self.cluster.peer_address, self.cluster.others(node)))]
+
+    def replace(self, old: Node) -> bool:
+        """Let a new node join, give it a vote, and remove an old one. Sometimes a node is killed in between."""
+        cluster = self.cluster
+        cluster.nodes.append(new := cluster.new_node())
+        new.is_compiled = old.is_compiled
+        self._point_at_members(new)
+        cluster.start(new)
+        cluster.wait_until_serves(new)
+        promotion = cluster_pb2.PromoteMemberRequest(name=new.name)
+        wait_for(lambda: self._ask_leader("PromoteMember", promotion), f"the promotion of {new.name}")
+        if self.random.random() < 0.3:
+            self.kill(cluster.leader())
+            cluster.wait_until_all_serve()
+        old.is_removed = True
+        removal = cluster_pb2.RemoveMemberRequest(name=old.name)
+        # NOT_FOUND: an earlier attempt of unknown outcome has removed it.
+        wait_for(lambda: self._ask_leader("RemoveMember", removal, grpc.StatusCode.NOT_FOUND), f"{old.name} to leave")
+        # Its clients must be refused, and get no old values.
+        time.sleep(self.random.random())
+        old.stop()
+        cluster.nodes.remove(old)
+        return True
+
+
+Fault = Callable[[Injector], bool]
+
+LINK_FAULTS: dict[str, Fault] = {
+    "isolate-follower": lambda inject: inject.isolate(inject.follower()),
+    "isolate-leader": lambda inject: inject.isolate(inject.leader()),
+    "cut-one-link": lambda inject: inject.cut_one_link(inject.leader()),
+    "cut-one-way": lambda inject: inject.cut_one_way(inject.any_node()),
+    "reset-links": lambda inject: inject.reset_links(),
+    "fall-behind": lambda inject: inject.fall_behind(inject.any_node()),
+}
+"""These need the proxy. Runs without them have none, so that a dead node refuses connections as it really does."""
+
+FAULTS: dict[str, Fault] = {
+    "kill-follower": lambda inject: inject.kill(inject.follower()),
+    "kill-leader": lambda inject: inject.kill(inject.leader()),
+    "kill-all": lambda inject: inject.kill_all(),
+    "restart-follower": lambda inject: inject.restart(inject.follower()),
+    "restart-leader": lambda inject: inject.restart(inject.leader()),
+    "pause-follower": lambda inject: inject.pause(inject.follower(), inject.a_while()),
+    "pause-leader": lambda inject: inject.pause(inject.leader(), inject.a_while()),
+    "pause-long": lambda inject: inject.pause(inject.any_node(), LONG_PAUSE_S),
+    "wipe": lambda inject: inject.wipe(inject.any_node()),
+    "transfer": lambda inject: inject.transfer(),
+    "replace-member": lambda inject: inject.replace(inject.any_node()),
+    "clock": lambda inject: inject.skew_clocks(),
+    **LINK_FAULTS,
+}

@@ -1,0 +1,128 @@
+// The Go part of the checkers; ../README.md describes them.
+//
+//	histories run FLAGS     runs clients against a cluster until standard input ends, then judges what they were told
+//	histories proxy PAIRS   stands between the nodes and cuts their links (proxy.go)
+//
+// Results go to standard output as lines of JSON (results.go). Python starts the nodes and injects the faults.
+package main
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"flag"
+	"hash/fnv"
+	"io"
+	"log"
+	"math/rand"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// The settings of a run. Both lists of addresses have the same order, and may name nodes that do not run at the moment.
+var (
+	respAddresses  []string
+	grpcAddresses  []string
+	tlsConfig      *tls.Config
+	seed           int64
+	clocksAreRight bool
+	folder         string
+)
+
+var (
+	stopping atomic.Bool
+	began    = time.Now()
+)
+
+// now returns the time since the start, by the monotonic clock.
+func now() time.Duration { return time.Since(began) }
+
+// A workload runs its clients until the run stops, and returns how many operations it checked and a summary.
+type workload func() (operations int, summary string)
+
+var workloads = map[string]workload{
+	"registers":   registers,
+	"list-append": listAppend,
+	"late reads":  lateReads,
+	"bank":        bank,
+	"queues":      queues,
+	"streams":     streams,
+	"expiry":      expiry,
+	"long writes": longWrites,
+}
+
+func main() {
+	switch {
+	case len(os.Args) > 1 && os.Args[1] == "run":
+		readFlags(os.Args[2:])
+		runWorkloads()
+	case len(os.Args) > 1 && os.Args[1] == "proxy":
+		runProxy(os.Args[2:])
+	default:
+		log.Fatal("usage: histories run FLAGS | histories proxy LISTEN=TARGET...")
+	}
+}
+
+func readFlags(arguments []string) {
+	flags := flag.NewFlagSet("run", flag.ExitOnError)
+	resp := flags.String("resp", "", "RESP addresses, separated by commas")
+	grpc := flags.String("grpc", "", "gRPC addresses, separated by commas")
+	certificate := flags.String("tls-cert", "", "the clients' certificate; without it they use no TLS")
+	key := flags.String("tls-key", "", "its key")
+	authority := flags.String("tls-ca", "", "the authority that signed the nodes' certificates")
+	flags.Int64Var(&seed, "seed", 1, "seed of the clients' choices")
+	flags.BoolVar(&clocksAreRight, "clocks-are-right", true, "whether to check when keys expire")
+	flags.StringVar(&folder, "folder", ".", "where to draw histories that are not linearizable")
+	flags.Parse(arguments)
+	respAddresses, grpcAddresses = strings.Split(*resp, ","), strings.Split(*grpc, ",")
+	if *certificate != "" {
+		authorities := x509.NewCertPool()
+		authorities.AppendCertsFromPEM(must(os.ReadFile(*authority)))
+		own := must(tls.LoadX509KeyPair(*certificate, *key))
+		tlsConfig = &tls.Config{RootCAs: authorities, Certificates: []tls.Certificate{own}}
+	}
+}
+
+func runWorkloads() {
+	go func() {
+		io.Copy(io.Discard, os.Stdin)
+		stopping.Store(true)
+	}()
+	var running sync.WaitGroup
+	for name, run := range workloads {
+		running.Go(func() {
+			operations, summary := run()
+			emit(result{Workload: name, Operations: operations, Text: summary})
+		})
+	}
+	running.Wait()
+}
+
+// runClients runs so many clients at once, and returns when all have ended.
+func runClients(name string, count int, work func(c *client)) {
+	var running sync.WaitGroup
+	for id := range count {
+		running.Go(func() {
+			c := newClient(name, id)
+			defer c.disconnect()
+			work(c)
+		})
+	}
+	running.Wait()
+}
+
+// randomFor gives each client a generator of its own that follows from the seed.
+func randomFor(name string, id int) *rand.Rand {
+	hash := fnv.New32()
+	hash.Write([]byte(name))
+	return rand.New(rand.NewSource(seed ^ int64(hash.Sum32())<<16 ^ int64(id)<<48))
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}

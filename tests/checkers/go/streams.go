@@ -1,0 +1,89 @@
+package main
+
+// Streams: every acknowledged entry is in the stream once. The group gives it to one consumer, or has it pending, or
+// has not reached it yet.
+
+import (
+	"fmt"
+	"slices"
+	"sync/atomic"
+)
+
+const (
+	stream = "stream"
+	group  = "workers"
+)
+
+func streams() (int, string) {
+	stored, delivered := newDeliveries("stream"), newDeliveries("consumer group")
+	var jobs atomic.Int64
+	runClients("streams", 5, func(c *client) {
+		c.insist(command{"EVAL", "redis.pcall('XGROUP', 'CREATE', KEYS[1], ARGV[1], '0', 'MKSTREAM')", "1", stream, group})
+		for c.next() {
+			if c.id%3 != 0 {
+				consume(c, delivered)
+				continue
+			}
+			job := decimal(jobs.Add(1))
+			add := command{"XADD", stream, "*", "job", job}
+			inLua := command{"EVAL", "return redis.call('XADD', KEYS[1], '*', 'job', ARGV[1])", "1", stream, job}
+			r := c.call(pick(c, add, add, inLua)...)
+			stored.notePut(job, r)
+			delivered.notePut(job, r)
+		}
+	})
+	noteFinalStream(stored, delivered)
+	storedCount, storedSummary := stored.check()
+	deliveredCount, deliveredSummary := delivered.check()
+	return storedCount + deliveredCount, storedSummary + "; " + deliveredSummary
+}
+
+func idAndJob(entry any) (string, string) {
+	return texts(entry)[0], texts(elements(entry)[1])[1]
+}
+
+func consume(c *client, delivered *deliveries) {
+	read := slices.Concat(
+		command{"XREADGROUP", "GROUP", group, "consumer" + decimal(c.id), "COUNT", "3"},
+		pick(c, nil, command{"BLOCK", "200"}, command{"BLOCK", "200"}),
+		command{"STREAMS", stream, ">"})
+	found := elements(c.call(read...).value)
+	if found == nil {
+		return
+	}
+	var ids []string
+	for _, entry := range elements(elements(found[0])[1]) {
+		id, job := idAndJob(entry)
+		ids = append(ids, id)
+		delivered.noteDelivery(job, fmt.Sprintf("read at node %d", c.node), false)
+	}
+	if r := c.call(slices.Concat(command{"XACK", stream, group}, ids)...); r.ok() && r.value != int64(len(ids)) {
+		violation("delivered entry not pending", "XACK of %v at node %d answered %v at %v", ids, c.node, r.value, now())
+	}
+}
+
+func noteFinalStream(stored, delivered *deliveries) {
+	c := newClient("final reads", 0)
+	defer c.disconnect()
+	final := elements(c.insist(transaction(
+		command{"XRANGE", stream, "-", "+"},
+		command{"XPENDING", stream, group, "-", "+", "1000000"},
+		command{"XINFO", "GROUPS", stream})...))
+	isPending := map[string]bool{}
+	for _, pending := range elements(final[1]) {
+		isPending[texts(pending)[0]] = true
+	}
+	groupFields := texts(elements(final[2])[0])
+	lastDelivered := groupFields[slices.Index(groupFields, "last-delivered-id")+1]
+	isAhead := lastDelivered == "0-0"
+	for _, entry := range elements(final[0]) {
+		id, job := idAndJob(entry)
+		stored.noteDelivery(job, id, false)
+		if isAhead {
+			delivered.noteDelivery(job, "not reached by the group", false)
+		} else if isPending[id] && delivered.got[job] == nil {
+			delivered.noteDelivery(job, "pending", false)
+		}
+		isAhead = isAhead || id == lastDelivered
+	}
+}

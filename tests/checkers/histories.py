@@ -1,0 +1,71 @@
+"""Histories of concurrent clients. The clients and their judges, Porcupine among them, are the program in go/."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import threading
+
+from tests.checkers.checker import Checker
+from tests.checkers.cluster import wait_for
+from tests.checkers.resp import HOST
+from tests.checkers.tools import HISTORIES
+
+JUDGING_TIMEOUT_S = 300
+
+
+class Histories(Checker):
+    OPERATIONS_PER_SECOND_MIN = {
+        "registers": 5,
+        "list-append": 5,
+        "late reads": 5,
+        "bank": 1,
+        "queues": 0.5,
+        "streams": 1,
+        "expiry": 1,
+        "long writes": 1,
+    }
+
+    def start(self) -> None:
+        self._process = subprocess.Popen(
+            [HISTORIES, "run", *self._flags()], stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
+        self._reader = threading.Thread(target=self._read_results, daemon=True)
+        self._other_output = b""
+        self._reader.start()
+        self.cluster.cleanup.enter_context(self._process)
+        self.cluster.cleanup.callback(self._reader.join)
+        self.cluster.cleanup.callback(self._process.kill)
+
+    def _flags(self) -> list[str]:
+        flags = {"seed": self.plan.seed, "folder": self.cluster.folder, "clocks-are-right": self.plan.clocks_are_right}
+        for plane in ("resp", "grpc"):
+            port = f"{plane}_tls" if self.plan.tls else plane
+            flags[plane] = ",".join(f"{HOST}:{getattr(ports, port)}" for ports in self.cluster.machines)
+        if files := self.cluster.certificate:
+            flags |= {"tls-cert": files.certificate, "tls-key": files.key, "tls-ca": files.authority}
+        return [f"-{name}={value}" for name, value in flags.items()]
+
+    def _read_results(self) -> None:
+        for line in self._process.stdout:
+            if not line.startswith(b'{"'):
+                self._other_output += line
+            elif "violation" in (result := json.loads(line)):
+                self.report.add_violation(result["violation"], result["text"])
+            else:
+                self.count(result["workload"], result["operations"])
+                self.report.notes.append(f"{result['workload']}: {result['text']}")
+
+    def stop(self) -> None:
+        self._process.stdin.close()
+        self._reader.join(JUDGING_TIMEOUT_S)
+        if self._reader.is_alive():
+            self.report.add_violation("client failed", f"no verdict within {JUDGING_TIMEOUT_S} s")
+        elif self._process.wait() != 0:
+            self.report.add_violation("client failed", self._other_output.decode(errors="replace")[:2500])
+
+    def judge(self) -> None:
+        # Nodes leave expired keys out of their digests, each by its own clock.
+        wait_for(lambda: not self.cluster.insist("KEYS", "expiring:*"), "the last keys to expire")
+        self.cluster.insist("DEL", "no such key")
+        self.cluster.wait_until_applied(self.cluster.nodes)

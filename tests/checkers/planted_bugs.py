@@ -1,0 +1,82 @@
+"""Bugs that start_node.py plants in a node before it starts, to show that the checkers find them.
+
+This is the only file here that imports the product, and only nodes run it. Bugs in the functions of commands need nodes
+without the compiled modules, which would bypass them.
+"""
+
+import sys
+
+from kvservice.protocol.table import Command
+
+
+def _replace_commands(**replacements) -> None:
+    """Let `replacement(run, context, args)` stand for the function `run` of a command."""
+    finish_row = Command.__post_init__
+
+    def finish_changed_row(row: Command) -> None:
+        if replacement := replacements.get(row.name):
+            run = row.run
+            object.__setattr__(row, "run", lambda context, args: replacement(run, context, args))
+            object.__setattr__(row, "run_group", None)
+            object.__setattr__(row, "begin", None)
+        finish_row(row)
+
+    Command.__post_init__ = finish_changed_row
+
+
+def _lose_or_repeat(reply_if_lost):
+    def replacement(run, context, args):
+        if args[-1].endswith((b"1", b"4", b"7")):
+            return reply_if_lost
+        if args[-1].endswith((b"2", b"5", b"8")):
+            run(context, args)
+        return run(context, args)
+
+    return replacement
+
+
+def writes_go_wrong() -> None:
+    """One bug for each workload of the histories that does not look for stale reads."""
+    _replace_commands(
+        rpush=_lose_or_repeat(1),
+        xadd=_lose_or_repeat(b"1-1"),
+        incrby=lambda run, context, args: run(context, [*args[:2], b"%d" % (int(args[2]) + 1)]),
+        mset=lambda run, context, args: run(context, args[:-2]),
+        set=lambda run, context, args: run(context, args[:3] if args[1].startswith(b"expiring:") else args),
+    )
+
+
+def reads_join_proposed_entries() -> None:
+    """A read behind a write is answered with that write's entry, although it arrived after the entry was proposed."""
+    from kvservice.dispatch.router import Router
+
+    assert hasattr(Router, "_batch_behind_writes")
+    Router._batch_behind_writes = lambda router: router._last
+
+
+def watch_sees_no_changes() -> None:
+    from kvservice.keyspace.watches import WatchTable
+
+    WatchTable.changed = lambda _table, _database, _key: None
+
+
+def snapshots_lose_deadlines() -> None:
+    """All nodes are equal until they are restarted."""
+    from kvservice.keyspace import image
+
+    image._load_deadlines = lambda _database, _slot, _deadlines: None
+
+
+def coordination_goes_wrong() -> None:
+    """Request ids are forgotten, and all comparisons of tokens and versions hold."""
+    from kvservice.commands import txn
+    from kvservice.keyspace.once import OnceTable
+
+    OnceTable.first_reply = lambda _table, _request_id, _arguments: None
+    txn.holds = lambda *_arguments: True
+
+
+def one_node_diverges() -> None:
+    """The node n2 stores something else than the others, and says so in its replies."""
+    if "n2" in sys.argv:
+        _replace_commands(rpush=lambda run, context, args: run(context, [*args, args[-1]]))

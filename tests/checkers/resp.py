@@ -1,0 +1,82 @@
+"""A small RESP2 client that repeats nothing and converts nothing."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+import time
+from random import Random
+from typing import NamedTuple
+
+HOST = "127.0.0.1"
+# Much longer than any fault lasts, so a command that gets no reply in this time was forgotten.
+REPLY_TIMEOUT_S = 60.0
+
+
+class ErrorReply(NamedTuple):
+    text: str
+
+
+def is_caused_by_a_fault(reply) -> bool:
+    return isinstance(reply, ErrorReply) and reply.text.startswith(("UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "LOADING"))
+
+
+def encode(command) -> bytes:
+    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
+    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+
+
+class Connection:
+    """Every method raises OSError if the connection ends, and TimeoutError if a reply does not come."""
+
+    def __init__(self, port: int, tls: ssl.SSLContext | None = None, timeout_s: float = REPLY_TIMEOUT_S):
+        self._socket = socket.create_connection((HOST, port), timeout_s)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls is not None:
+            self._socket = tls.wrap_socket(self._socket, server_hostname=HOST)
+        self._reader = self._socket.makefile("rb")
+
+    def __enter__(self) -> Connection:
+        return self
+
+    def __exit__(self, *_error) -> None:
+        self._reader.close()
+        self._socket.close()
+
+    def call(self, *command):
+        return self.pipeline([command])[0]
+
+    def pipeline(self, commands, cutting: Random | None = None) -> list:
+        """Send commands in one write, or cut at random bytes into several, and return their replies."""
+        data = b"".join(map(encode, commands))
+        start = 0
+        if cutting is not None:
+            for end in sorted(cutting.randrange(len(data)) for _ in range(cutting.choice([0, 0, 1, 4]))):
+                self._socket.sendall(data[start:end])
+                start = end
+                time.sleep(cutting.choice([0, 0.0003, 0.002]))
+        self._socket.sendall(data[start:])
+        return [self.read() for _ in commands]
+
+    def read(self):
+        line = self._reader.readline()
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError("the connection ended")
+        kind, text = line[:1], line[1:-2]
+        if kind == b"+":
+            return text
+        if kind == b"-":
+            return ErrorReply(text.decode(errors="replace"))
+        if kind not in b":$*":
+            raise ValueError(f"malformed reply {line!r}")
+        number = int(text)
+        if kind == b":":
+            return number
+        if number < 0:
+            return None
+        if kind == b"*":
+            return [self.read() for _ in range(number)]
+        bulk = self._reader.read(number + 2)
+        if len(bulk) < number + 2:
+            raise ConnectionError("the connection ended")
+        return bulk[:-2]

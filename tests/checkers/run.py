@@ -1,0 +1,94 @@
+"""One run: a new cluster, the clients of one checker, faults, and the verdict."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from random import Random
+
+from tests.checkers.checker import Checker
+from tests.checkers.cluster import PATIENCE_S, Cluster, StuckError
+from tests.checkers.coordination import Coordination
+from tests.checkers.equality import Equality
+from tests.checkers.faults import FAULTS, LINK_FAULTS, Injector
+from tests.checkers.histories import Histories
+from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
+from tests.checkers.redis_comparison import RedisComparison
+from tests.checkers.tools import BUILD
+
+CHECKERS: dict[str, type[Checker]] = {
+    "histories": Histories,
+    "redis-comparison": RedisComparison,
+    "equality": Equality,
+    "coordination": Coordination,
+}
+ATTEMPTS_OF_A_FAULT = 4
+
+
+def run(plan: Plan, parent: Path = BUILD / "checkers") -> Report:
+    """Carry out a plan in a new folder, which is kept unless the run passes."""
+    parent.mkdir(parents=True, exist_ok=True)
+    folder = Path(tempfile.mkdtemp(prefix=f"{plan.checker}-{plan.seed}-", dir=parent))
+    report = Report(plan, folder)
+    with ExitStack() as cleanup:
+        cluster = Cluster(plan, folder, cleanup, with_proxy=not LINK_FAULTS.keys().isdisjoint(plan.faults))
+        try:
+            cluster.found()
+            _check(cluster, CHECKERS[plan.checker](cluster, report), report)
+        except StuckError as error:
+            report.add_violation("cluster is stuck", str(error))
+        report.defects = cluster.defects()
+    if report.passed:
+        shutil.rmtree(folder)
+    else:
+        (folder / "report.txt").write_text(f"{plan!r}\n{report}\n")
+    return report
+
+
+def _check(cluster: Cluster, checker: Checker, report: Report) -> None:
+    checker.start()
+    _inject_faults(cluster, report)
+    checker.stop()
+    checker.judge()
+    report.require_effort(checker.OPERATIONS_PER_SECOND_MIN)
+    cluster.wait_until_all_serve()
+    report.digests = cluster.digests(cluster.nodes)
+
+
+def _inject_faults(cluster: Cluster, report: Report) -> None:
+    """Go through the faults of the plan in random order, again and again, with a pause before each."""
+    plan = report.plan
+    random = Random(plan.seed)
+    injector = Injector(cluster, random)
+    began = time.monotonic()
+    # The first round is always finished. Wrong clocks come first in it, so that all other faults meet them.
+    owed = sorted(random.sample(plan.faults, len(plan.faults)), key=lambda fault: fault == "clock")
+    further: list[str] = []
+
+    def is_over() -> bool:
+        report.seconds = time.monotonic() - began
+        awaited = plan.until_found - report.kinds
+        if DEFECT_IN_LOG in awaited and cluster.defects():
+            awaited -= {DEFECT_IN_LOG}
+        is_searching = awaited and report.seconds < PATIENCE_S
+        return report.seconds >= plan.seconds and not owed and not is_searching
+
+    with (cluster.folder / "faults.log").open("w", buffering=1) as log:
+        while not is_over():
+            time.sleep(random.uniform(0.3, 1.5))
+            if is_over() or not plan.faults:
+                continue
+            further = further or random.sample(plan.faults, len(plan.faults))
+            attempts, fault = (ATTEMPTS_OF_A_FAULT, owed.pop()) if owed else (1, further.pop())
+            for _ in range(attempts):
+                print(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - began:.1f} s: {fault}", file=log)
+                injector.victim = "all"
+                took_effect = FAULTS[fault](injector)
+                print(f"    of {injector.victim}, until {time.monotonic() - began:.1f} s", file=log)
+                cluster.wait_until_all_serve()
+                if took_effect:
+                    report.faults[fault] += 1
+                    break

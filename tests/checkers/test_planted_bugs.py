@@ -1,0 +1,67 @@
+"""Each checker fails on a planted bug, and names it by the right kind of violation."""
+
+import pytest
+
+from tests.checkers import tools
+from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
+from tests.checkers.run import run
+
+pytestmark = [pytest.mark.checkers, pytest.mark.timeout(600)]
+
+
+@pytest.fixture
+def failed_run(tmp_path):
+    def make(checker, *, until_found=(), seconds=3, faults=(), **settings) -> Report:
+        if absent := tools.missing(tools.HISTORIES, *[tools.REDIS_SERVER] * (checker == "redis-comparison")):
+            pytest.skip(absent)
+        report = run(Plan(checker, seconds, faults, seed=1, until_found=frozenset(until_found), **settings), tmp_path)
+        print(report)
+        assert not report.passed
+        assert "seed=1" in (report.folder / "report.txt").read_text()
+        assert "node_ready" in (report.folder / "n1.log").read_text()
+        return report
+
+    return make
+
+
+def test_histories_find_stale_reads(failed_run):
+    report = failed_run("histories", read_mode="stale", faults=("isolate-follower",), until_found={"stale read"})
+    assert {"not linearizable", "not serializable"} <= report.kinds
+
+
+def test_histories_find_lost_repeated_and_half_done_writes(failed_run):
+    at_once = {"wrong balances", "long write half done", "key expired late"}
+    at_the_end = {"lost write", "write applied twice"}
+    at_the_end |= {f"{name} {what} elements" for name in ("stream", "reliable queue") for what in ("loses", "repeats")}
+    report = failed_run("histories", planted_bug="writes_go_wrong", uncompiled_nodes=3, until_found=at_once, seconds=5)
+    assert at_once | at_the_end <= report.kinds
+
+
+def test_histories_find_a_stale_read_behind_a_late_reply(failed_run):
+    kinds = {"stale read behind a late reply"}
+    bug = "reads_join_proposed_entries"
+    assert kinds <= failed_run("histories", planted_bug=bug, faults=("pause-leader",), until_found=kinds).kinds
+
+
+def test_the_comparison_with_redis_finds_an_exec_that_should_not_have_run(failed_run):
+    kinds = {"differs from Redis"}
+    report = failed_run("redis-comparison", planted_bug="watch_sees_no_changes", until_found=kinds, seconds=0)
+    assert any("instead of all replies" in text for _kind, text in report.violations)
+
+
+def test_equality_finds_what_a_snapshot_loses(failed_run):
+    report = failed_run("equality", planted_bug="snapshots_lose_deadlines", seconds=1)
+    assert "keys differ while running" not in report.kinds
+    assert "keys differ after kill -9" in report.kinds
+
+
+def test_coordination_finds_repeated_writes_old_tokens_and_lost_updates(failed_run):
+    kinds = {"request id ran twice", "old token accepted", "lost update"}
+    report = failed_run("coordination", planted_bug="coordination_goes_wrong", until_found=kinds, seconds=0)
+    assert kinds | {"writes did not each count once"} <= report.kinds
+
+
+def test_a_diverged_node_fails_the_run_whether_or_not_it_is_repaired(failed_run):
+    bug = "one_node_diverges"
+    report = failed_run("coordination", planted_bug=bug, uncompiled_nodes=3, until_found={DEFECT_IN_LOG}, seconds=0)
+    assert any("state_diverged" in defect for defect in report.defects)

@@ -1,0 +1,40 @@
+"""Short runs of each checker. `python -m tests.checkers` makes long ones, with all faults in each."""
+
+import pytest
+
+from tests.checkers import tools
+from tests.checkers.plan import Plan
+from tests.checkers.run import run
+
+pytestmark = [pytest.mark.checkers, pytest.mark.timeout(600)]
+
+
+def assert_passes(plan: Plan, *needed_tools) -> None:
+    if absent := tools.missing(tools.HISTORIES, *needed_tools):
+        pytest.skip(absent)
+    report = run(plan)
+    print(report)
+    assert report.passed, str(report)
+
+
+def test_histories_are_linearizable_while_nodes_die_pause_and_fall_behind():
+    faults = ("kill-leader", "kill-all", "restart-follower", "pause-leader", "cut-one-way", "fall-behind")
+    assert_passes(Plan("histories", 20, faults, seed=1))
+
+
+def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_member():
+    faults = ("clock", "isolate-leader", "pause-leader", "transfer", "replace-member")
+    assert_passes(Plan("histories", 15, faults, seed=2, read_mode="lease", tls=True))
+
+
+def test_random_pipelines_are_answered_as_redis_answers_them():
+    faults = ("transfer", "restart-leader", "reset-links")
+    assert_passes(Plan("redis-comparison", 12, faults, seed=3, uncompiled_nodes=1), tools.REDIS_SERVER)
+
+
+def test_replicas_are_equal_after_restarts_and_a_restore():
+    assert_passes(Plan("equality", 10, ("restart-follower", "kill-leader", "wipe"), seed=4, uncompiled_nodes=1))
+
+
+def test_leases_locks_request_ids_and_versions_keep_their_promises():
+    assert_passes(Plan("coordination", 12, ("pause-leader", "kill-leader", "isolate-follower"), seed=5))

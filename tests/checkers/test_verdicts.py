@@ -1,0 +1,63 @@
+"""What makes a run fail besides a violation, and what a long run covers. No node is started here."""
+
+import json
+from collections import Counter
+from random import Random
+
+import pytest
+
+from tests.checkers.__main__ import SETUPS, choose_faults, pair_up
+from tests.checkers.cluster import is_defect
+from tests.checkers.faults import FAULTS
+from tests.checkers.plan import Plan, Report
+from tests.checkers.run import CHECKERS
+
+pytestmark = pytest.mark.checkers
+
+
+@pytest.mark.parametrize(
+    ("operations", "faults", "kinds"),
+    [
+        ({"reads": 50, "writes": 1}, {"wipe": 1, "transfer": 1}, set()),
+        ({"reads": 49, "writes": 1}, {"wipe": 1, "transfer": 1}, {"too few operations"}),
+        ({"reads": 5000}, {"wipe": 1, "transfer": 1}, {"too few operations"}),
+        ({"reads": 50, "writes": 1}, {"wipe": 9}, {"too few faults"}),
+    ],
+)
+def test_a_run_that_did_too_little_fails(tmp_path, operations, faults, kinds):
+    plan = Plan("histories", 10, ("wipe", "transfer"), seed=1)
+    report = Report(plan, tmp_path, 10, Counter(operations), Counter(faults), digests={"n1": "a", "n2": "a"})
+    report.require_effort({"reads": 5, "writes": 0})
+    assert report.kinds == kinds
+    assert report.passed == (not kinds)
+
+
+@pytest.mark.parametrize("digests", [{}, {"n1": "a", "n2": "b"}])
+def test_a_run_without_equal_digests_fails(tmp_path, digests):
+    assert not Report(Plan("histories", 10, (), seed=1), tmp_path, digests=digests).passed
+
+
+@pytest.mark.parametrize("event", ["state_diverged", "serving_stopped", "repair_started", "repair_finished"])
+def test_containment_and_repair_are_defects_at_any_log_level(event):
+    assert is_defect(json.dumps({"level": "info", "event": event}))
+
+
+def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
+    removed = json.dumps({"level": "error", "event": "removed_from_cluster"})
+    assert is_defect(json.dumps({"level": "error", "event": "command_defect"}))
+    assert is_defect("Fatal Python error: Segmentation fault")
+    assert is_defect(removed)
+    assert not is_defect(removed, node_was_removed=True)
+    assert not is_defect(json.dumps({"level": "warning", "event": "peer_lost"}))
+
+
+def test_a_long_run_has_every_checker_in_every_setup_with_every_fault():
+    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 12))) == len(CHECKERS) * len(SETUPS)
+    assert {*choose_faults(85, 12, Counter(), Random(1)), "clock"} == set(FAULTS)
+
+
+def test_short_runs_share_all_faults_among_them():
+    so_far = Counter()
+    for runs_left in (4, 3, 2, 1):
+        so_far.update(choose_faults(5, runs_left, so_far, Random(runs_left)))
+    assert {*so_far, "clock"} == set(FAULTS)

@@ -1,0 +1,14 @@
+"""The programs that `make checker-tools` installs."""
+
+import os
+from pathlib import Path
+
+BUILD = Path(__file__).resolve().parents[2] / "build"
+HISTORIES = BUILD / "checker-tools" / "histories"
+REDIS_SERVER = Path(os.environ.get("REDIS_SERVER") or BUILD / "checker-tools" / "redis" / "bin" / "redis-server")
+
+
+def missing(*tools: Path) -> str:
+    """Return what to tell the user if one of the tools is not there, else nothing."""
+    absent = [str(tool) for tool in tools if not tool.exists()]
+    return f"missing: {', '.join(absent)}; run `make checker-tools`" if absent else ""
