@@ -24,6 +24,7 @@ class Interpreter(Protocol):
     ) -> None:
         """Run tasks in order; ``ended`` gets a reply for each, later.
 
+        Where replies are very large, it may get only the first ones. The other tasks have done nothing then.
         ``keys``: the database of all tasks; None if ``call`` is to get every command.
         """
 

@@ -15,6 +15,7 @@ from msgspec import Struct
 
 from kvservice.commands.keys import database_of
 from kvservice.commands.scripts import Work
+from kvservice.dispatch.batch import Call
 from kvservice.dispatch.script_trial import Trial, size_of
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.context import Context
@@ -34,6 +35,13 @@ MAY: Final = b"REDAN.MAY"
 
 class Host(Protocol):
     """The node, as its scripts need it (dispatch/script_host)."""
+
+    @property
+    def replies_bytes_max(self) -> int:
+        """What the replies of commands that run together may take."""
+
+    def first_part(self, call: Call, count: int) -> Call:
+        """Return the first commands of a call as a call of their own. The others run once these are answered."""
 
     def check_flags(self, work: Work) -> None:
         """Raise RedanError if a script or function may not run here and now, by what it says of itself."""
@@ -59,7 +67,7 @@ class Script(Struct):
 
     work: Work
     number: int
-    """Position of its call in the batch."""
+    """Position of its command in the batch, or of the transaction that it is in."""
     session: Session
     db: int
     """The database that it has selected."""

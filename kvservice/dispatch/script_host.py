@@ -17,6 +17,7 @@ from kvservice.dispatch.admission import CARRIED_BYTES_MAX, QUEUED_BYTES_MAX, to
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.copies import ASKED, HERE, Question
 from kvservice.dispatch.script_commands import NOT_ALLOWED
+from kvservice.dispatch.script_parts import CallInParts
 from kvservice.dispatch.script_turns import NotBusy
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError
@@ -96,6 +97,17 @@ class ScriptHost:
         session.last_command = row.name
         service.router.enqueue_scripts(Call(session, session.db, [row] * len(commands), commands, arrived_ns, row))
         return True
+
+    @property
+    def replies_bytes_max(self) -> int:
+        """What the replies of commands that run together may take: no client could be sent more at once."""
+        config = self._service.config
+        return max(config.script_memory_max, config.output_buffer_bytes_max)
+
+    def first_part(self, call: Call, count: int) -> Call:
+        """Return the first commands of a call as a call of their own. The others run once these are answered."""
+        session = call.session if isinstance(call.session, CallInParts) else CallInParts(self._service, call)
+        return call._replace(session=session, rows=call.rows[:count], commands=call.commands[:count])
 
     def kill(self, session: Session, args: Args) -> Reply | Pending:
         """End the script that runs, wherever that is: only a leader has one. Raise NotBusy."""

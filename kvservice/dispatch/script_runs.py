@@ -8,16 +8,20 @@ States: nothing runs → ``run`` → … → ``ended`` is told, with ``batch.don
 
 What is killed, or ends its process, has changed nothing: its place takes the error, and all calls run once more.
 
+Writes and replies are bounded. The batch ends in front of the command with which they pass a bound, and that command
+runs again in the next batch. Only a command that is too much by itself is refused.
+
 Guarantees: ``ended`` is called once for each ``run``, unless ``drop`` comes first.
 Leaves to the caller: that the log is applied to its end and gets no entry meanwhile (dispatch/router).
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
-from itertools import islice
+from itertools import accumulate, islice
 from time import perf_counter_ns
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
@@ -27,13 +31,16 @@ from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.interpreter import Interpreter
 from kvservice.dispatch.script_commands import Host, Script, ScriptCommands
-from kvservice.dispatch.script_trial import Trial
+from kvservice.dispatch.script_trial import Trial, size_of
 from kvservice.errors import RedanError, RequestError, ScriptStopped
 from kvservice.keyspace.context import Context
+from kvservice.keyspace.defects import InternalError
 from kvservice.keyspace.functions import Library
 from kvservice.keyspace.machine import Machine
 from kvservice.observability.stats import Stats
+from kvservice.protocol import reply_size
 from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
 from kvservice.scripting.process import is_stopped
 from kvservice.scripting.task import Task
@@ -43,8 +50,8 @@ _RUN: Final = Job.RUN
 
 WRITTEN_BYTES_MAX: Final = 16 * 1024 * 1024
 """What the scripts of an entry may write together, and one alone: peers have to take an entry whole."""
-HELD_BYTES_MAX: Final = 4 * WRITTEN_BYTES_MAX
-"""Scripts that have written more are not waited for: one that writes without end would fill the memory of the node."""
+EXCESS_BYTES_MAX: Final = 3 * WRITTEN_BYTES_MAX
+"""Scripts that have written so much more are ended: one that writes without end would fill the memory of the node."""
 
 
 class TooMuchWritten(RequestError):  # noqa: N818 - named as the rest of the tree
@@ -57,11 +64,27 @@ class TooMuchWritten(RequestError):  # noqa: N818 - named as the rest of the tre
     )
 
 
+class TooMuchAnswered(RequestError):  # noqa: N818 - named as the rest of the tree
+    """The reply of a script, or of a command beside one, is more than the node holds for a client."""
+
+    grpc_status = "RESOURCE_EXHAUSTED"
+    reason = "SCRIPT_REPLY_TOO_LARGE"
+    default_text = "the reply is larger than script_memory_max and output_buffer_bytes_max; nothing was done"
+
+
+class Misfit(NamedTuple):
+    """A command that cannot be part of its batch, by its position, and its error if it cannot run alone either."""
+
+    number: int
+    error: RedanError
+
+
 class Place(Struct):
     """One command of the calls, those inside transactions among them."""
 
     name: tuple[int, ...]
-    """Position of its call in the batch, its own in the call, and so on inside of others."""
+    """Its position among the commands of all calls, or that of the command it is in and its position in there."""
+    session: Session
     db: int
     row: Command
     args: Args
@@ -87,6 +110,10 @@ class ScriptRuns:
         self._places: list[Place] = []
         self._at = 0
         """How many of them have run."""
+        self._written_bytes_max = WRITTEN_BYTES_MAX
+        self._replies_bytes_left = 0
+        self._misfit: Misfit | None = None
+        """The first command whose reply found no room, or which met a defect."""
         self._stopped: dict[tuple[int, ...], ErrorReply] = {}
         """Scripts that were ended from outside, by name of their place: they do not run again."""
         self._commands: ScriptCommands | None = None
@@ -133,35 +160,53 @@ class ScriptRuns:
         done: list[list[Reply]] = [[] for _ in batch.calls]
         batch.done = done
         places = self._places = []
-        for number, (_session, db, rows, commands, _arrived_ns, _row) in enumerate(batch.calls):
+        for (session, db, rows, commands, _arrived_ns, _row), replies in zip(batch.calls, done, strict=True):
             for position, row in enumerate(rows):
-                places.append(Place((number, position), db, row, commands[position], done[number]))
+                places.append(Place((len(places),), session, db, row, commands[position], replies))
                 if row.inside is not None:
                     # What is written before a transaction may break its watch.
                     self._trial.follow_watches()
+        first = places[0]
+        # A write that is no script was admitted with its size, so there is room for it at the start of an entry.
+        admitted_bytes = size_of([first.args]) if first.row.is_write and not first.row.is_script else 0
+        self._written_bytes_max = WRITTEN_BYTES_MAX + admitted_bytes
+        self._replies_bytes_left = self.host.replies_bytes_max
+        self._misfit = None
         self._go_on(batch)
 
     def _go_on(self, batch: Batch) -> None:
         """Run commands until the other process has something to do, or all have run."""
         places, trial = self._places, self._trial
-        while self._at < len(places) and trial.written_bytes <= WRITTEN_BYTES_MAX:
-            trial.catch_up()
+        while self._at < len(places) and trial.written_bytes <= self._written_bytes_max and self._misfit is None:
             place = places[self._at]
             try:
+                trial.catch_up()
                 if place.name in self._stopped:
                     place.replies.append(self._stopped[place.name])
                 elif place.row.take_apart is not None:
                     self._open(place, place.row.take_apart)
                 elif not place.row.is_script:
-                    place.replies.append(trial.run(place.name[0], place.db, place.row, place.args))
+                    self._answer(place, trial.run(place.name[0], place.db, place.row, place.args))
                 else:
-                    self._send(batch, self._next_scripts(batch))
+                    self._send(batch, self._next_scripts())
                     return
             except RedanError as error:
                 self._stats.failed(place.row, error)
                 place.replies.append(ErrorReply(error))
+            except Exception as error:
+                # The batch has to end all the same, for every write of the cluster waits behind it.
+                self._kill()
+                self._machine.on_defect(place.row, error)
+                self._misfit = Misfit(place.name[0], InternalError.of(place.row, error))
             self._at += 1
         self._finish(batch)
+
+    def _answer(self, place: Place, reply: Reply) -> None:
+        """Give a command its reply, and count the size of that; hot."""
+        place.replies.append(reply)
+        self._replies_bytes_left -= reply_size.size_of(reply)
+        if self._replies_bytes_left < 0 and self._misfit is None:
+            self._misfit = Misfit(place.name[0], TooMuchAnswered())
 
     def _open(self, place: Place, take_apart: Callable[[Context, Args], Several]) -> None:
         """Put the commands that a command is made of behind it, so that the log gets the effect of each of them."""
@@ -169,7 +214,7 @@ class ScriptRuns:
         trial.context.db = trial.context.databases[place.db]
         several = take_apart(trial.context, place.args)
         whole_at = len(place.replies)
-        place.replies.append(several.reply)
+        self._answer(place, several.reply)
         row_for = self._machine.table.row_for
         for args in several.writes:
             trial.log(place.name[0], place.db, row_for(args), args)
@@ -180,7 +225,7 @@ class ScriptRuns:
             if row.name == "select":
                 db = int(args[1])
                 row, args = ANSWERED, answered(OK)
-            inside.append(Place((*place.name, position), db, row, args, several.replies))
+            inside.append(Place((*place.name, position), place.session, db, row, args, several.replies))
         if several.settle is not None:
             settle = several.settle
 
@@ -190,13 +235,14 @@ class ScriptRuns:
                     trial.run(place.name[0], place.db, row_for(args), args)
                 return OK
 
-            inside.append(Place((*place.name, len(inside)), place.db, Command("redan.settle", settled, -1), [], []))
+            last = Command("redan.settle", settled, -1)
+            inside.append(Place((*place.name, len(inside)), place.session, place.db, last, [], []))
         self._places[self._at + 1 : self._at + 1] = inside
 
-    def _next_scripts(self, batch: Batch) -> list[Script]:
+    def _next_scripts(self) -> list[Script]:
         """Return the next scripts, as far as they may run together; hot. Raise the error of the first."""
         scripts: list[Script] = []
-        context, calls, stopped = self._trial.context_of_tables, batch.calls, self._stopped
+        context, stopped = self._trial.context_of_tables, self._stopped
         known_row = None
         for place in islice(self._places, self._at, None):
             row = place.row
@@ -216,8 +262,10 @@ class ScriptRuns:
                 raise
             if scripts and not (work.job is scripts[0].work.job is _RUN):
                 break
-            number = place.name[0]
-            scripts.append(Script(work, number, calls[number].session, place.db))
+            scripts.append(Script(work, place.name[0], place.session, place.db))
+            if work.settle is not None:
+                # What it logs changes which scripts are known, and which have grown old.
+                break
         return scripts
 
     def _send(self, batch: Batch, scripts: list[Script]) -> None:
@@ -286,7 +334,7 @@ class ScriptRuns:
 
     def _bound_writes(self) -> None:
         """End the scripts if they have written far more than an entry takes."""
-        if self._trial.written_bytes > HELD_BYTES_MAX:
+        if self._trial.written_bytes > self._written_bytes_max + EXCESS_BYTES_MAX:
             assert self._batch is not None, "scripts run"
             self._kill()
             self._finish(self._batch)
@@ -294,6 +342,7 @@ class ScriptRuns:
     def _worked(self, batch: Batch, scripts: list[Script], replies: Sequence[Any]) -> None:
         """Take what the other process answers, and go on; hot."""
         self._commands = None
+        scripts = scripts[: len(replies)]
         places = self._places[self._at : self._at + len(scripts)]
         if ErrorReply in set(map(type, replies)):
             for place, reply in zip(places, replies, strict=True):
@@ -310,7 +359,7 @@ class ScriptRuns:
                 reply = self._settle(place, script.work.settle, reply)
             if type(reply) is ErrorReply:
                 self._stats.failed(place.row, reply.cause)
-            place.replies.append(reply)
+            self._answer(place, reply)
         rows = [place.row for place in places]
         for row in set(rows):
             count = rows.count(row)
@@ -327,23 +376,22 @@ class ScriptRuns:
         return reply
 
     def _finish(self, batch: Batch) -> None:
-        """Make an entry of the writes, with room for the calls as far as possible."""
-        assert batch.done is not None
-        calls, trial = batch.calls, self._trial
-        number = trial.first_beyond(WRITTEN_BYTES_MAX)
-        if number == 0:
-            calls[0] = calls[0].refused(TooMuchWritten())
+        """Make an entry of the writes, with as many of the commands as fit."""
+        trial, misfit = self._trial, self._misfit
+        number = trial.first_beyond(self._written_bytes_max)
+        if number is not None and (misfit is None or number < misfit.number):
+            misfit = Misfit(number, TooMuchWritten())
+        if misfit is not None and misfit.number == 0:
+            self._stopped[(0,)] = ErrorReply(misfit.error)
             self._begin(batch)
             return
-        if number is not None:
-            self.rest = calls[number:] + self.rest
-            del calls[number:]
-            if self._at < len(self._places) and self._places[self._at].name[0] < number:
+        if misfit is not None:
+            count = self._cut(batch, misfit.number)
+            if self._at < len(self._places) and self._places[self._at].name[0] < count:
                 # They were ended together with the one that wrote too much, and their replies are lost.
                 self._begin(batch)
                 return
-            del batch.done[number:]
-            trial.drop_from(number)
+            trial.drop_from(count)
         trial.fill(batch)
         for _number, db, key in trial.misses:
             self._machine.news.on_miss(db, key)
@@ -351,3 +399,18 @@ class ScriptRuns:
         self._places = []
         del self._trial
         self._ended(batch)
+
+    def _cut(self, batch: Batch, count_max: int) -> int:
+        """Keep at most so many commands in a batch, in whole calls unless the first has more; return how many."""
+        assert batch.done is not None
+        calls = batch.calls
+        ends = list(accumulate(len(call.commands) for call in calls))
+        whole_calls = bisect_right(ends, count_max)
+        kept = max(whole_calls, 1)
+        self.rest = calls[kept:] + self.rest
+        del calls[kept:], batch.done[kept:]
+        if whole_calls:
+            return ends[whole_calls - 1]
+        calls[0] = self.host.first_part(calls[0], count_max)
+        del batch.done[0][count_max:]
+        return count_max

@@ -21,11 +21,12 @@ from kvservice.keyspace.fork import ForkedTables, clock_at
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args, Command
 
 Write = tuple[int, int, Command, Args]
-"""Position of the call in its batch, database, row and command."""
+"""Position in the batch of the client's command that it comes from; database, row and command."""
 
 MISSES_MAX: Final = 10_000
 """Of so many keys that a batch did not find subscribers are told: a script may look for keys until it is killed."""
@@ -54,7 +55,7 @@ class Trial:
         self._tried = 0
         """How many of the writes have run on the fork."""
         self.misses: list[tuple[int, int, bytes]] = []
-        """Position of the call, database and key of what reads did not find, while somebody listens to that."""
+        """Position in the batch, database and key of what reads did not find, while somebody listens to that."""
         self._missed: list[bytes] = []
         """The keys that the command which runs did not find."""
 
@@ -89,7 +90,7 @@ class Trial:
         cast("ForkedTables", self.context.tables).take_copy(WatchTable)
 
     def run(self, number: int, db: int, row: Command, args: Args) -> Reply:
-        """Run a command for the call at a position of the batch; hot. Requires ``catch_up``."""
+        """Run a command for the one at a position of the batch; hot. Requires ``catch_up``."""
         if not row.is_data:
             return self._run_server_command(self.database(db), row, args)
         context = self.context
@@ -97,6 +98,9 @@ class Trial:
         self._tables.is_writing = row.is_write
         reply = self._machine.try_on(context, row, args)
         self._tables.is_writing = False
+        if type(reply) is LongReply:
+            # Its size has to be known. Its texts are still those of the keys, so this copies none.
+            reply = reply.whole()
         if row.is_write and type(reply) is not ErrorReply:
             if context.effect is not None:
                 args, context.effect = context.effect, None
@@ -133,9 +137,9 @@ class Trial:
         self._tried = len(self.writes)
 
     def first_beyond(self, size_bytes: int) -> int | None:
-        """Return the position of the call with whose writes all take more than so much, or None."""
+        """Return the position of the command with whose writes all take more than so much, or None."""
         if self.written_bytes > size_bytes:
-            # The write that keeps a new script stands behind the writes of later calls.
+            # The write that keeps a new script stands behind the writes of later commands.
             for number, _db, _row, args in sorted(self.writes, key=itemgetter(0)):
                 size_bytes -= size_of([args])
                 if size_bytes < 0:
@@ -143,7 +147,7 @@ class Trial:
         return None
 
     def drop_from(self, number: int) -> None:
-        """Forget what the calls from a position on have done; no command may run afterwards."""
+        """Forget what the commands from a position on have done; no command may run afterwards."""
         self.writes = [write for write in self.writes if write[0] < number]
         self.misses = [miss for miss in self.misses if miss[0] < number]
 

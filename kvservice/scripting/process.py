@@ -33,6 +33,7 @@ from kvservice.keyspace.functions import FunctionDetails, Library
 from kvservice.keyspace.pausing import Sliced
 from kvservice.node_commands.registry import FAMILIES
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply_size import size_of
 from kvservice.scripting import frames
 from kvservice.scripting.near_keys import states_of
 from kvservice.scripting.task import Task
@@ -49,6 +50,8 @@ Log = Callable[[int, bytes], None]
 CANNOT_START: Final = ErrorReply(RequestError("the process that runs scripts ends before it has started"))
 """Most likely something is missing in the installation, or memory."""
 MEMORY_BYTES_MAX: Final = 256 << 20
+_NO_MEMORY: Final = "not enough memory"
+_DEFECT: Final = "the node has a defect, which its log describes"
 _SOCKET: Final = 3
 _RECEIVE_BYTES: Final = 1 << 16
 _KEPT_VARIABLES: Final = ("LD_LIBRARY_PATH",)
@@ -86,7 +89,7 @@ class ScriptProcess:
         self._is_ready = False
         self._channel: socket.socket | None = None
         self._received = bytearray()
-        self._unsent = b""
+        self._unsent = bytearray()
         self._waits_to_send = False
         self._gone: set[int] = set()
         """Processes that were killed and may not have ended yet."""
@@ -94,6 +97,7 @@ class ScriptProcess:
         self._expected = 0
         """How many replies the process owes."""
         self._replies: list[Reply] = []
+        self._replies_bytes = 0
         self._call: Call = _no_call
         self._slices = Sliced(self._is_slice_over)
         self._slice_ends_ns = 0
@@ -131,7 +135,7 @@ class ScriptProcess:
         ended: Callable[[list[Reply]], None],
         keys: Database | None = None,
     ) -> None:
-        """Run tasks of one time in order; ``ended`` gets a reply for each.
+        """Run tasks of one time in order; ``ended`` gets a reply for each, or for the first ones if those are large.
 
         ``keys``: the database of all these tasks, which only ``call`` and ``wrote`` change. None if ``call`` is to get
         every command. If a reply is ScriptStopped, what the two have got of this list must not be kept.
@@ -183,6 +187,7 @@ class ScriptProcess:
         self._ended = ended
         self._expected = expected
         self._replies = []
+        self._replies_bytes = 0
         if not self.pid:
             self._start()
 
@@ -226,7 +231,7 @@ class ScriptProcess:
         self._is_ready = False
         self._channel = own
         self._received = bytearray()
-        self._unsent = b""
+        self._unsent = bytearray()
         self._waits_to_send = False
         self._loop.add_reader(own.fileno(), self._receive)
 
@@ -267,7 +272,7 @@ class ScriptProcess:
             sent = 0
         except OSError:
             return  # it has ended, which reading notices too
-        self._unsent = self._unsent[sent:]
+        del self._unsent[:sent]
         if self._unsent:
             self._loop.add_writer(self._channel.fileno(), self._flush)
         elif self._waits_to_send:
@@ -297,7 +302,7 @@ class ScriptProcess:
             self._replace("the process of the script answered nonsense")
         except Exception:
             # A defect of this node. The script must end all the same, or every one behind it would wait for ever.
-            self._replace("the node has a defect, which its log describes")
+            self._replace(_DEFECT)
             raise
         finally:
             del received[:start]
@@ -305,6 +310,7 @@ class ScriptProcess:
     def _act_on(self, kind: int, body: bytes) -> None:
         """Do what a frame asks for; raises ValueError if nothing could have asked for it."""
         if kind == frames.ENDED and self._ended is not None:
+            self._replies_bytes += len(body)
             self._take_ends(*frames.ended_in(body))
         elif kind == frames.CALL and self._tasks:
             self._answer(*frames.call_in(body))
@@ -317,7 +323,7 @@ class ScriptProcess:
         elif kind == frames.READY and not values:
             self._is_ready = True
         elif kind == frames.FULL and self._ended is not None:
-            self._replace("not enough memory")
+            self._replace(_NO_MEMORY)
         elif kind == frames.LOG and len(values) == 2:
             level, text = values
             if type(level) is not int or type(text) is not bytes:
@@ -336,7 +342,12 @@ class ScriptProcess:
         def work() -> None:
             reply = self._call(position, command, protocol)
             # ``call`` may have killed the process.
-            if self._channel is channel:
+            if self._channel is not channel:
+                return
+            if size_of(reply) > self._memory_bytes_max:
+                # Until it is framed, a reply shares its texts with the keys: MGET may name one value many times.
+                self._replace(_NO_MEMORY)
+            else:
                 self._send(frames.frame(frames.ANSWER, [reply]))
 
         self._answering = channel
@@ -347,7 +358,14 @@ class ScriptProcess:
         assert self._loop is not None, "a process runs"
         self._slice_ends_ns = perf_counter_ns() + _SLICE_NS
         if run():
-            self._next_slice = self._loop.call_soon(self._run_slice, self._slices.go_on)
+            self._next_slice = self._loop.call_soon(self._run_next_slice)
+
+    def _run_next_slice(self) -> None:
+        try:
+            self._run_slice(self._slices.go_on)
+        except Exception:
+            self._replace(_DEFECT)
+            raise
 
     def _is_slice_over(self) -> bool:
         return self._channel is self._answering and perf_counter_ns() >= self._slice_ends_ns
@@ -360,6 +378,11 @@ class ScriptProcess:
             return
         self._replies += replies
         if len(self._replies) == self._expected:
+            self._finish()
+        elif self._replies_bytes > self._memory_bytes_max:
+            # The next tasks have not reached the node with anything yet. Their replies would pile up here.
+            self._end_process()
+            self._start()
             self._finish()
         elif self._is_one_by_one:
             self._send_rest()

@@ -134,3 +134,33 @@ def test_commands_answer_a_script_as_they_answer_a_client(cluster: ClusterProces
         assert [reply[:1] for reply in parts_of(replies)] == [reply[:1] for reply in expected]
     else:
         assert parts_of(replies) == expected
+
+
+def writing(key: str, mebibytes: int) -> str:
+    """Return a script that stores so much and counts its runs."""
+    return f"EVAL \"redis.call('SET', '{key}', ('x'):rep({mebibytes} * 2^20)) return redis.call('INCR', 'runs')\" 0"
+
+
+def integers(*numbers: int) -> list[bytes]:
+    return [b":%d\r\n" % number for number in numbers]
+
+
+def test_pipelined_scripts_may_write_more_than_one_entry_holds(node: ClusterNode) -> None:
+    replies = send(node, "SET small 1", *(writing(f"k{at % 2}", 1) for at in range(36)), "INCR runs", "STRLEN k1")
+    assert replies == [OK, *integers(*range(1, 38), 2**20)]
+
+
+def test_only_the_script_that_writes_too_much_is_refused(node: ClusterNode) -> None:
+    whole = ["MULTI", writing("k", 9), writing("k", 9), "EXEC"]
+    replies = send(node, "INCR runs", writing("k", 17), "INCR runs", *whole, "INCR runs", "EXISTS k")
+    refusal = replies[1]
+    assert refusal.startswith(b"-ERR the script writes more than 16 MiB")
+    assert replies == [*integers(1), refusal, *integers(2), OK, *[b"+QUEUED\r\n"] * 2, refusal, *integers(3, 0)]
+
+
+def test_the_limit_of_scripts_is_not_that_of_a_command_beside_one(node: ClusterNode) -> None:
+    # Each argument counts with 100 bytes towards the limit.
+    many = [b"RPUSH", b"list", *[b"x"] * 170_000]
+    with node.connect() as peer:
+        commands = [words(SCRIPT), words("MULTI"), many, words("EXEC"), words(SCRIPT)]
+        assert Connection(peer).send(commands)[3:] == [b"*1\r\n:170000\r\n", b":1\r\n"]

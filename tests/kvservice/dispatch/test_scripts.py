@@ -5,9 +5,12 @@ from __future__ import annotations
 import pytest
 
 from kvservice.commands.once import wrapped
+from kvservice.forwarding.forwarded import ForwardedStream
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.scripts import script_digest
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
+from kvservice.protocol.reply_codec import decode_replies
+from redan.raft.v1 import raft_pb2
 from replication.errors import NotLeading, OutcomeUnknown
 from replication.feature_level import OLDEST_LEVEL
 from tests.kvservice.fake_interpreter import FakeInterpreter
@@ -27,7 +30,12 @@ def read(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
     return call("GET", keys[0])
 
 
-BODIES = {b"up": count_up, b"twice": count_twice, b"read": read}
+def fill_entry(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
+    call("SET", "large", "x" * 9_000_000)
+    return call("INCR", keys[0])
+
+
+BODIES = {b"up": count_up, b"twice": count_twice, b"read": read, b"fill": fill_entry}
 
 
 class ScriptBench(Bench):
@@ -333,3 +341,71 @@ def test_a_script_breaks_the_watch_of_a_transaction_behind_it_in_its_pipeline() 
     bench.run(peer, "WATCH n")
     assert bench.run(peer, "EVAL up 1 n", "MULTI", "SET k 1", "EXEC")[-1] is NULL_ARRAY
     assert bench.run(peer, "GET k") == [None]
+
+
+def run_one_entry(bench: ScriptBench) -> None:
+    bench.turn()
+    bench.lua.work()
+    bench.turn()
+    bench.commit()
+
+
+@pytest.mark.parametrize("has_next_begun", [False, True])
+def test_a_pipeline_of_several_entries_goes_on_behind_a_failover(has_next_begun: bool) -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.send(peer, *["EVAL fill 1 n"] * 3)
+    bench.send(peer, "GET n")
+    run_one_entry(bench)
+    if has_next_begun:
+        bench.fire_timers()
+        bench.turn()
+    bench.lead("n2", 2)
+    bench.fire_timers()
+    bench.lead(None, 3, is_leader=True)
+    for _ in range(3):
+        run_one_entry(bench)
+        bench.fire_timers()
+    assert (peer.taken(), peer.pending) == ([1, 2, 3, b"3"], 0)
+
+
+@pytest.mark.parametrize("has_next_begun", [False, True])
+def test_a_forwarded_pipeline_that_is_partly_applied_is_not_given_back(has_next_begun: bool) -> None:
+    bench = ScriptBench()
+    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp(*["EVAL fill 1 n"] * 2))
+    stream.received(raft_pb2.ForwardRequest(term=1, calls=[call], origin=b"n2/1"))
+    run_one_entry(bench)
+    if has_next_begun:
+        bench.fire_timers()
+        bench.turn()
+    bench.lead("n3", 2)
+    bench.lead(None, 3, is_leader=True)
+    bench.fire_timers()
+    run_one_entry(bench)
+    response = stream.next_response()
+    assert response is not None
+    [answer] = response.replies
+    assert not answer.not_applied
+    first, second = texts(decode_replies(answer.replies))
+    assert (first, str(second).split()[0]) == (1, "CLUSTERDOWN")
+    assert b"n2/1" in bench.payloads()[0]
+    assert bench.run(bench.peer(), "GET n") == [b"1"]
+
+
+def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = ScriptBench()
+    try_on = bench.machine.try_on
+
+    def failing(context, row, args):  # type: ignore[no-untyped-def]
+        if row.name == "get":
+            raise MemoryError
+        return try_on(context, row, args)
+
+    monkeypatch.setattr(bench.machine, "try_on", failing)
+    peer = bench.peer()
+    bench.send(peer, "EVAL up 1 n", "GET n", "EVAL up 1 n")
+    for _ in range(2):
+        run_one_entry(bench)
+        bench.fire_timers()
+    assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError", 2]

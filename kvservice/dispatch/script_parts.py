@@ -1,0 +1,71 @@
+"""Runs a pipeline with scripts in several entries of the log, because it writes or answers too much for one.
+
+The router must take a call as applied or as not applied, but this one is applied in parts. So the parts run under a
+session of their own, one after the other, and the real caller counts the call as pending until the last is answered.
+
+Guarantees: replies come in order, and no part runs twice. When the leadership ends, the remaining commands of this
+node's client go to the next leader. Those of another node's client are refused as not applied: giving the call back
+would make that node send all of it again.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kvservice.dispatch.batch import Call
+from kvservice.errors import NoLeader, OutcomeUnknownError
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.session import Session
+
+if TYPE_CHECKING:
+    from kvservice.dispatch.service import Service
+
+
+class CallInParts(Session):
+    """The session under which the parts of one call run."""
+
+    kind = "remote"
+    """The router calls ``give_back`` of such a session, instead of forwarding a part."""
+
+    def __init__(self, service: Service, call: Call) -> None:
+        caller = call.session
+        super().__init__(caller.id, caller.address, caller.local_address, caller.created_s)
+        self.user, self.forbids, self.protocol = caller.user, caller.forbids, caller.protocol
+        self.due_s, self.first_sent_as = caller.due_s, caller.first_sent_as
+        self.pending = 1
+        self._service = service
+        self._term = service.node.term
+        self._unanswered = call
+
+    def deliver(self, replies: list[Reply]) -> None:
+        """Take the replies of a part. They are passed on later, because an entry may be half applied now."""
+        self._service.after(0, partial(self._pass_on, replies))
+
+    def give_back(self) -> None:
+        """Learn that a part has not run and cannot run on this node."""
+        self._service.after(0, self._hand_over)
+
+    def _pass_on(self, replies: list[Reply]) -> None:
+        service, call, count = self._service, self._unanswered, len(replies)
+        caller = call.session
+        if any(type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError) for reply in replies):
+            caller.is_in_doubt = True
+        if count == len(call.commands):
+            service.runner.answer(call, replies)
+            return
+        caller.deliver(replies)
+        self._unanswered = call._replace(rows=call.rows[count:], commands=call.commands[count:])
+        if caller.is_closed or service.is_away or service.node.term != self._term:
+            self._hand_over()
+        else:
+            service.router.enqueue_scripts(self._unanswered._replace(session=self))
+
+    def _hand_over(self) -> None:
+        """Let the remaining commands run wherever the leader is, or refuse them."""
+        call = self._unanswered
+        if call.session.kind == "normal" and not call.session.is_closed:
+            call.session.pending -= 1
+            self._service.router.enqueue_scripts(call)
+        else:
+            self._service.runner.answer(call, call.refused(NoLeader()).with_refusals([]))
