@@ -110,20 +110,24 @@ def bounded(work: Work) -> Work:
     return work
 
 
+def _keeping(source: bytes) -> Callable[[Reply], tuple[Reply, list[Args]]]:
+    """Return the ``settle`` of a script whose use is to be logged."""
+
+    def settle(reply: Reply) -> tuple[Reply, list[Args]]:
+        if isinstance(reply, ErrorReply) and reply.cause.text.startswith(COMPILE_ERROR):
+            return reply, []
+        return reply, [[KEEP, b"passing", source]]
+
+    return settle
+
+
 def _evaluate(read_only: bool) -> Handler:
     def run(ctx: Context, args: Args) -> Work:
         keys, arguments = parts_of(args)
         source = bytes(args[1])
         work = bounded(Work(source, b"", keys, arguments, read_only, script_flags(source)))
-        if ctx.tables.of(Scripts).is_kept(script_digest(source), is_lasting=False):
-            return work
-
-        def settle(reply: Reply) -> tuple[Reply, list[Args]]:
-            if isinstance(reply, ErrorReply) and reply.cause.text.startswith(COMPILE_ERROR):
-                return reply, []
-            return reply, [[KEEP, b"passing", source]]
-
-        work.settle = settle
+        if ctx.tables.of(Scripts).needs_keeping(script_digest(source), ctx.tables.level):
+            work.settle = _keeping(source)
         return work
 
     return run  # type: ignore[return-value]  # rows with is_script return work
@@ -131,11 +135,15 @@ def _evaluate(read_only: bool) -> Handler:
 
 def _evaluate_known(read_only: bool) -> Handler:
     def run(ctx: Context, args: Args) -> Work:
-        source = ctx.tables.of(Scripts).find(args[1])
+        scripts, digest = ctx.tables.of(Scripts), args[1].lower()
+        source = scripts.find(digest)
         if source is None:
             raise ScriptMissing
         keys, arguments = parts_of(args)
-        return bounded(Work(source, b"", keys, arguments, read_only, script_flags(source)))
+        work = bounded(Work(source, b"", keys, arguments, read_only, script_flags(source)))
+        if scripts.needs_keeping(digest, ctx.tables.level):
+            work.settle = _keeping(source)
+        return work
 
     return run  # type: ignore[return-value]
 
@@ -153,7 +161,7 @@ def load(_ctx: Context, args: Args) -> Work:
 
 def keep(ctx: Context, args: Args) -> Reply:
     """Know a script from now on."""
-    ctx.tables.of(Scripts).keep(bytes(args[2]), args[1] == b"lasting")
+    ctx.tables.of(Scripts).keep(bytes(args[2]), args[1] == b"lasting", ctx.tables.level)
     return OK
 
 
