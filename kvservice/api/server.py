@@ -1,4 +1,4 @@
-"""The gRPC server of clients: key-value, cluster, backup, migration, health and reflection services on one port.
+"""The gRPC server of clients: key-value, cluster, backup, migration, repair, health and reflection on one port.
 
 The compiled front serves them (api/front_server), and grpc.aio where that was not built or is not wanted. Then it takes
 several servers of grpc.aio, which share the port. One of them takes one call, or one new stream, a
@@ -28,7 +28,7 @@ from google.protobuf.descriptor import ServiceDescriptor
 from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
 from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[import-untyped]
 
-from kvservice.api import migration
+from kvservice.api import migration, repair
 from kvservice.api.backup import BackupService
 from kvservice.api.callers import guarded
 from kvservice.api.calls import AnyMethod, Gate, bidirectional, server_streaming, unary
@@ -222,6 +222,7 @@ class ApiServer:
                 _backup_calls(self.gate, BackupService(edge)),
             ),
             _register(server, migration.SERVICE, migration.migration_calls(self.gate, edge)),
+            _register(server, repair.SERVICE, repair.repair_calls(self.gate, edge, self._vitals)),
         ]
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)

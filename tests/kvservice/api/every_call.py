@@ -15,12 +15,14 @@ from redan.backup.v1 import backup_pb2
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from redan.migration.v1 import migration_pb2
+from redan.repair.v1 import repair_pb2
 
 SERVICES: Final = (
     kv_pb2.DESCRIPTOR.services_by_name["KVService"],
     cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
     backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
     migration_pb2.DESCRIPTOR.services_by_name["MigrationService"],
+    repair_pb2.DESCRIPTOR.services_by_name["RepairService"],
 )
 METHODS: Final[dict[str, MethodDescriptor]] = {
     method.name: method for service in SERVICES for method in service.methods
@@ -98,6 +100,8 @@ RIGHT: Final[dict[str, Message]] = {
     "ImportPiece": migration_pb2.ImportPieceRequest(record=b"\x01\x06pieces\x01\x01v", replace=True, first=True),
     "Replay": migration_pb2.ReplayRequest(commands=[{"args": [b"SET", b"replayed", b"v"]}], request_id="replay"),
     "ReleaseDeadlines": migration_pb2.ReleaseDeadlinesRequest(),
+    "CompareMembers": repair_pb2.CompareMembersRequest(),
+    "RepairMembers": repair_pb2.RepairMembersRequest(trusted="n1"),
 }
 """By the name of the call."""
 

@@ -33,6 +33,7 @@ SERVICES = [
     "redan.cluster.v1.ClusterService",
     "redan.kv.v1.KVService",
     "redan.migration.v1.MigrationService",
+    "redan.repair.v1.RepairService",
 ]
 BUF = shutil.which("buf") or shutil.which("buf", path=str(Path(sys.executable).parent))
 needs_buf = pytest.mark.skipif(BUF is None, reason="buf is not installed")

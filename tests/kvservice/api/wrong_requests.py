@@ -126,6 +126,8 @@ BY_CALL: Final[dict[tuple[str, str], list[tuple[object, str]]]] = {
     ("ImportPiece", "record"): [],
     ("Replay", "commands"): [([ReplayedCommand(args=[b"PING"])] * 10_001, "commands")],
     ("ReleaseDeadlines", "slot"): [(16_384, "slot")],
+    ("CompareMembers", "limit"): [(1001, "limit")],
+    ("RepairMembers", "trusted"): [("", "trusted"), ("a b", "trusted")],
     ("AddMember", "name"): [("", "name"), ("a b", "name")],
     ("AddMember", "peer_address"): [("", "peer_address"), ("host:99999", "peer_address")],
     ("PromoteMember", "name"): [("", "name")],
