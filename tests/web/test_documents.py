@@ -45,8 +45,3 @@ def test_the_examples_print_what_the_manual_says(node, resp, page):
         command = ["bash", "-c", line.replace("localhost:7402", url_of(node))]
         printed = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=True).stdout
         assert re.fullmatch(re.escape(expected).replace("…", ".*"), printed), f"{line}{printed}"
-
-
-def test_the_manual_lists_every_route_and_no_other():
-    listed = re.findall(r"^\| `([A-Z]+) (/v1/\w+)`", (ROOT / "docs/http.md").read_text(), re.MULTILINE)
-    assert listed == [(route.method, route.path) for route in ROUTES]

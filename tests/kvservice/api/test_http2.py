@@ -54,6 +54,7 @@ JUSTIFIED: Final = {
 """Names of the cases of h2spec that may fail."""
 
 
+@pytest.mark.tools
 @pytest.mark.skipif(not H2SPEC.exists(), reason="h2spec is not there; `make http2-tools` builds it where Go is")
 async def test_the_front_conforms_to_http2(tmp_path: Path) -> None:
     report = tmp_path / "report.xml"
