@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from time import monotonic
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import grpc
 from msgspec import DecodeError, Struct, msgpack
@@ -26,7 +26,7 @@ from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.dispatch.service import Service
 from kvservice.keyspace.image import SnapshotWalk
 from kvservice.keyspace.key_digests import BUCKETS, KeyDigest, KeyDigests
-from kvservice.keyspace.state_tables import FORMS
+from kvservice.keyspace.state_tables import FORMS, StateTable
 from replication.core.messages import Entry
 from replication.node import Node
 
@@ -201,7 +201,9 @@ class _Walk:
             self._walk = SnapshotWalk(machine.databases)
             machine.add_reader(self._walk)
             self._stamp_ms = machine.clock.stamp_ms
-            tables = {form.name: machine.tables.of(its_class).digest for its_class, form in FORMS.items()}
+            tables = {
+                form.name: cast("StateTable", machine.tables.of(its_class)).digest for its_class, form in FORMS.items()
+            }
             tables["answers to request ids"] = machine.once.digest
             self._found = Answer(machine.index, {name: digest % (1 << 64) for name, digest in tables.items()})
 

@@ -97,7 +97,8 @@ class Repair:
         self._scheduler = scheduler
         self._spawn = spawn
         self._on_failed = on_failed
-        self._received: InstallSnapshot | None = None
+        self._received: list[InstallSnapshot] = []
+        """The snapshot that was waited for, until the repair takes it."""
         self._is_sending = False
         self._is_asked = False
         """Whether an operator's call is under way here."""
@@ -179,7 +180,7 @@ class Repair:
     def received(self, sender: str, snapshot: InstallSnapshot) -> None:
         """Learn that a snapshot is complete and durable in the directory for repairs."""
         if self.wants(sender):
-            self._received = snapshot
+            self._received = [snapshot]
             self._say(wants_state_of="")
 
     def _begin(self, source: str, *, is_automatic: bool) -> None:
@@ -206,11 +207,10 @@ class Repair:
             if not await self._courier.take_snapshot():
                 raise GivenUp("this node's own state could not be saved")
             await self._scheduler.in_thread(replica.repair_files.clear_received)
-            node.keeps_log, self._received = True, None
+            node.keeps_log, self._received = True, []
             self._say(wants_state_of=source)
-            await until(lambda: self._received is not None)
-            snapshot = self._received
-            assert snapshot is not None
+            await until(lambda: bool(self._received))
+            snapshot = self._received.pop()
             await until(lambda: node.applied_index >= snapshot.last_index and replica.hold())
             try:
                 await until(lambda: replica.is_settled or node.has_newer_snapshot)
@@ -273,7 +273,7 @@ class Repair:
         await self._settle(lambda: all(self._compare(member, trusted) is not Agreement.UNKNOWN for member in others))
         if problem := self._unable(trusted):
             raise RepairRefused(f"{trusted} {problem}; nothing was changed")
-        repaired = []
+        repaired: list[str] = []
         # The leader last, so that clients are served for as long as possible.
         for member in sorted(others, key=lambda member: member == node.leader_id):
             if self._compare(member, trusted) is not Agreement.DIVERGED or self._unable(member):
