@@ -3,6 +3,9 @@
 Rules of a client: an answer is an answer; "not applied" may be forgotten; "unknown", a lost connection and silence mean
 unknown, and it goes on elsewhere. A connection that was refused has sent nothing.
 
+What a client sends is bytes, cut into reads at random. While a reply is late it may send more on the same connection,
+as clients do that share one connection among many callers.
+
 Guarantees: what it was told goes to the ledger exactly as it may be understood.
 Leaves to the caller: the hosts, and what becomes of a session when its process ends.
 """
@@ -11,11 +14,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import accumulate, pairwise
 from random import Random
 from typing import Final, Protocol
 
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, RequestError
 from kvservice.keyspace.history import Change, Position
+from kvservice.protocol.limits import Limits
+from kvservice.protocol.parser import Parser
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Session
 from kvservice.simulation.answers import answers_of
@@ -30,6 +36,12 @@ DEPTH_MAX: Final = 3
 """Commands that a client sends at once."""
 CHORE_SHARE: Final = 0.15
 """Of the commands, those whose answers nobody judges: only the states of the nodes are compared."""
+LATE_US: Final = (20_000, 700_000, 3_000_000)
+"""A reply counts as late after up to one of these."""
+UNANSWERED_MAX: Final = 12
+
+Plan = list[tuple[Asked | None, list[bytes]]]
+"""Commands to send, each with the operation that its answer ends."""
 
 
 class Door(Protocol):
@@ -45,6 +57,10 @@ class Door(Protocol):
     def restores(self) -> int:
         """How many snapshots its processes have loaded."""
 
+    @property
+    def cluster_level(self) -> int:
+        """The feature level that its process has applied; 0 if there is none."""
+
     def number_at(self, key: bytes) -> int:
         """Return the number that its process has at a key now; 0 if there is none."""
 
@@ -54,8 +70,11 @@ class Door(Protocol):
     def connect(self, client: Client) -> ClientSession:
         """Open a session of the process that runs."""
 
-    def submit(self, session: ClientSession, commands: list[list[bytes]]) -> None:
-        """Give commands to the process of a session, at once or when it runs again; nothing if it is gone."""
+    def receive(self, session: ClientSession, data: bytes) -> None:
+        """Give bytes to the process of a session, at once or when it runs again; nothing if it is gone."""
+
+    def disconnect(self, session: ClientSession) -> None:
+        """Tell the process of a session that its client has closed it."""
 
 
 class ClientSession(Session):
@@ -68,6 +87,9 @@ class ClientSession(Session):
         self.client = client
         self.incarnation = incarnation
         self.sent: deque[Asked | None] = deque()
+        self.parser = Parser(Limits())
+        self.received_us = 0
+        """When the newest bytes arrive at the server."""
         self.replied_us = 0
         """When the newest replies arrive at the client."""
 
@@ -90,6 +112,8 @@ class ClientSession(Session):
 
 class Client:
     """One client."""
+
+    timeout_us = TIMEOUT_US
 
     def __init__(
         self,
@@ -143,22 +167,52 @@ class Client:
         if not plan:
             self._later()
             return
-        assert self._session is not None
-        commands = [args for _asked, args in plan]
-        self._session.sent.extend([asked for asked, _args in plan])
         self._is_waiting = True
         self._turn += 1
-        latency_us = self._latency()
-        if self._random.random() < 0.5:
-            self._clock.after(latency_us, self._arrive, self._session, commands)
-        else:
-            # As separate packets: later ones arrive before earlier ones are answered, or after.
-            for args in commands:
-                self._clock.after(latency_us, self._arrive, self._session, [args])
-                latency_us += self._random.randrange(LATENCY_US)
-        self._clock.after(TIMEOUT_US, self._timed_out, self._turn)
+        self._send(plan)
+        self._clock.after(self.timeout_us, self._timed_out, self._turn)
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _send(self, plan: Plan) -> None:
+        session, clock = self._session, self._clock
+        assert session is not None
+        session.sent.extend([asked for asked, _args in plan])
+        arrives_us = max(clock.now_us + self._latency(), session.received_us)
+        for data in self._reads_of([_encoded(args) for _asked, args in plan]):
+            # Later reads arrive before earlier ones are answered, or after.
+            clock.at(arrives_us, self._arrive, session, data)
+            session.received_us = arrives_us
+            arrives_us += self._random.randrange(LATENCY_US)
+        clock.after(self._random.randrange(self._random.choice(LATE_US)), self._send_more, self._turn)
+
+    def _reads_of(self, commands: list[bytes]) -> list[bytes]:
+        """Return what a server reads of encoded commands: all at once, one by one, or cut anywhere."""
+        data, chance = b"".join(commands), self._random.random()
+        if chance < 0.4:
+            return [data]
+        if chance < 0.7:
+            cuts = list(accumulate(map(len, commands)))
+        else:
+            cuts = [self._random.randrange(len(data)) for _ in range(self._random.randint(1, 4))]
+        return [data[start:end] for start, end in pairwise(sorted({0, *cuts, len(data)}))]
+
+    def _send_more(self, turn: int) -> None:
+        """Send more if replies are late."""
+        session = self._session
+        if session is None or not self._is_waiting or turn != self._turn or self.is_closing:
+            return
+        if len(session.sent) < UNANSWERED_MAX and (plan := self._plan_while_waiting()):
+            self._send(plan)
+
+    def _plan_while_waiting(self) -> Plan:
+        """Choose what to send behind commands whose replies are late. Most subclasses rest on these replies."""
+        return self._plain_while_waiting() if type(self) is Client else []
+
+    def _plain_while_waiting(self) -> Plan:
+        """Choose one plain command, mostly a read: behind an unanswered write it takes another way than alone."""
+        asked = self._ledger.next(self.name, only_reads=self._only_reads or self._random.random() < 0.8)
+        return [(asked, asked.args)]
+
+    def _plan(self) -> Plan:
         """Choose commands, each with the operation that its answer ends."""
         sent: list[Asked | None] = []
         while len(sent) < 1 + self._random.randrange(DEPTH_MAX):
@@ -181,9 +235,9 @@ class Client:
         self._session = self._door.connect(self)
         return True
 
-    def _arrive(self, session: ClientSession, commands: list[list[bytes]]) -> None:
+    def _arrive(self, session: ClientSession, data: bytes) -> None:
         if not session.is_closed and self._door is not None:
-            self._door.submit(session, commands)
+            self._door.receive(session, data)
 
     def _latency(self) -> int:
         return LATENCY_US + self._random.randrange(LATENCY_US)
@@ -284,5 +338,10 @@ class Client:
 
     def _leave(self) -> None:
         session, self._session = self._session, None
-        if session is not None:
+        if session is not None and self._door is not None:
             session.is_closed = True
+            self._clock.after(LATENCY_US, self._door.disconnect, session)
+
+
+def _encoded(args: list[bytes]) -> bytes:
+    return b"*%d\r\n" % len(args) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in args])

@@ -23,8 +23,13 @@ class Conditions(NamedTuple):
     watchers: int = 0
     lockers: int = 0
     rangers: int = 0
+    mixers: int = 0
+    workers: int = 0
     """Clients more than there would be: who only read, send transactions, send scripts, wait for a list, publish
-    messages, read a stream as a group, watch keys, take locks, and use ranges."""
+    messages, read a stream as a group, watch keys, take locks, use ranges, mix all this in pipelines, and wait for a
+    list whatever fails."""
+    evicts: bool = False
+    """Whether there is a limit of memory, which the clients with mixed pipelines reach."""
     types: tuple[str, ...] = ("string",)
     """Those of the keys whose histories are judged (`kvservice.simulation.workloads`)."""
     patient: tuple[str, ...] = ()

@@ -17,7 +17,7 @@ from typing import Final, cast
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.waits import WaitTable
 from kvservice.protocol.reply import Reply
-from kvservice.simulation.clients import Client, ClientSession, Door
+from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
@@ -75,7 +75,7 @@ class Adder(Client):
     shared: Shared
     _has_group = False
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing:
             return []
         if not self._has_group:
@@ -102,7 +102,7 @@ class Consumer(Client):
         self._unconfirmed: list[bytes] = []
         super().__init__(*arguments, **options)  # type: ignore[arg-type]  # as every client
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing:
             return []
         command = self._command()

@@ -17,16 +17,27 @@ from kvservice.simulation.consumers import consumer_clients, judge_stream
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.lockers import judge_locks, locking_clients
 from kvservice.simulation.messages import messaging_clients
-from kvservice.simulation.queues import judge_queue, queue_clients
+from kvservice.simulation.mixers import mixing_clients
+from kvservice.simulation.queues import judge_queue, queue_clients, working_clients
 from kvservice.simulation.range_clients import range_clients
 from kvservice.simulation.watchers import watching_clients
 
 SEEDS: Final = 10
-"""Of so many seeds that decide everything, one has clients that take locks, and another one some that use ranges:"""
+"""Of so many seeds that decide everything, those have the following clients that leave these remainders:"""
 LOCKERS_AT: Final = 7
 LOCKERS: Final = 4
 RANGERS_AT: Final = 4
 RANGERS: Final = 3
+MIXERS_AT: Final = frozenset({1, 3, 5, 7, 9})
+MIXERS: Final = 3
+EVICTION_AT: Final = frozenset({3, 9})
+WORKERS_AT: Final = frozenset({0, 5, 8})
+WORKERS: Final = 2
+
+
+def evicts(conditions: Conditions, seed: int) -> bool:
+    """Tell whether the nodes of a run have a limit of memory."""
+    return seed % SEEDS in EVICTION_AT if conditions == ANY else conditions.evicts
 
 
 def extra_clients(
@@ -41,6 +52,8 @@ def extra_clients(
     of_run = (seed, clock, ledger, doors, pause_us)
     has_lockers = conditions == ANY and seed % SEEDS == LOCKERS_AT
     has_rangers = conditions == ANY and seed % SEEDS == RANGERS_AT
+    has_mixers = conditions == ANY and seed % SEEDS in MIXERS_AT
+    has_workers = conditions == ANY and seed % SEEDS in WORKERS_AT
     return [
         *queue_clients(conditions.takers, *of_run),
         *messaging_clients(conditions.publishers, *of_run),
@@ -48,6 +61,8 @@ def extra_clients(
         *watching_clients(conditions.watchers, *of_run),
         *locking_clients(LOCKERS if has_lockers else conditions.lockers, *of_run),
         *range_clients(RANGERS if has_rangers else conditions.rangers, *of_run),
+        *mixing_clients(MIXERS if has_mixers else conditions.mixers, evicts(conditions, seed), *of_run),
+        *working_clients(WORKERS if has_workers else conditions.workers, *of_run),
     ]
 
 

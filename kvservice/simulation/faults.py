@@ -14,7 +14,7 @@ Reference: TigerBeetle's VOPR and its ClusterFaultAtlas; swarm testing (Groce et
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import combinations, pairwise
+from itertools import combinations, pairwise, permutations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 SECOND_US: Final = 1_000_000
 VOTERS_MAX: Final = 5
+ABSENCE_US: Final = (9 * SECOND_US, 16 * SECOND_US)
 STORM: Final = Weather(latency_us=2_000, spread_us=60_000, loss=0.05, repeat=0.05, reorder=0.2)
 
 
@@ -89,6 +90,34 @@ def pause(world: World) -> bool:
     host.pause()
     world.clock.after(_length_us(world), host.resume)
     return True
+
+
+def pause_at_write(world: World) -> bool:
+    """Stop the leader for a while when its next entry is on its way, and its callers are not answered yet."""
+    host = world.leader()
+    if host is not None:
+        host.pause_at_write_us = _length_us(world)
+    return host is not None
+
+
+def long_absence(world: World) -> bool:
+    """Cut a node off for so long that the others forget its clients, and the log that it needs. It is deaf first."""
+    names = [host.name for host in world.members()]
+    if len(names) < 3 or any(world.network.connection(*pair).cut for pair in permutations(names, 2)):
+        return False
+    absent = names.pop(world.random.randrange(len(names)))
+    network, length_us = world.network, world.random.randrange(*ABSENCE_US)
+    for other in names:
+        network.cut(other, absent)
+        world.clock.after(world.random.randrange(SECOND_US), _cut_link, world, absent, other, network.heals)
+        for pair in ((absent, other), (other, absent)):
+            world.clock.after(length_us, _heal_link, world, *pair, network.heals)
+    return True
+
+
+def _cut_link(world: World, sender: str, receiver: str, heals: int) -> None:
+    if world.network.heals == heals:
+        world.network.cut(sender, receiver)
 
 
 def partition(world: World) -> bool:
@@ -362,6 +391,8 @@ FAULTS: Final[dict[str, Fault]] = {
     "power cut": lose_power,
     "power cut everywhere": lose_power_everywhere,
     "pause": pause,
+    "pause at a write": pause_at_write,
+    "long absence": long_absence,
     "partition": partition,
     "reset": break_connections,
     "slow link": slow_link,

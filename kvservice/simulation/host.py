@@ -73,6 +73,8 @@ class Host:
         self.disk_factor = 1
         self.crash_point: tuple[str, int] | None = None
         """Where the process is killed: at the nth time it gets to a point."""
+        self.pause_at_write_us = 0
+        """For how long the process is paused when it has sent off its next write; 0: it is not."""
         self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._starts = 0
         """Counts wishes to start, so that an old one is not granted after another crash."""
@@ -229,6 +231,10 @@ class Host:
             self.is_paused = False
             if self.process is not None:
                 self.process.skip_ticks()
+                if self.random.random() < 0.5:
+                    # An event loop takes sockets that are ready in any order: here those of clients first.
+                    read_from = self.process.read_from
+                    self._inbox = deque(sorted(self._inbox, key=lambda waiting: waiting[0] != read_from))
             self._take_inbox()
 
     def wait_for_disk(self, process: Process, delay_us: int, act: Callable[[], object]) -> None:
@@ -254,6 +260,11 @@ class Host:
 
     def reach(self, point: str) -> None:
         """Be at a crash point: the process is killed there if that was asked for."""
+        if self.pause_at_write_us and point == "persisting":
+            # The event that is under way runs to its end.
+            self.is_paused = True
+            self.world.clock.after(self.pause_at_write_us, self.resume)
+            self.pause_at_write_us = 0
         wanted = self.crash_point
         if wanted is not None and wanted[0] == point:
             if wanted[1] <= 1:
@@ -267,6 +278,11 @@ class Host:
     def is_listening(self) -> bool:
         """Whether a process would accept a connection."""
         return self.process is not None
+
+    @property
+    def cluster_level(self) -> int:
+        """The feature level that its process has applied; 0 if there is none."""
+        return self.process.state.machine.tables.level if self.process is not None else 0
 
     def number_at(self, key: bytes) -> int:
         """Return the number that its process has at a key now; 0 if there is none."""
@@ -285,8 +301,14 @@ class Host:
         assert self.process is not None
         return self.process.open_session(client)
 
-    def submit(self, session: ClientSession, commands: list[list[bytes]]) -> None:
-        """Give commands to the process of a session, at once or when it runs again."""
+    def receive(self, session: ClientSession, data: bytes) -> None:
+        """Give bytes to the process of a session, at once or when it runs again."""
         process = self.process
         if process is not None and process.incarnation == session.incarnation:
-            self.enter(process, process.submit, session, commands)
+            self.enter(process, process.read_from, session, data)
+
+    def disconnect(self, session: ClientSession) -> None:
+        """Tell the process of a session that its client has closed it."""
+        process = self.process
+        if process is not None and process.incarnation == session.incarnation:
+            self.enter(process, process.close_session, session)

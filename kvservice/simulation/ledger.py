@@ -13,6 +13,7 @@ Leaves to the caller: asking, and telling the outcomes.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Sequence
 from random import Random
 from typing import Final
@@ -26,10 +27,13 @@ from kvservice.simulation.workloads import STRINGS, Workload
 CELLS: Final = 4
 """Keys in use at a time: few, so that clients meet on them."""
 OPERATIONS: Final = 40
+UNCERTAIN_MAX: Final = 7
+"""A cell with so many writes that are unanswered or of unknown outcome is full: the judge tries them in every order."""
+SPENT_MAX: Final = 1_000
 
 
 class Cell:
-    """One history. waiting: operations that have not ended."""
+    """One history. waiting: operations that have not ended. uncertain: writes whose outcome is not known."""
 
     def __init__(self, number: int, keys: tuple[bytes, ...], workload: Workload) -> None:
         self.number = number
@@ -42,6 +46,7 @@ class Cell:
         """How many of them were answered after all else."""
         self.history = History()
         self.waiting = 0
+        self.uncertain = 0
         self.taken = 0
         self.acknowledged = 0
 
@@ -84,6 +89,8 @@ class Ledger:
         self.unknown = 0
         self.answered_writes = 0
         """Writes that were acknowledged, judged or not."""
+        self.spent: deque[bytes] = deque(maxlen=SPENT_MAX)
+        """Keys that nobody judges any more: deleting them keeps a long run below a limit of memory."""
         self._random = random
         self._workloads = workloads
         self._order = 0
@@ -132,6 +139,9 @@ class Ledger:
     def ask(self, cell: Cell, client: str, commands: list[list[bytes]]) -> Asked:
         """Note that a client asks now for commands on the keys of an open cell, which take effect together."""
         asked = self._asked(cell, client, commands, is_last=False)
+        cell.uncertain += not asked.is_read
+        if cell.uncertain >= UNCERTAIN_MAX:
+            cell.taken = OPERATIONS
         if cell.is_full:
             self._full.append(cell)
             self._open[self._open.index(cell)] = self._new_cell()
@@ -193,6 +203,7 @@ class Ledger:
         cell = asked.cell
         cell.history.answered(asked.number, answers, self._now())
         if not asked.is_read:
+            cell.uncertain -= 1
             cell.acknowledged += 1
             self.answered_writes += 1
         cell.waiting -= 1
@@ -207,6 +218,7 @@ class Ledger:
         """Note that an operation was refused, certainly without an effect."""
         cell = asked.cell
         cell.history.not_applied(asked.number)
+        cell.uncertain -= not asked.is_read
         # Else a long refusal would fill cells with nothing.
         cell.taken -= not cell.is_full
         self._failed(asked)
@@ -226,6 +238,7 @@ class Ledger:
         verdict = check(cell.history.operations())
         if verdict.violations:
             raise RuleBroken("linearizability", "\n".join(map(str, verdict.violations)))
+        self.spent += cell.keys
         self.judged += 1
         self.operations += verdict.operations
         self.acknowledged += cell.acknowledged

@@ -25,9 +25,9 @@ from kvservice.keyspace.leases import LeaseTable
 from kvservice.keyspace.machine import Machine
 from kvservice.node_commands.lock_waits import WAIT
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.simulation.clients import Client, ClientSession, Door
+from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
 from kvservice.simulation.rules import RuleBroken
 
@@ -83,7 +83,7 @@ class Locker(Client):
         self._session.is_trusted = True
         return True
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing:
             self._lease = 0
             return []

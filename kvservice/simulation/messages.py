@@ -15,9 +15,9 @@ from typing import Final
 
 import hiredis
 
-from kvservice.simulation.clients import Client, ClientSession, Door
+from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.rules import RuleBroken
 
 CHANNEL: Final = b"news"
@@ -46,7 +46,7 @@ class Publisher(Client):
 
     last: int = 0
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing:
             return []
         self.last += 1
@@ -66,7 +66,7 @@ class Subscriber(Client):
     """The last message on this connection."""
     _restores: int = 0
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self._listening is self._session or self.is_closing:
             return []
         self._listening, self._before = self._session, b""

@@ -191,6 +191,7 @@ class Process:
             crash_point=host.reach,
             last_stamp_ms=opened.end.last_stamp_ms,
             outcome_timeout_ms=self.world.outcome_timeout_ms,
+            kept_bytes=self.world.kept_bytes,
             large_bytes=self.world.large_bytes,
             on_failed=_stop,
         )
@@ -341,14 +342,29 @@ class Process:
     def open_session(self, client: Client) -> ClientSession:
         """Accept a connection."""
         session = ClientSession(self.state.service.next_session_id(), client, self.incarnation)
-        self._sessions = self.state.still_open(self._sessions)
+        self._sessions = [known for known in self._sessions if not known.is_closed or known.pending]
         self._sessions.append(session)
         return session
 
-    def submit(self, session: ClientSession, commands: list[list[bytes]]) -> None:
-        """Run commands of a session."""
-        if not session.is_closed:
-            self.state.submit(session, commands)
+    def read_from(self, session: ClientSession, data: bytes) -> None:
+        """Run the commands that one read of a connection completes, as `kvservice.gateway.connection` does."""
+        if session.is_closed:
+            return
+        parsed = session.parser.feed(data)
+        assert parsed.error is None, parsed.error
+        if parsed.commands:
+            self.state.service.submit(session, parsed.commands, parsed.raw, parsed.are_alike)
+
+    def close_session(self, session: ClientSession) -> None:
+        """Forget a connection that its client has closed."""
+        if session.awaited is not None:
+            session.awaited.resolve(None)
+        self.state.service.left(session)
+        session.backlog.clear()
+
+    def unanswered(self) -> list[str]:
+        """Return the clients that have calls under way here, also on connections that they have given up."""
+        return [session.client.name for session in self._sessions if session.pending]
 
     # ---- the network
 

@@ -3,9 +3,12 @@
 Nothing that was pushed for certain may be lost, and nothing may be taken twice. Only a node that dies with clients who
 wait may take along what it was about to tell them, as much as one for each.
 
+Workers wait for another list, under all faults. A node that is cut off while it passes something on cannot know that it
+is taken to be gone, and that others get this too; so they may get an element twice. But an element may be lost only by
+a pop whose outcome its worker did not learn.
+
 Guarantees: what a server has sent to an open connection counts as taken.
-Leaves to the caller: asking for the judgment when everything has healed, and faults that do not cut nodes off: a node
-that is cut off while it passes something on cannot know that it is taken to be gone, and that others get this too.
+Leaves to the caller: asking for the judgment when everything has healed; for takers, faults that do not cut nodes off.
 """
 
 from __future__ import annotations
@@ -13,18 +16,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import Final
+from typing import Final, cast
 
+from kvservice.errors import OutcomeUnknownError
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.waits import WaitTable
-from kvservice.protocol.reply import Reply
-from kvservice.simulation.clients import Client, ClientSession, Door
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.rules import RuleBroken
 from kvservice.structures import List
 
 KEY: Final = b"queue"
+JOBS: Final = b"jobs"
 TIMEOUTS: Final = (b"0", b"0", b"0.5", b"3")
 IMPATIENT_SHARE: Final = 0.3
 """Of the waits, those that a client may break off by closing its connection."""
@@ -34,7 +39,8 @@ PATIENCE_US: Final = 500_000
 class Queue:
     """What is known of one list."""
 
-    def __init__(self) -> None:
+    def __init__(self, key: bytes) -> None:
+        self.key = key
         self.last = 0
         self.pushed: set[bytes] = set()
         """What certainly was."""
@@ -44,13 +50,16 @@ class Queue:
 
     def judge(self, machine: Machine) -> str:
         """Return what is wrong with the list in a state that all nodes have; nothing if all is well."""
-        value = machine.databases[0].get(KEY)
+        value = machine.databases[0].get(self.key)
         left = value.items() if isinstance(value, List) else []
         lost = self.pushed - self.taken.keys() - set(left)
         if len(lost) > self.excused:
             return f"lost are {sorted(lost)}, and {self.excused} may be"
         if left and machine.context.tables.of(WaitTable).key_count:
             return f"clients wait, and there are {left}"
+        # Excuses that nothing needed must not cover later losses.
+        self.pushed -= lost
+        self.excused = 0
         return ""
 
 
@@ -60,12 +69,12 @@ class Pusher(Client):
     queue: Queue
     _pushing: bytes = b""
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing:
             return []
         self.queue.last += 1
         self._pushing = b"%d" % self.queue.last
-        return [(None, [b"RPUSH", KEY, self._pushing])]
+        return [(None, [b"RPUSH", self.queue.key, self._pushing])]
 
     def _take(self, asked: Asked | None, reply: Reply) -> bool:
         if type(reply) is int:
@@ -78,7 +87,7 @@ class Taker(Client):
 
     queue: Queue
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing:
             return []
         if self._random.random() < IMPATIENT_SHARE:
@@ -102,11 +111,52 @@ class Taker(Client):
         super().reset_left(session)
 
 
+class Worker(Client):
+    """Waits for numbers, and keeps its connection while its node is away."""
+
+    queue: Queue
+    timeout_us = 30_000_000
+
+    def _plan(self) -> Plan:
+        return [] if self.is_closing else [(None, [b"BLPOP", JOBS, self._random.choice((b"0.5", b"3"))])]
+
+    def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
+        """Note what a server has sent."""
+        for reply in replies:
+            if isinstance(reply, list):
+                self.queue.taken[cast("bytes", reply[1])] += 1
+            elif isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError):
+                self.queue.excused += 1
+        super().replies_left(session, replies)
+
+    def stop_waiting(self) -> None:
+        """Give up a pop that is still not answered."""
+        self._timed_out(self._turn)
+
+    def _give_up(self) -> None:
+        self.queue.excused += self._is_waiting
+        super()._give_up()
+
+
+def working_clients(
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+) -> list[Client]:
+    """Return so many workers, and as many that push."""
+    queue = Queue(JOBS)
+    clients: list[Pusher | Worker] = [
+        *(Pusher(f"j{at}", clock, Random(f"{seed} j{at}"), ledger, doors, pause_us) for at in range(count)),
+        *(Worker(f"b{at}", clock, Random(f"{seed} b{at}"), ledger, doors, pause_us) for at in range(count)),
+    ]
+    for client in clients:
+        client.queue = queue
+    return [*clients]
+
+
 def queue_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
     """Return two that push, if there are any, and so many that wait."""
-    queue = Queue()
+    queue = Queue(KEY)
     clients: list[Pusher | Taker] = [
         *(Pusher(f"p{at}", clock, Random(f"{seed} p{at}"), ledger, doors, pause_us) for at in range(2 if count else 0)),
         *(Taker(f"w{at}", clock, Random(f"{seed} w{at}"), ledger, doors, pause_us) for at in range(count)),
@@ -121,6 +171,11 @@ def judge_queue(clients: Sequence[Client], clock: VirtualClock, machine: Callabl
     queue = next((client.queue for client in clients if isinstance(client, Taker)), None)
     if queue is not None:
         settle("queue", queue.judge, clock, machine)
+    workers = [client for client in clients if isinstance(client, Worker)]
+    if workers:
+        for worker in workers:
+            worker.stop_waiting()
+        settle("jobs", workers[0].queue.judge, clock, machine)
 
 
 def settle(

@@ -16,9 +16,9 @@ from typing import Final
 
 from kvservice.commands.key_ranges import DELETE_RANGE, DOWN, RANGE, UP, VALUES
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.simulation.clients import Client, ClientSession, Door
+from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.rules import RuleBroken
 
 KEYS: Final = [b"range:%d" % number for number in range(5)]
@@ -42,7 +42,7 @@ class RangeClient(Client):
         self._session.is_trusted = True
         return True
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing:
             return []
         command = self._command()

@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.simulation.clients import Door
+from kvservice.simulation.clients import Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.rules import RuleBroken
@@ -45,18 +45,22 @@ return redis.call('PTTL', KEYS[1])
 LIMIT_MS: Final = 40
 
 
+def arguments_for(commands: list[list[bytes]]) -> list[bytes]:
+    """Return the arguments with which COMMANDS runs some commands."""
+    return [word for command in commands for word in (b"%d" % len(command), *command)]
+
+
 class Scripter(Transactor):
     """One such client."""
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         """Choose what to send next: the commands of a transaction as one script."""
         if not self.is_closing and self._random.random() < LIMITS_SHARE:
             return [(None, [b"EVAL", LIMITER, b"1", b"limit", b"%d" % LIMIT_MS])]
         planned = super()._plan()
         if planned and planned[0][1] == [b"MULTI"]:
             commands = [command for _asked, command in planned[1:-1]]
-            arguments = [word for command in commands for word in (b"%d" % len(command), *command)]
-            script = [b"EVAL", COMMANDS, b"0", *arguments]
+            script = [b"EVAL", COMMANDS, b"0", *arguments_for(commands)]
             if self._written is planned[-1][0]:
                 # It rests on watched keys: the script is all that the transaction has.
                 return [planned[0], (None, script), planned[-1]]

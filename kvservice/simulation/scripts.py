@@ -1,90 +1,109 @@
-"""Runs Lua for a simulated process: the shipped interpreter, within this process and one turn of the event loop.
+"""Runs Lua for a simulated process: both shipped ends of the link to the script process, joined in memory.
 
-Guarantees: what ``scripting/process`` does as its caller sees it.
+So scripts run on their own copies of keys (`kvservice.scripting.near_keys`), as in a real node.
+
+Guarantees: a list of scripts runs within one event, some time after it was sent.
 Leaves to the caller: scripts that end.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from typing import Any
+from socket import socket
+from typing import cast
 
-from kvservice.errors import RedanError
-from kvservice.keyspace.database import Database
-from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.errors import ScriptStopped
+from kvservice.protocol.reply import ErrorReply
+from kvservice.scripting import frames
+from kvservice.scripting.child import Batches, _examine
 from kvservice.scripting.core import ScriptCore
-from kvservice.scripting.task import Task
+from kvservice.scripting.link import Link
+from kvservice.scripting.near_keys import NearKeys
+from kvservice.scripting.process import _FAMILIES, ScriptProcess, Wrote
 
-Ended = Callable[[list[Reply]], None]
+Frame = tuple[int, bytes]
+"""Kind and body."""
 
 
-class SimulatedInterpreter:
-    """The interpreter of one process; ``soon`` calls back in a later turn of its event loop."""
+def _opened(frame: bytes) -> Frame:
+    found = frames.take_frame(bytearray(frame), 0)
+    assert found is not None, "frames are sent whole"
+    return found[0], found[1]
 
-    def __init__(self, soon: Callable[[Callable[[], None]], object]) -> None:
-        self._soon = soon
-        self.is_ready = True
-        self.ended_count = 0
-        """Nobody can look while a script runs."""
-        self._core: ScriptCore | None = None
-        self._under_way: tuple[int, Ended] | None = None
-        """How many replies are owed, and who gets them."""
 
-    def run(
-        self,
-        tasks: Sequence[Task],
-        call: Callable[[int, list[bytes], int], Reply],
-        ended: Ended,
-        keys: Database | None = None,
-    ) -> None:
-        """Run tasks in order, later."""
+class SimulatedChild(Link):
+    """The script process with its end of the link. ``deliver`` gives a frame to the node, which answers at once."""
 
-        def work(core: ScriptCore) -> list[Reply]:
-            return [core.run(task, partial(call, position)) for position, task in enumerate(tasks)]
+    def __init__(self, deliver: Callable[[int, bytes], None]) -> None:
+        self.is_killed = False
+        self.answer: Frame | None = None
+        self._deliver = deliver
+        self._ended = []
+        # No thread is woken: the ends of tasks leave with the next frame.
+        self._is_flush_due = True
+        self._core = ScriptCore()
+        self._batches = Batches(self._core, self, NearKeys(_FAMILIES.split(",")))
 
-        self._begin(len(tasks), work, ended)
+    def serve(self, kind: int, body: bytes) -> None:
+        """Do what the node has asked for."""
+        if kind == frames.RUN:
+            self._batches.run(*frames.run_in(body))
+        else:
+            self.ended(_examine(self._core, kind, cast("bytes", frames.values_in(body)[0])), [])
+        self.send()
 
-    def check(self, source: bytes, ended: Callable[[Reply], None]) -> None:
-        """Compile a script, later."""
+    def send(self, make_frame: Callable[..., bytes] | None = None, *parts: object) -> None:
+        """Send the ends of tasks, and then the frame that a function makes of some parts."""
+        ended, self._ended = self._ended, []
+        if ended and not self.is_killed:
+            self._deliver(*_opened(frames.ended_frame(*zip(*ended, strict=True))))
+        if make_frame is not None and not self.is_killed:
+            self._deliver(*_opened(make_frame(*parts)))
 
-        def work(core: ScriptCore) -> list[Reply]:
-            try:
-                core.check(source)
-            except RedanError as error:
-                return [ErrorReply(error)]
-            return [None]
+    def look(self, keys: list[bytes]) -> list[frames.State]:
+        """Return what keys hold on the node."""
+        self.send(frames.frame, frames.LOOK, keys)
+        return [] if self.is_killed else frames.states_in(self.receive()[1])
 
-        self._begin(1, work, lambda replies: ended(replies[0]))
+    def receive(self) -> Frame:
+        """Return the node's answer. Lua cannot be killed here, so it runs to its end on errors that nobody sees."""
+        if self.is_killed:
+            return _opened(frames.frame(frames.ANSWER, [ErrorReply(ScriptStopped())]))
+        answer, self.answer = self.answer, None
+        assert answer is not None, "the node has answered"
+        return answer
 
-    def load_library(self, source: bytes, ended: Callable[[Any], None]) -> None:
-        """Load a library of functions, later."""
 
-        def work(core: ScriptCore) -> list[Any]:
-            try:
-                return [core.load_library(source)]
-            except RedanError as error:
-                return [ErrorReply(error)]
+class SimulatedInterpreter(ScriptProcess):
+    """The node's end, without socket and process; ``later`` calls back when the scripts have had their time."""
 
-        self._begin(1, work, lambda replies: ended(replies[0]))
+    def __init__(self, later: Callable[[Callable[[], None]], object], wrote: Wrote) -> None:
+        super().__init__(wrote=wrote)
+        self._later = later
+        self._child: SimulatedChild
 
-    def kill(self, error: RedanError) -> None:
-        """End what is under way."""
-        if self._under_way is not None:
-            owed, ended = self._under_way
-            self._under_way = None
-            ended([ErrorReply(error)] * owed)
+    def _start(self) -> None:
+        self._child = SimulatedChild(self._act_on)
+        # The base class only compares the channel, to see whether the process was replaced.
+        self._channel = cast("socket", self._child)
+        # No process has this number.
+        self.pid = 1 << 30
+        self._is_ready = True
 
-    def _begin(self, owed: int, work: Callable[[ScriptCore], list[Reply]], ended: Ended) -> None:
-        under_way = self._under_way = (owed, ended)
+    def _end_process(self) -> None:
+        self._child.is_killed = True
+        self.pid = 0
 
-        def act() -> None:
-            if self._under_way is not under_way:
-                return
-            if self._core is None:
-                self._core = ScriptCore()
-            replies = work(self._core)
-            self._under_way = None
-            ended(replies)
+    def _send(self, frame: bytes) -> None:
+        kind, body = _opened(frame)
+        if kind in (frames.ANSWER, frames.STATES):
+            self._child.answer = kind, body
+        else:
+            self._later(partial(self._child.serve, kind, body))
 
-        self._soon(act)
+    def _run_slice(self, run: Callable[[], bool]) -> None:
+        run()
+
+    def _is_slice_over(self) -> bool:
+        return False

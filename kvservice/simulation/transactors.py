@@ -13,7 +13,7 @@ from typing import Final
 from kvservice.errors import RequestError, TransactionAborted
 from kvservice.protocol.reply import ErrorReply, NullArray, Reply, Status
 from kvservice.simulation.answers import answer_of
-from kvservice.simulation.clients import Client, Door
+from kvservice.simulation.clients import Client, Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.history import Answer
 from kvservice.simulation.ledger import Asked, Cell, Ledger
@@ -36,7 +36,7 @@ class Transactor(Client):
     _written: Asked | None = None
     """The operation that rests on that."""
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         """Choose what to send next: a transaction, or the reads that the next one will rest on."""
         last = self._ledger.last_read(self.name)
         if last is not None:

@@ -14,9 +14,9 @@ from typing import Final
 
 from kvservice.commands.news import WATCH
 from kvservice.keyspace.history import Change, Position
-from kvservice.simulation.clients import Client, ClientSession, Door
+from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.rules import RuleBroken
 
 READ_MAX: Final = 20
@@ -49,7 +49,7 @@ class KeyWatcher(Client):
     _last: Position | None = None
     """Place of the last change that it saw; None where it began anew."""
 
-    def _plan(self) -> list[tuple[Asked | None, list[bytes]]]:
+    def _plan(self) -> Plan:
         if self.is_closing or self._session is None or self._door is None:
             return []
         if self._told is not self._session:

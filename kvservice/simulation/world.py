@@ -22,13 +22,15 @@ from kvservice.observability.logs import Event, diverted
 from kvservice.simulation.clients import Client, Door
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import ANY, Conditions
-from kvservice.simulation.extras import extra_clients, judge_extras
+from kvservice.simulation.extras import evicts, extra_clients, judge_extras
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import Garbage
 from kvservice.simulation.host import Host
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.lifetimes import check_lifetime
+from kvservice.simulation.mixers import MAXMEMORY
 from kvservice.simulation.network import Network, Weather
+from kvservice.simulation.queues import settle
 from kvservice.simulation.rules import RuleBroken, Rules, digest_of
 from kvservice.simulation.scripters import counts_by_seed, programs
 from kvservice.simulation.workloads import WORKLOADS, types_by_seed
@@ -37,6 +39,7 @@ from replication.core.quorum import is_granted
 from replication.core.raft import Role, Settings
 from replication.errors import ReplicationError
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.node import KEPT_BYTES
 
 SECOND_US: Final = 1_000_000
 CORE_SECONDS: Final = 30
@@ -101,6 +104,9 @@ class World:
         self.drift = LEASE_DRIFT if self.settings.read_lease else DRIFT
         self.snapshot_every_entries = random.choice((60, 200, 200, 1_000))
         self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]
+        self.kept_bytes = KEPT_BYTES if seed % 3 == 2 else 0
+        """Logs are short here: with the shipped number, a node that was only away would never need a snapshot."""
+        self.maxmemory = MAXMEMORY if evicts(conditions, seed) else 0
         self.weather = random.choice(
             (Weather(), Weather(), Weather(500, 20_000), Weather(300, 3_000, 0.01, 0.01, 0.05))
         )
@@ -360,6 +366,7 @@ class World:
             host.disk.mend()
             host.disk_factor = 1
             host.crash_point = None
+            host.pause_at_write_us = 0
             host.resume()
             if not host.is_running:
                 host.start_later(self.random.randrange(NEVER_STARTED_US))
@@ -404,8 +411,9 @@ class World:
         self.ledger.close_all()
         self._until(HEAL_SECONDS, self._has_converged, "the healed cluster does not converge")
         self._compare()
-        judge_extras(self.clients, self.clock, self._leading_machine)
         check_lifetime(self)
+        judge_extras(self.clients, self.clock, self._leading_machine)
+        settle("every call is answered", self._unanswered, self.clock, self._leading_machine)
         for client in self.clients:
             client.is_closing = False
 
@@ -445,6 +453,13 @@ class World:
             if process.node.applied_index != node.last_index or not process.state.is_level_reached:
                 return False
         return True
+
+    def _unanswered(self, _machine: Machine) -> str:
+        """Return which calls a member still has, when nobody has asked for anything for a while."""
+        for host in self.members():
+            if host.process is not None and (clients := host.process.unanswered()):
+                return f"{host.name} has not answered {', '.join(clients)}"
+        return ""
 
     def _leading_machine(self) -> Machine | None:
         leader = self.leader()

@@ -35,6 +35,7 @@ from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.report import Failure, simulate
 from tests.simulation import (
     planted_around_core,
+    planted_between_paths,
     planted_in_collections,
     planted_in_elections,
     planted_in_events,
@@ -68,6 +69,7 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
     | _plants(planted_in_events)
     | _plants(planted_in_locks)
     | _plants(planted_in_ranges)
+    | _plants(planted_between_paths)
 )
 
 
@@ -102,6 +104,12 @@ LISTS: Final = Conditions(3, ("transfer", "partition"), 700_000, 100_000, types=
 HASHES: Final = LISTS._replace(types=("hash",))
 SORTED_SETS: Final = LISTS._replace(types=("zset",))
 GROUPS: Final = Conditions(3, ("transfer", "kill", "partition"), 700_000, 100_000, consumers=4)
+MIXED: Final = Conditions(3, ("transfer", "kill", "snapshot"), 2_000_000, 100_000, mixers=2)
+EVICTING: Final = MIXED._replace(faults=("transfer", "partition"), fault_mean_us=700_000, evicts=True)
+STALLED: Final = Conditions(3, ("pause at a write",), 3_000_000, 100_000)
+"""Leaders that stand still with a write on its way, while their clients send more."""
+ABSENT: Final = Conditions(3, ("long absence",), 400_000, 700_000, mixers=12)
+JOBS: Final = Conditions(3, ("long absence", "snapshot"), 700_000, 100_000, workers=3)
 
 WHERE: Final[dict[str, Conditions]] = {
     "leader counts what its disk has not": FORGETFUL,
@@ -175,6 +183,15 @@ WHERE: Final[dict[str, Conditions]] = {
     "increments a field from a stale value": HASHES,
     "forgets a pop at a failover": SORTED_SETS,
     "confirms what came too late for a consumer": GROUPS,
+    "starts without what derives from its tables": MIXED._replace(faults=("snapshot", "kill"), fault_mean_us=700_000),
+    "logs one effect for a whole transaction": MIXED,
+    "reads behind an entry that was proposed before": STALLED,
+    "revives a forgotten watch": ABSENT,
+    "evicts without looking again": EVICTING,
+    "keeps a stale copy of a key in a script": MIXED,
+    "pops again after a snapshot": JOBS,
+    "takes replies for commands when it comes to lead": EVICTING,
+    "drops a waiting call when it comes to lead": LISTS,
 }
 """Where a bug shows soon. Any run may show it, but not within the time that a test has."""
 

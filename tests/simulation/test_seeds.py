@@ -97,7 +97,7 @@ def test_who_watches_keys_finds_the_same_changes_at_every_node(faults: tuple[str
 @pytest.mark.parametrize("faults", [("transfer", "partition", "clock step"), ("kill", "snapshot", "pause")])
 def test_only_the_holder_of_a_lock_writes_by_its_token(faults: tuple[str, ...]) -> None:
     world = World(7, LOCKS._replace(faults=faults))
-    world.run(15.0)
+    world.run(60.0)
     register = register_of(world.clients)
     assert register is not None
     assert len(register.holders) > 10

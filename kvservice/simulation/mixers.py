@@ -1,0 +1,298 @@
+"""Simulated clients whose pipelines mix all ways of running a command.
+
+One pipeline has plain commands, transactions, scripts, functions and blocking commands in any order. What they do to
+the keys of a cell is judged by its history. Beside that, a client has one *conversation* at a time: some round trips on
+keys that are in no cell, whose replies must fit each other.
+
+    watch       what EXEC overwrites is what was read after WATCH, also after a long silence and a second WATCH
+    version     what a Txn overwrites is what was read after the version that it compares
+    lease       a key is gone when its lease was revoked
+    persist     a key that has lost its deadline is not evicted by a volatile policy
+    own writes  a script finds what it has just written
+
+Guarantees: replies that do not fit raise `RuleBroken`.
+Leaves to the caller: a volatile policy if there is a limit of memory, so that the keys of cells stay.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator
+from hashlib import sha1
+from random import Random
+from typing import Final
+
+from kvservice.commands import leases, txn, versions
+from kvservice.errors import RequestError
+from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply, Status
+from kvservice.simulation.answers import answer_of
+from kvservice.simulation.clients import Client, Door, Plan
+from kvservice.simulation.clock import VirtualClock
+from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.rules import RuleBroken
+from kvservice.simulation.scripters import COMMANDS, arguments_for
+from replication.feature_level import CORRECTED_LEVEL
+
+Commands = list[list[bytes]]
+Conversation = Generator[Commands, list[Reply], None]
+"""Yields the commands of a round trip and gets their replies."""
+
+PARTS_MAX: Final = 4
+SILENCE_US: Final = (14_000_000, 28_000_000)
+"""Longer than a leader keeps the watches of a node that it misses."""
+MAXMEMORY: Final = 1 << 20
+BALLAST_BYTES: Final = MAXMEMORY // 4
+COMMANDS_SHA: Final = sha1(COMMANDS, usedforsecurity=False).hexdigest().encode()
+LIBRARY: Final = b"#!lua name=simulated\nredis.register_function('commands', function(KEYS, ARGV)%bend)" % COMMANDS
+SOURCE: Final = b"source"
+CREATING: Final = (
+    (b"XGROUP CREATE %b group $ MKSTREAM", b"stream"),
+    (b"XADD %b * field value", b"stream"),
+    (b"SUNIONSTORE %b source", b"set"),
+    (b"ZUNIONSTORE %b 1 source", b"zset"),
+    (b"SORT source ALPHA STORE %b", b"list"),
+    (b"COPY source %b", b"set"),
+)
+"""Commands that name their key in different ways, and the type of what they create."""
+
+
+class Mixer(Client):
+    """One such client."""
+
+    has_ballast = False
+    """Whether it fills the memory."""
+    is_slow = False
+    """Whether it may be silent for long between WATCH and EXEC."""
+
+    def __init__(
+        self,
+        name: str,
+        clock: VirtualClock,
+        random: Random,
+        ledger: Ledger,
+        doors: Callable[[], list[Door]],
+        pause: int,
+    ) -> None:
+        super().__init__(name, clock, random, ledger, doors, pause)
+        self.checked: set[str] = set()
+        """The rules of conversations that it got to check."""
+        self._conversation: Conversation | None = None
+        self._next: Commands = []
+        """What the conversation sends with the next pipeline."""
+        self._heard: list[Reply] = []
+        self._kinds: deque[str] = deque()
+        """Of each command of the newest pipeline: "conversation", "several" for a transaction or script, or ""."""
+        self._silent_until_us = 0
+        self._is_trusted = False
+
+    def _connects(self) -> bool:
+        if not super()._connects():
+            return False
+        assert self._session is not None
+        # Versions and leases are for gRPC callers, whose sessions are trusted.
+        self._is_trusted = self._session.is_trusted = self._random.random() < 0.5
+        return True
+
+    def _leave(self) -> None:
+        self._end_conversation()
+        self._kinds.clear()
+        super()._leave()
+
+    def _end_conversation(self) -> None:
+        if self._conversation is not None:
+            self._conversation.close()
+        self._conversation, self._silent_until_us = None, 0
+
+    # ---- pipelines
+
+    def _plan(self) -> Plan:
+        if self.is_closing:
+            self._end_conversation()
+            return super()._plan()
+        if self._clock.now_us < self._silent_until_us:
+            return []
+        is_new = self._conversation is None
+        if is_new:
+            self._conversation = self._new_conversation()
+            self._next = next(self._conversation)
+        # A node asks for a version by a call of its own, never beside a script.
+        count = 0 if self._next[0][0] == versions.GIVE else self._random.randint(1, PARTS_MAX)
+        parts = [self._part() for _ in range(count)]
+        others = [(kind, asked, args) for kind, plan in parts for asked, args in plan]
+        own: list[tuple[str, Asked | None, list[bytes]]] = [("conversation", None, args) for args in self._next]
+        # No other EXEC may come between the WATCH of a conversation and its own.
+        pipeline = others + own if is_new else own + others
+        self._heard = []
+        self._kinds.extend(kind for kind, _asked, _args in pipeline)
+        return [(asked, args) for _kind, asked, args in pipeline]
+
+    def _plan_while_waiting(self) -> Plan:
+        return self._plain_while_waiting()
+
+    def _part(self) -> tuple[str, Plan]:
+        """Choose one part of a pipeline."""
+        chance = self._random.random()
+        if chance < 0.25:
+            return "", super()._plan()
+        if chance < 0.55:
+            return "", [(None, args) for args in self._unjudged()]
+        asked = self._ledger.transaction(self.name)
+        commands = [*asked.commands]
+        if self._random.random() < 0.5:
+            # The log gets something else than these commands: what chance has chosen, or a pop that does not wait.
+            commands += self._random.choice(
+                ([[b"SADD", b"pool", b"a", b"b", b"c"], [b"SPOP", b"pool"]], [[b"BLPOP", b"waited", b"0"]])
+            )
+        if chance < 0.8:
+            return "several", [(None, [b"MULTI"]), *((None, args) for args in commands), (asked, [b"EXEC"])]
+        call = self._random.choice(([b"EVAL", COMMANDS], [b"EVALSHA", COMMANDS_SHA], [b"FCALL", b"commands"]))
+        keys = self._random.choice(((), asked.cell.keys))
+        return "several", [(asked, [*call, b"%d" % len(keys), *keys, *arguments_for(commands)])]
+
+    def _unjudged(self) -> Commands:
+        """Choose commands whose replies nobody judges: the states of the nodes are compared."""
+        if self.has_ballast and self._random.random() < 0.5:
+            return self._ballast()
+        if self._ledger.spent:
+            return [[b"DEL", self._ledger.spent.popleft()]]
+        seconds, value = self._random.choice((b"0.01", b"0.05", b"0.3")), self._new_value()
+        choices: list[Commands] = [
+            [[b"BLPOP", b"waited", b"moved", seconds]],
+            [[b"BLMOVE", b"waited", b"moved", b"LEFT", b"RIGHT", seconds]],
+            [[b"BZPOPMIN", b"scored", seconds]],
+            [[b"XREAD", b"BLOCK", b"50", b"STREAMS", b"log", b"$"]],
+            [[b"RPUSH", b"waited", value], [b"LTRIM", b"waited", b"0", b"9"], [b"LTRIM", b"moved", b"0", b"9"]],
+            [[b"ZADD", b"scored", b"1", value[-1:]], [b"XADD", b"log", b"MAXLEN", b"9", b"*", b"field", value]],
+            [[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY]],
+        ]
+        return self._random.choice(choices)
+
+    def _ballast(self) -> Commands:
+        """Return a short transaction that takes much memory, and may be evicted."""
+        key = b"ballast%d" % self._random.randrange(20)
+        return [[b"MULTI"], [b"SETRANGE", key, b"%d" % BALLAST_BYTES, b"x"], [b"EXPIRE", key, b"600"], [b"EXEC"]]
+
+    def _new_value(self) -> bytes:
+        self._chores += 1
+        return b"%b.%d" % (self.name.encode(), self._chores)
+
+    def _take(self, asked: Asked | None, reply: Reply) -> bool:
+        """Note a reply; False if another node may serve better."""
+        kind = self._kinds.popleft() if self._kinds else ""
+        if kind == "conversation":
+            self._hear(reply)
+        elif kind == "several" and asked is not None:
+            if isinstance(reply, list):
+                self._ledger.answered(asked, list(map(answer_of, asked.commands, reply)))
+                return True
+            if isinstance(reply, NullArray) or (
+                isinstance(reply, ErrorReply) and isinstance(reply.cause, RequestError)
+            ):
+                self._ledger.not_applied(asked)
+                return True
+        return super()._take(asked, reply)
+
+    # ---- conversations
+
+    def _new_conversation(self) -> Conversation:
+        choices = [self._watch, self._watch, self._own_writes]
+        if self._is_trusted:
+            choices += [self._version, self._lease]
+        if self.has_ballast and self._is_corrected:
+            choices += [self._persist] * 2
+        return self._random.choice(choices)()
+
+    @property
+    def _is_corrected(self) -> bool:
+        """Whether the cluster is past the levels at which a second WATCH and an eviction have their released faults."""
+        return self._door is not None and self._door.cluster_level >= CORRECTED_LEVEL
+
+    def _hear(self, reply: Reply) -> None:
+        self._heard.append(reply)
+        if self._conversation is not None and len(self._heard) == len(self._next):
+            try:
+                self._next = self._conversation.send(self._heard)
+            except StopIteration:
+                self._conversation = None
+
+    def _expect(self, rule: str, got: Reply, expected: Reply) -> None:
+        self.checked.add(rule)
+        if got != expected:
+            raise RuleBroken(rule, f"{self.name} gets {got!r} and not {expected!r}, in the replies {self._heard!r}")
+
+    def _account(self) -> bytes:
+        """Return one of the keys that all these clients overwrite, each time with a new value."""
+        return b"account%d" % self._random.randrange(2)
+
+    def _watch(self) -> Conversation:
+        key = self._account()
+        watched, seen = yield [[b"WATCH", key], [b"GET", key]]
+        if watched != OK or isinstance(seen, ErrorReply):
+            return
+        if self.is_slow:
+            self._silent_until_us = self._clock.now_us + self._random.randrange(*SILENCE_US)
+        more = [[b"WATCH", b"other"]] if self._is_corrected and self._random.random() < 0.7 else []
+        *_, done = yield [*more, [b"MULTI"], [b"GETSET", key, self._new_value()], [b"EXEC"]]
+        if isinstance(done, list):
+            self._expect("watched keys are unchanged", done, [seen])
+
+    def _version(self) -> Conversation:
+        key = self._account()
+        given, seen = yield [[self._random.choice((versions.GIVE, versions.LOOK)), key], [b"GET", key]]
+        if not isinstance(given, list) or not isinstance(given[0], int) or isinstance(seen, ErrorReply):
+            return
+        comparison = [txn.VERSION, key, b"%d" % given[0]]
+        [done] = yield [[txn.GROWING, b"1", *comparison, b"1", b"3", b"GETSET", key, self._new_value()]]
+        if isinstance(done, list) and done[0]:
+            self._expect("a version names one value", done[1], [seen])
+
+    def _lease(self) -> Conversation:
+        [number] = yield [[leases.GRANT, b"3000"]]
+        if not isinstance(number, int):
+            return
+        lease, key = b"%d" % number, self._new_value()
+        *_, revoked, exists = yield [
+            [leases.SET, lease, key, b"leased"],
+            [leases.KEEP, lease],
+            [leases.REVOKE, lease],
+            [b"EXISTS", key],
+        ]
+        if isinstance(revoked, int) and isinstance(exists, int):
+            self._expect("keys end with their lease", exists, 0)
+
+    def _persist(self) -> Conversation:
+        key = self._new_value()
+        try:
+            yield [[b"SET", key, b"paid", b"EX", b"2"]]
+            persist = [b"PERSIST", key]
+            script = [b"EVAL", b"return redis.call('PERSIST', KEYS[1])", b"1", key]
+            persisted, *_ = yield [self._random.choice((persist, script)), *self._ballast()]
+            if persisted == 1:
+                [value] = yield [[b"GET", key]]
+                if not isinstance(value, ErrorReply):
+                    self._expect("only keys with a deadline are evicted", value, b"paid")
+        finally:
+            self._ledger.spent.append(key)
+
+    def _own_writes(self) -> Conversation:
+        key, (create, type_name) = b"created", self._random.choice(CREATING)
+        commands = [[b"SADD", SOURCE, b"a"], [b"DEL", key], (create % key).split(), [b"TYPE", key]]
+        [replies] = yield [[b"EVAL", COMMANDS, b"1", key, *arguments_for(commands)]]
+        if isinstance(replies, list):
+            self._expect("a script finds its own writes", replies[-1], Status(type_name))
+
+
+def mixing_clients(
+    count: int,
+    has_ballast: bool,
+    seed: int,
+    clock: VirtualClock,
+    ledger: Ledger,
+    doors: Callable[[], list[Door]],
+    pause_us: int,
+) -> list[Client]:
+    """Return so many such clients; every third is slow."""
+    mixers = [Mixer(f"x{at}", clock, Random(f"{seed} x{at}"), ledger, doors, pause_us) for at in range(count)]
+    for at, mixer in enumerate(mixers):
+        mixer.has_ballast, mixer.is_slow = has_ballast, at % 3 == 2
+    return [*mixers]

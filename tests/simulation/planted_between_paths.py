@@ -1,0 +1,105 @@
+"""Planted bugs that a release had: each lies where two ways of running a command meet.
+
+Each one takes the correction out of the source of a shipped method. So it fails loudly when that method changes, and
+cannot go on planting something that the product no longer does.
+"""
+
+from __future__ import annotations
+import __future__
+
+import inspect
+import sys
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from textwrap import dedent
+from unittest.mock import patch
+
+from kvservice.dispatch.admitter import Admitter
+from kvservice.dispatch.blocked import Blocked
+from kvservice.dispatch.memory_limit import MemoryLimit
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.script_runs import ScriptRuns
+from kvservice.dispatch.watching import Watching
+from kvservice.keyspace.machine import Machine
+from kvservice.scripting.near_keys import NearKeys
+
+
+def edited(owner: type, method: str, old: str, new: str) -> AbstractContextManager[object]:
+    """Return a context in which one piece of the source of a method is replaced."""
+    source = dedent(inspect.getsource(vars(owner)[method]))
+    assert source.count(old) == 1, f"{owner.__name__}.{method} has changed: plant the bug anew in place of {old!r}"
+    code = compile(source.replace(old, new), f"<planted in {method}>", "exec", __future__.annotations.compiler_flag)
+    defined: dict[str, object] = {}
+    exec(code, vars(sys.modules[owner.__module__]), defined)
+    return patch.object(owner, method, defined[method])
+
+
+@contextmanager
+def starts_without_what_derives_from_its_tables() -> Iterator[None]:
+    """A node that starts from its own snapshot has the waits and watches, but tells them of no change."""
+    with edited(
+        Machine, "_go_on_from", "self.tables.take(tables)", "tables is self.tables or self.tables.take(tables)"
+    ):
+        yield
+
+
+@contextmanager
+def logs_one_effect_for_a_whole_transaction() -> Iterator[None]:
+    """A transaction beside a script runs as one command, so the effect of an SPOP in it is all that the log gets."""
+    as_one = """elif place.row.take_apart is not None and not place.row.is_script:
+                trial.context.call_all = lambda commands: [trial.context.call(args) for args in commands]
+                place.replies.append(trial.run(place.name[0], place.db, place.row, place.args))
+            elif place.row.take_apart is not None:"""
+    with edited(ScriptRuns, "_go_on", "elif place.row.take_apart is not None:", as_one):
+        yield
+
+
+@contextmanager
+def reads_behind_an_entry_that_was_proposed_before() -> Iterator[None]:
+    """A read behind an unanswered write is confirmed by the entry of that write, however old this is."""
+    with edited(Router, "_batch_behind_writes", "self._open is None and not self.node.reads_at_once", "False"):
+        yield
+
+
+@contextmanager
+def revives_a_forgotten_watch() -> Iterator[None]:
+    """A second WATCH creates the watch anew that the leader has forgotten."""
+    with edited(Watching, "command", "WATCH_MORE if is_more else WATCH", "WATCH"):
+        yield
+
+
+@contextmanager
+def evicts_without_looking_again() -> Iterator[None]:
+    """An eviction removes its key whatever the entries before it have made of the key."""
+    with edited(MemoryLimit, "_evictions", "machine.level < CORRECTED_LEVEL", "True"):
+        yield
+
+
+@contextmanager
+def keeps_a_stale_copy_of_a_key_in_a_script() -> Iterator[None]:
+    """The script process asks the container command, and not its subcommand, whether a key was written."""
+    with edited(NearKeys, "forget_what_changed", "self._table.row_for(command)", "self._table.find(command[0])"):
+        yield
+
+
+@contextmanager
+def pops_again_after_a_snapshot() -> Iterator[None]:
+    """A blocking pop that a received snapshot says nothing of is taken for never applied, and is sent again."""
+    with edited(Blocked, "_refused", "self._outcome_by_snapshot(client) if client.snapshots else LEFT", "LEFT"):
+        yield
+
+
+@contextmanager
+def takes_replies_for_commands_when_it_comes_to_lead() -> Iterator[None]:
+    """A new leader measures the memory that a waiting call needs by all its parts, the known replies among them."""
+    copying = "rows, commands = [*call.rows], [*call.commands]"
+    measuring = "if self._service.maxmemory: sum(len(word) for args in call.commands for word in args)"
+    with edited(Admitter, "admit_home", copying, f"{measuring}\n    {copying}"):
+        yield
+
+
+@contextmanager
+def drops_a_waiting_call_when_it_comes_to_lead() -> Iterator[None]:
+    """As the one before, but nothing is logged: all that shows is a caller who is never answered."""
+    with edited(Router, "_take_home", "call.session.pending -= 1", "return"):
+        yield

@@ -1,0 +1,81 @@
+"""Clients that mix all ways of running a command: that they get to do it, and that nothing goes wrong."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from kvservice.dispatch.memory_limit import MemoryLimit
+from kvservice.simulation.clients import Client
+from kvservice.simulation.mixers import Mixer
+from kvservice.simulation.process import Process
+from kvservice.simulation.queues import Worker
+from kvservice.simulation.world import World
+from tests.simulation.planted_bugs import EVICTING, JOBS
+
+
+def test_mixed_pipelines_reach_every_check_and_every_way_of_sending(monkeypatch: pytest.MonkeyPatch) -> None:
+    seen: Counter[str] = Counter()
+    read_from, send, evicted, take = Process.read_from, Client._send, MemoryLimit.evicted, Mixer._take
+
+    def noting_reads(process, session, data):
+        read_from(process, session, data)
+        seen["a read that ends within a command"] += not session.parser.is_between_commands
+
+    def noting_sends(client, plan):
+        seen["sent while a reply is late"] += bool(client._session.sent)
+        send(client, plan)
+
+    def noting_evictions(limit, count):
+        seen["evicted"] += count
+        evicted(limit, count)
+
+    def noting_replies(mixer, asked, reply):
+        if asked is not None and isinstance(reply, list):
+            seen[sent_as.get(asked, "plain")] += 1
+        return take(mixer, asked, reply)
+
+    sent_as = {}
+    part = Mixer._part
+
+    def noting_parts(mixer):
+        kind, plan = part(mixer)
+        sent_as.update({asked: args[0].decode() for asked, args in plan})
+        return kind, plan
+
+    monkeypatch.setattr(Process, "read_from", noting_reads)
+    monkeypatch.setattr(Client, "_send", noting_sends)
+    monkeypatch.setattr(MemoryLimit, "evicted", noting_evictions)
+    monkeypatch.setattr(Mixer, "_take", noting_replies)
+    monkeypatch.setattr(Mixer, "_part", noting_parts)
+    world = World(2, EVICTING._replace(faults=("transfer", "snapshot", "pause at a write"), fault_mean_us=2_000_000))
+    world.run(15.0)
+    ways = ["a read that ends within a command", "sent while a reply is late", "evicted"]
+    assert [way for way in (*ways, "EXEC", "EVAL", "EVALSHA", "FCALL") if not seen[way]] == []
+    assert {rule for client in world.clients if isinstance(client, Mixer) for rule in client.checked} == {
+        "watched keys are unchanged",
+        "a version names one value",
+        "keys end with their lease",
+        "only keys with a deadline are evicted",
+        "a script finds its own writes",
+    }
+    assert world.ledger.undecided == 0
+
+
+def test_no_job_is_lost_where_nodes_come_back_by_a_snapshot() -> None:
+    world = World(0, JOBS)
+    world.run(15.0)
+    assert world.counts["snapshots received"] > 0
+    assert next(len(client.queue.taken) for client in world.clients if isinstance(client, Worker)) > 50
+
+
+def test_scripts_and_evictions_follow_from_the_seed() -> None:
+    def log_of_run():
+        world = World(2, EVICTING._replace(pause_us=500_000))
+        world.run(15.0)
+        return world.rules._entries
+
+    log = log_of_run()
+    assert any(b"EVICTED" in entry.payload for entry in log.values())
+    assert log_of_run() == log
