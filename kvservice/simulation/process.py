@@ -129,7 +129,12 @@ class Process:
             state.config, directory, host.disk, self.scheduler, host.settings, host.random.randrange, WatchedStorage
         )
         self.replica = Replica(
-            opening, state.service, spawn=self.scheduler.spawn, on_failed=_stop, other_refusal=lambda: None
+            opening,
+            state.service,
+            spawn=self.scheduler.spawn,
+            on_failed=_stop,
+            other_refusal=lambda: None,
+            crash_point=host.reach,
         )
         charter = stored_charter(directory) or self._enter_cluster(directory)
         opened = await self.replica.open(charter, self._log_opened, self._until_durable)

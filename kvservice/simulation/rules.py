@@ -121,6 +121,8 @@ class Rules:
         self.applied_max = 0
         self.entries_applied = 0
         self.states_compared = 0
+        self.compares_states = True
+        """False in a run in which states are made to differ (kvservice.simulation.diverging_world)."""
         self._votes: dict[str, dict[int, str]] = {}
         self._voters: dict[tuple[int, str], set[str]] = {}
         """Who was ever told to vote for a candidate in a term."""
@@ -238,7 +240,7 @@ class Rules:
         """Note the digest of a node's state at an index."""
         known = self._digests.setdefault(index, (name, digest))
         self.states_compared += known[0] != name
-        if known[1] != digest:
+        if known[1] != digest and self.compares_states:
             raise RuleBroken("equal states", f"at index {index} the states of {name} and {known[0]} differ")
 
 

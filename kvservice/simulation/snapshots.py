@@ -127,15 +127,20 @@ class SimulatedSnapshots:
         if self._process.state.machine.index - self.last_index >= self._world.snapshot_every_entries:
             self.take()
 
-    def take(self) -> None:
-        """Begin a snapshot of the state, unless one is being written."""
+    @property
+    def in_progress(self) -> bool:
+        """Whether one is being written."""
+        return self._walk is not None
+
+    def take(self, *, again: bool = False) -> None:
+        """Begin a snapshot of the state, unless one is being written; ``again``: even if this entry has one."""
         machine = self._process.state.machine
         if self._walk is not None or not machine.index or machine.is_paused or self.is_suspended:
             return
         meta = meta_of(machine)
         path = snapshot_path(self._directory, meta.last_index, meta.last_term)
         self.last_index = machine.index
-        if path.name in self._host.disk.listdir(self._directory):
+        if not again and path.name in self._host.disk.listdir(self._directory):
             return
         self._walk = machine.begin_walk()
         writer = SnapshotWriter(self._directory, self._host.disk, meta, self._written, self._failed, threaded=False)
