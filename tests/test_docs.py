@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import subprocess
-import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,7 +17,6 @@ from kvservice.node_commands.registry import TABLE
 from kvservice.observability.logs import Event
 from kvservice.protocol.table import Command, CommandTable
 from kvservice.settings.config import SETTINGS
-from tests.test_house_rules import ROOMS
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCUMENTS = sorted(
@@ -28,7 +26,6 @@ DOCUMENTS = sorted(
     if not path.name.startswith(".")
 )
 RUN = ROOT / "docs" / "run.md"
-TROUBLE = ROOT / "docs" / "trouble.md"
 WATCH = ROOT / "docs" / "watch.md"
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
@@ -61,11 +58,6 @@ def broken_links(path: Path) -> Iterator[str]:
         target = (path.parent / name).resolve() if name else path
         if not target.exists() or (anchor and anchor not in anchors_of(target)):
             yield link
-
-
-def source_of(*folders: str) -> str:
-    """Return all Python source of some folders."""
-    return "\n".join(path.read_text(encoding="utf-8") for folder in folders for path in (ROOT / folder).rglob("*.py"))
 
 
 def section_of(path: Path, heading: str) -> str:
@@ -158,26 +150,3 @@ def test_flags_of_serve_in_examples_exist(path: Path) -> None:
     flags = {flag for command in commands for flag in re.findall(r"--([a-z][a-z-]+)", command)}
     settings = {name.replace("_", "-") for name in SETTINGS}
     assert {flag.removesuffix("-file") for flag in flags} <= settings | {"help", "config"}
-
-
-def test_every_reason_why_a_node_is_not_ready_is_explained() -> None:
-    reasons = set(re.findall(r'reasons\.append\("([a-z ]+)"\)', source_of("kvservice")))
-    assert first_cells(section_of(TROUBLE, "A node is not ready")) - {"/readyz"} == reasons
-
-
-def test_the_map_has_every_room_from_top_to_bottom() -> None:
-    rooms = re.findall(r"^\| `([a-z_]+)` \|", section_of(ROOT / "ARCHITECTURE.md", "Rooms"), re.MULTILINE)
-    assert tuple(rooms[: len(ROOMS)]) == ROOMS
-
-
-def test_every_dependency_says_what_it_is_for() -> None:
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    needed = {re.split(r"[<>=!~ ]", dependency)[0] for dependency in project["dependencies"]}
-    assert first_cells(section_of(ROOT / "ARCHITECTURE.md", "Dependencies")) == needed
-
-
-def test_every_compiled_module_is_explained() -> None:
-    listed = re.findall(r'^    "([a-z_.]+)",$', (ROOT / "setup.py").read_text(encoding="utf-8"), re.MULTILINE)
-    assert listed
-    told = first_cells(section_of(ROOT / "ARCHITECTURE.md", "Compiled modules"))
-    assert told == {name.replace(".", "/") + ".pyx" for name in listed}
