@@ -36,7 +36,8 @@ def test_the_page_of_the_server_has_the_text_of_the_readme_without_links_to_file
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.chdir(ROOT)
-    with mock.patch("setuptools.setup") as setup:
+    # Cython would translate every module first.
+    with mock.patch("setuptools.setup") as setup, mock.patch("Cython.Build.cythonize", return_value=[]):
         runpy.run_path("setup.py")
     text = setup.call_args.kwargs["long_description"]
     assert text.startswith("# Redan\n")

@@ -31,6 +31,7 @@ from tests.harness.process import POLL_S, TIMEOUT_S, NodeProcess
 REDIS_ERRORS: Final = (redis.RedisError, OSError)
 FREE_PORTS: Final = range(20_000, 32_000)
 PORT_TRIES: Final = 200
+POLL_S_MAX: Final = 0.05
 
 
 class ClusterNode(NodeProcess):
@@ -136,14 +137,15 @@ class ClusterProcesses:
 
     def until(self, condition: Callable[[], bool], what: str) -> None:
         """Wait for a condition; one that raises because a node does not answer is not met yet."""
-        deadline = time.monotonic() + TIMEOUT_S
-        while time.monotonic() < deadline:
+        began = time.monotonic()
+        while (waited_s := time.monotonic() - began) < TIMEOUT_S:
             try:
                 if condition():
                     return
             except (*REDIS_ERRORS, grpc.RpcError):
                 pass
-            time.sleep(POLL_S)
+            # Asking the nodes takes processor time from the tests beside this one, so a long wait asks less often.
+            time.sleep(min(POLL_S + waited_s / 10, POLL_S_MAX))
         logs = "\n".join(f"{name}:\n{node.log_path.read_text()[-3000:]}" for name, node in self.nodes.items())
         raise TimeoutError(f"waited {TIMEOUT_S:.0f} s for {what}\n{logs}")
 

@@ -14,7 +14,7 @@ import pytest
 from tests.harness.process import NodeProcess
 
 # Most of the time goes into starts of the node. The nightly run kills it 200 times.
-KILLS = int(os.environ.get("TEST_KILLS", "20"))
+KILLS = int(os.environ.get("TEST_KILLS", "10"))
 WRITERS = 4
 BATCH = 8
 PLACES = 100
