@@ -1,37 +1,44 @@
-# `make run` serves, `make test` is what CI runs. `make help` lists the rest.
-# Needs python3 from 3.11 to 3.13, make and git; everything else goes into .venv, at the versions of the lock files.
-# `make run` installs what running takes, `make test` its tools too. Tests whose tools are missing, such as go and node
-# for the clients, say skipped and why.
+# `make run` serves. `make test`, `make test-all` and `make nightly` test, each more than the one before; tests/README.md
+# says what. `make help` lists the rest.
+# `make run` and `make test` need python3 from 3.11 to 3.13, make and git, and tests compare against redis-server.
+# Everything else goes into .venv and build, at the versions of the lock files.
 
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
-# Tests run side by side in so many processes. Each begins with a part that hangs together, and helps the others later.
+# The number of cores to use.
 JOBS ?= 2
+# Each pytest worker begins with a run of neighbouring tests, and takes over those of others later. There are more workers
+# than cores, because tests with real processes wait for elections and timeouts much of the time.
 SIDE_BY_SIDE = -n $(JOBS) --dist worksteal
-TOOLS = chart-tools user-tools http2-tools console-tools s3-tools
+BASIC_WORKERS ?= $(shell echo $$(($(JOBS) * 3 / 2)))
+REST_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
+PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
+# The tests of the consensus core run in core-coverage, and in neither part of the suite.
 CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,interactions.py membership.py progress.py quorum.py raft.py raft_random.py thesis.py)
+WITHOUT_CORE = $(addprefix --ignore=,$(CORE_TESTS))
 SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/web/test_guards.py tests/replication/test_peer_tls.py \
 	tests/kvservice/api/test_users.py tests/kvservice/cli/test_connection.py \
 	$(patsubst %,tests/system/test_%.py,cluster_secret cluster_tls passwords protected_mode tls_addresses)
 # So many failovers of clusters of real processes, and kills of a node alone, the nightly run goes through.
 FAILOVERS ?= 200
 KILLS ?= 200
-# So many times 8,600 generated conversations are held with a redis-server too.
-CONVERSATIONS ?= 7
+# The nightly run compares so many times more generated conversations with a redis-server than `make test` does.
+CONVERSATIONS ?= 21
+# So many minutes the independent checkers run at night.
+MINUTES ?= 60
 # So many simulated runs, from this seed on, and so many virtual hours each.
 SEED ?= 1000
 RUNS ?= 1000
 HOURS ?= 0.1
 
-# Each change tests without the compiled modules what can differ there; tests of persistence see to it themselves.
-# The nightly run tests everything so.
-TESTS_OF_BOTH = $(addprefix tests/kvservice/,api commands dispatch gateway keyspace snapshots types migration/test_import_files.py) \
-	tests/security/test_tls.py tests/simulation/test_seeds.py::test_nothing_goes_wrong_whatever_fails \
-	$(patsubst %,tests/system/test_%.py,any_node_serves conversations durability hostile server_plane)
+# `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
+# of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
+FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py api/test_every_call.py gateway snapshots \
+	dispatch/test_transactions.py dispatch/test_watching.py keyspace/test_digest.py) tests/system/test_durability.py
 
 export PYTHON
 # Byte code is kept, also where the caller's environment forbids it: tests start hundreds of nodes, each of which would
@@ -43,14 +50,14 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .PHONY: help
 help: ## List the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-15s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 .PHONY: program
 program: ## Make .venv with what running takes, at pinned versions; as root also a compiler, for speed
 	@.ci/install_program
 
 .PHONY: install
-install: program ## The same, and the tools of development and tests
+install: program ## The same, and what `make test` needs
 	@.ci/install_tools
 
 .PHONY: run
@@ -58,11 +65,31 @@ run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
-test: install ## All checks and the whole test suite; what CI runs
-	$(MAKE) --jobs=$(JOBS) --output-sync check $(TOOLS) image
-	$(MAKE) core-coverage test-clients
-	$(MAKE) pytest SUITE_ARGS="$(addprefix --ignore=,$(CORE_TESTS))"
-	$(MAKE) pytest-python SUITE_ARGS="$(TESTS_OF_BOTH)"
+test: install ## Lint, types and the tests that need only Python and redis-server; 10 minutes
+	$(MAKE) --jobs=$(JOBS) --output-sync check core-coverage
+	$(PYTEST) -n $(BASIC_WORKERS) --dist worksteal --part=basic $(WITHOUT_CORE) $(PYTEST_ARGS)
+
+.PHONY: test-all
+test-all: ## The same and all other tests, as CI runs them; needs root and every tool, and skips nothing
+	.ci/run
+
+.PHONY: test-rest
+test-rest: tools client-unit-tests fallback-sample pytest-rest ## What test-all adds to test
+
+.PHONY: pytest-rest
+pytest-rest: tools
+	TEST_NO_SKIPS=1 $(PYTEST) -n $(REST_WORKERS) --dist worksteal --part=rest $(WITHOUT_CORE) $(PYTEST_ARGS)
+
+.PHONY: fallback-sample
+fallback-sample: install
+	REDAN_COMPILED=no TEST_NO_SKIPS= $(BIN)/python -m pytest $(FALLBACK_SAMPLE)
+
+.PHONY: client-unit-tests
+client-unit-tests: clients
+	.ci/test_clients
+
+.PHONY: tools
+tools: debian-tools clients image user-tools chart-tools console-tools checker-tools http2-tools s3-tools ## Install and build all that test-all needs
 
 .PHONY: check
 check: lint typecheck proto-check config-check helm-check ## All that needs no running of tests
@@ -118,6 +145,18 @@ helm-docs: install ## Generate the table of helm/redan/README.md and the schema 
 helm-check: install ## Are that table and that schema what the generator makes?
 	PYTHONPATH=. $(BIN)/python helm/redan/generate.py --check
 
+.PHONY: debian-tools
+debian-tools: install ## As root, install the programs from Debian that test-all and the benchmarks need
+	@.ci/install_debian_tools
+
+.PHONY: clients
+clients: install ## Build the clients in all languages, into build/clients
+	@.ci/build_clients
+
+.PHONY: checker-tools
+checker-tools: ## Put the checkers of histories and Redis 7.2 into build/checker-tools
+	@.ci/install_checker_tools
+
 .PHONY: chart-tools
 chart-tools: ## Put helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
 	@.ci/install_chart_tools
@@ -139,31 +178,29 @@ s3-tools: install ## Put an S3 server into build/s3-tools, at a pinned version
 	@.ci/install_s3_tools
 
 .PHONY: test-security
-test-security: install user-tools ## TLS on every port, users and their rights, secrets; with stock clients and ours
-	@.ci/build_clients
+test-security: clients user-tools ## TLS on every port, users and their rights, secrets; with stock clients and ours
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-console
-test-console: install console-tools ## The HTTP API, and the console in headless Chromium; screenshots go to build/console
+test-console: console-tools ## The HTTP API, and the console in headless Chromium; screenshots go to build/console
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/web $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
-test-ecosystem: install user-tools ## Packages that users' programs are made of, through the death of a leader
+test-ecosystem: debian-tools user-tools ## Packages that users' programs are made of, through the death of a leader
 	$(BIN)/python -m pytest -s -rs tests/system/test_packages.py tests/system/test_operator_tools.py $(PYTEST_ARGS)
 
 .PHONY: test-helm
-test-helm: install chart-tools helm-check ## Hold the chart against Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
+test-helm: debian-tools chart-tools helm-check ## Hold the chart against Helm 3 and 4, Kubernetes 1.29 to 1.37, checkov, promtool
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
 .PHONY: test-manifest
-test-manifest: install chart-tools ## The chart's StatefulSet as processes: pods killed, deleted, replaced, under writes of all clients
-	@.ci/build_clients
+test-manifest: clients chart-tools s3-tools ## The chart's StatefulSet as processes: pods killed, deleted, replaced, under writes of all clients
 	@rm -f build/manifest.txt
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/manifest $(PYTEST_ARGS)
 	@cat build/manifest.txt 2>/dev/null || echo "test-manifest: nothing was measured, because the test was left out"
 
 .PHONY: image
-image: install ## Build the image with buildah, where root is, and what reads compose.yaml, into build/image
+image: debian-tools ## Build the image with buildah, where root is, and what reads compose.yaml, into build/image
 	@.ci/build_image
 
 .PHONY: test-image
@@ -171,26 +208,27 @@ test-image: install chart-tools image ## Run the image with runc as Docker, the 
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/image $(PYTEST_ARGS)
 
 .PHONY: pytest
-pytest: install $(TOOLS) ## The test suite alone; PYTEST_ARGS="-k name" narrows it
-	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SUITE_ARGS) $(PYTEST_ARGS)
+pytest: install ## Tests of your choice: PYTEST_ARGS="tests/persistence -k torn"; those without their tools are skipped
+	$(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: pytest-python
-pytest-python: install $(TOOLS) ## The whole test suite without the compiled modules, 20 minutes
-	REDAN_COMPILED=no $(BIN)/python -m pytest $(SIDE_BY_SIDE) $(SUITE_ARGS) $(PYTEST_ARGS)
+pytest-python: install ## The same without the compiled modules
+	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
-test-clients: install user-tools ## The clients in all languages, through the death of a leader; says which tools are missing
-	JOBS=$(JOBS) .ci/test_clients $(PYTEST_ARGS)
+test-clients: client-unit-tests user-tools ## The clients in all languages, through the death of a leader; says which tools are missing
+	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
-nightly: install ## What takes too long for each change; FAILOVERS=200 KILLS=200 SEED=1000 RUNS=1000 HOURS=0.1
+nightly: test-all ## Also all tests without compiled modules, long simulations and checkers; hours; RUNS=1000 MINUTES=60
+	$(MAKE) pytest-python
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
+	$(BIN)/python -m tests.simulation.planted_bugs
+	$(BIN)/python -m tests.checkers --minutes $(MINUTES)
 	TEST_FAILOVERS=$(FAILOVERS) $(BIN)/python -m pytest -s tests/system/test_failovers.py
 	TEST_KILLS=$(KILLS) $(BIN)/python -m pytest -s tests/system/test_crash.py
-	$(BIN)/python -m tests.simulation.planted_bugs
-	TEST_CONVERSATIONS=$(CONVERSATIONS) $(BIN)/python -m pytest $(SIDE_BY_SIDE) --hypothesis-profile=new-examples \
+	TEST_CONVERSATIONS=$(CONVERSATIONS) $(PYTEST) $(SIDE_BY_SIDE) --hypothesis-profile=new-examples --timeout=1800 \
 		tests/kvservice/commands/test_differential.py tests/kvservice/dispatch/test_collections_inside.py
-	$(MAKE) pytest-python
 
 .PHONY: core-coverage
 core-coverage: install ## Do the tests of the consensus core alone take every branch of it?
@@ -201,15 +239,15 @@ core-coverage: install ## Do the tests of the consensus core alone take every br
 	$(BIN)/coverage report
 
 .PHONY: bench
-bench: install ## Side by side with redis-server, 15 minutes; JSON into bench/results; BENCH_ARGS="--quick"
+bench: debian-tools ## Side by side with redis-server, 15 minutes; JSON into bench/results; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench $(BENCH_ARGS)
 
 .PHONY: bench-cluster
-bench-cluster: install ## Three nodes side by side with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"
+bench-cluster: debian-tools ## Three nodes side by side with three of etcd, 35 minutes, needs Go; BENCH_ARGS="--quick"
 	$(BIN)/python -m bench.cluster $(BENCH_ARGS)
 
 .PHONY: bench-decisions
-bench-decisions: install ## The measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
+bench-decisions: debian-tools ## The measurements behind docs/decisions.md; BENCH_ARGS="--only NAME"
 	$(BIN)/python -m bench.decisions $(BENCH_ARGS)
 
 .PHONY: bench-docs

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -32,4 +32,7 @@ def small_disk(folder: Path, size: int = SMALL_DISK_BYTES) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
-needs_mount = pytest.mark.skipif(shutil.which("mount") is None or os.geteuid() != 0, reason="needs root to mount")
+def needs_mount(test: Callable[..., None]) -> Callable[..., None]:
+    """Mark a test that mounts a file system, and skip it for a user who may not."""
+    cannot = shutil.which("mount") is None or os.geteuid() != 0
+    return pytest.mark.root(pytest.mark.skipif(cannot, reason="needs root to mount")(test))

@@ -69,6 +69,8 @@ def built_image() -> Image:
     """Return the image of these sources; skips the test where there is none, or nothing that could run it."""
     if os.geteuid() != 0 or shutil.which("runc") is None:
         pytest.skip("containers need root and runc")
+    if (BUILT / "refused").exists():
+        pytest.skip(f"this machine lets buildah run nothing: {(BUILT / 'refused').read_text().strip()}")
     sources = BUILT / "sources"
     if not sources.exists():
         pytest.skip("there is no image in build/image; `make image` builds it where root and buildah are")

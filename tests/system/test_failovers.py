@@ -81,6 +81,7 @@ def test_three_nodes_outlive_leaders_that_die_stall_end_or_lose_their_disk(tmp_p
 needs_namespaces = pytest.mark.skipif(not has_namespaces(), reason="needs root and ip(8) to make network namespaces")
 
 
+@pytest.mark.root
 @needs_namespaces
 def test_three_nodes_outlive_cut_links_both_ways_and_one_way(tmp_path: Path) -> None:
     go_through_cut_links("links", NamespaceCluster(tmp_path, 3, *SMALL))
@@ -121,6 +122,7 @@ def test_five_nodes_outlive_two_at_a_time_and_change_their_members_meanwhile(tmp
         trial.conclude(ROUNDS * IN_A_ROUND["five"])
 
 
+@pytest.mark.root
 @needs_namespaces
 def test_five_nodes_outlive_a_leader_with_a_minority_and_faults_that_begin_and_end_at_any_time(tmp_path: Path) -> None:
     cluster = NamespaceCluster(tmp_path, 5, *SMALL)

@@ -72,6 +72,7 @@ class Newcomer:
             "LANG": "C.UTF-8",
             "PATH": path,
             "PYTHON": self.python,
+            "CC": str(self.home / "quick-gcc"),
             "PIP_NO_INDEX": "1",
             "PIP_FIND_LINKS": str(self.home / "wheels"),
         }
@@ -129,6 +130,9 @@ def newcomer() -> Iterator[Newcomer]:
     home = Path(tempfile.mkdtemp(prefix="redan-newcomer-"))
     try:
         shutil.copytree(wheels, home / "wheels")
+        # These tests are about installing. Optimizing would take most of their time.
+        (home / "quick-gcc").write_text('#!/bin/sh\nexec gcc "$@" -O0\n')
+        (home / "quick-gcc").chmod(0o755)
         found = Newcomer(home)
         listed = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
         for name in subprocess.check_output(listed, cwd=ROOT, text=True).split("\0"):
@@ -158,7 +162,7 @@ def path_without_compilers(folder: Path) -> str:
 def test_make_run_serves_without_a_compiler_and_faster_once_there_is_one(newcomer: Newcomer) -> None:
     python = newcomer.clone / ".venv" / "bin" / "python"
     with newcomer.serving("make", "run", until="Ready", path=path_without_compilers(newcomer.home / "bin")) as lines:
-        assert [line for line in lines if "missing: gcc" in line and "as root: apt-get install gcc" in line]
+        assert [line for line in lines if "missing: gcc" in line and "apt-get update && apt-get install gcc" in line]
         assert redis.Redis(newcomer.address).set("greeting", "hello")
         assert re.search(r"redis-cli -h 127\S+ SET greeting hello|redan ctl put greeting hello", lines[-1])
     assert not newcomer.has_compiled_modules(python)

@@ -49,6 +49,7 @@ def test_a_missing_socket_costs_only_the_message(tmp_path: Path, monkeypatch: py
         assert listener.recv(100, socket.MSG_DONTWAIT) == b"STOPPING=1"
 
 
+@pytest.mark.tools
 @pytest.mark.parametrize("check", [["verify"], ["security", "--offline=yes", "--threshold=20"]], ids=lambda c: c[0])
 def test_systemd_finds_the_unit_valid_and_hardened(check: list[str], tmp_path: Path) -> None:
     unit = tmp_path / UNIT.name

@@ -1,0 +1,65 @@
+"""Each test is in exactly one part of the suite, and `make test-all` fails where `make test` skips."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.harness import targets
+from tests.harness.process import ROOT, TIMEOUT_S
+
+FILES = {
+    "tests/test_some.py": """
+import pytest
+def test_plain(): pass
+@pytest.mark.root
+def test_marked(): pass
+@pytest.mark.skipif(True, reason="no tool")
+def test_skipped_by_marker(): pass
+def test_skipped_inside(): pytest.skip("no tool")
+def test_kernel(): pytest.skip("no IPv6 here")
+""",
+    "tests/helm/test_chart.py": "def test_in_folder(): pass",
+    "tests/system/test_cluster.py": "def test_main(): pass",
+    "tests/system/test_other.py": "def test_other(): pass",
+}
+
+
+def outcomes(folder: Path, part: str, no_skips: str) -> dict[str, str]:
+    for name, text in FILES.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+    command = [sys.executable, "-m", "pytest", "-v", "-p", "targets", "-W", "ignore", f"--part={part}"]
+    environment = {
+        "PATH": os.environ["PATH"],
+        "PYTHONPATH": str(Path(targets.__file__).parent),
+        "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+        "TEST_NO_SKIPS": no_skips,
+    }
+    ended = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+    return dict(re.findall(r"^tests/\S+::test_(\w+) ([A-Z]+)", ended.stdout, re.MULTILINE))
+
+
+@pytest.mark.parametrize(("no_skips", "by_marker", "inside"), [("", "SKIPPED", "SKIPPED"), ("1", "ERROR", "FAILED")])
+def test_the_basic_part_has_the_tests_without_needs(no_skips: str, by_marker: str, inside: str, tmp_path: Path) -> None:
+    assert outcomes(tmp_path, "basic", no_skips) == {
+        "plain": "PASSED",
+        "main": "PASSED",
+        "skipped_by_marker": by_marker,
+        "skipped_inside": inside,
+        "kernel": "SKIPPED",
+    }
+
+
+def test_the_rest_has_all_others(tmp_path: Path) -> None:
+    assert outcomes(tmp_path, "rest", "1") == dict.fromkeys(("marked", "in_folder", "other"), "PASSED")
+
+
+def test_the_paths_that_the_plugin_names_exist() -> None:
+    named = [*targets.MAIN_SYSTEM_TESTS, *targets.STARTED_FIRST, *sum(targets.MARKED_PATHS.values(), ())]
+    assert [path for path in named if not (ROOT / path).exists()] == []
