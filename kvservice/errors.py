@@ -24,10 +24,12 @@ Tree::
     │   ├── ShuttingDown        the node drains
     │   ├── Overloaded          a bound on queued work is reached
     │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted
+    │   ├── RepliesTooLarge     a read behind too many bytes of replies was not run
     │   ├── Unblocked           CLIENT UNBLOCK has ended a wait
     │   ├── DeadlinePassed      the caller has given up, or is about to
     │   └── NewerVersionNeeded  not every member of the cluster could read the command
     └── OutcomeUnknownError     may or may not be applied; no client repeats this by itself
+        ├── WriteReplyDropped   applied, but its reply came behind too many bytes of others
         ├── CommitTimeout       not committed before the deadline
         └── LeadershipLost      leadership moved while the write was in flight
 
@@ -261,6 +263,15 @@ class Overloaded(NotAppliedError):
     default_text = "Too much work is queued, try again"
 
 
+class RepliesTooLarge(NotAppliedError):
+    """The earlier replies of a pipeline or transaction take all memory that it may have, so a read was not run."""
+
+    resp_prefix = "ERR"
+    grpc_status = "RESOURCE_EXHAUSTED"
+    reason = "REPLIES_TOO_LARGE"
+    default_text = "the replies to the commands sent together exceed output_buffer_bytes_max; ask for less at a time"
+
+
 class OutOfMemory(NotAppliedError):
     """maxmemory is reached and nothing may be evicted."""
 
@@ -302,6 +313,14 @@ class OutcomeUnknownError(RedanError):
     resp_prefix = "UNKNOWN"
     grpc_status = "ABORTED"
     reason = "OUTCOME_UNKNOWN"
+
+
+class WriteReplyDropped(OutcomeUnknownError):
+    """The earlier replies of a pipeline or transaction take all memory that it may have; the write was applied."""
+
+    grpc_status = "RESOURCE_EXHAUSTED"
+    reason = "WRITE_REPLY_DROPPED"
+    default_text = "the command was executed, but the replies to those sent with it exceed output_buffer_bytes_max"
 
 
 class CommitTimeout(OutcomeUnknownError):

@@ -22,6 +22,7 @@ from typing import Final, cast
 import anycrc  # type: ignore[import-untyped]
 
 from kvservice.commands.collections import dropped
+from kvservice.commands.growth import extending
 from kvservice.commands.keys import dangerous
 from kvservice.commands.long_values import LongRead, Steps, at_once, is_long, with_copy
 from kvservice.commands.lookup import raw_of
@@ -119,13 +120,18 @@ def check_restored(args: Args, length_of: Callable[[bytes], int], bytes_max: int
 
     What elements of a collection stand for is not looked at: that would take as long as restoring them.
     """
+    check_length(_length_unpacked(args), 0, bytes_max)
+
+
+def _length_unpacked(args: Args) -> int:
+    """Return the length of the string that a compressed payload stands for; 0 for any other payload."""
     payload = args[3]
     if payload[:2] == bytes((STRING, LZF)):
         # What is no payload is refused when it is restored.
         with suppress(BadPayload):
             _, position = length_at(payload, 2)
-            size, _ = length_at(payload, position)
-            check_length(size, 0, bytes_max)
+            return length_at(payload, position)[0]
+    return 0
 
 
 def dump(ctx: Context, args: Args) -> Reply:
@@ -225,16 +231,19 @@ def _restore_use(ctx: Context, key: bytes, options: RestoreOptions) -> None:
 _row = Family("generic", "keyspace").row
 
 _DUMP = _row("dump", dump, 2, "readonly", ONE_KEY, "2.6.0", "Answers a value as bytes that RESTORE takes.", OF_VALUE)
-_RESTORE = _row(
-    "restore",
-    restore,
-    -4,
-    "write denyoom",
-    ONE_KEY,
-    "2.6.0",
-    "Stores a value from the bytes of DUMP.",
-    OF_VALUE,
-    check_growth=check_restored,
+_RESTORE = extending(
+    _row(
+        "restore",
+        restore,
+        -4,
+        "write denyoom",
+        ONE_KEY,
+        "2.6.0",
+        "Stores a value from the bytes of DUMP.",
+        OF_VALUE,
+        check_growth=check_restored,
+    ),
+    _length_unpacked,
 )
 
 ROWS = [

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, cast
 
+from kvservice.commands.growth import copying, renaming
 from kvservice.commands.many_keys import ManyKeys
 from kvservice.commands.options import SYNTAX_ERROR, integer
 from kvservice.commands.rows import OF_KEYS, OF_VALUE, Family
@@ -300,11 +301,13 @@ ROWS = [
         begin_many=ManyKeys,
     ),
     _generic("randomkey", random_key, 1, "readonly", NO_KEYS, "1.0.0", "Draws a key at random."),
-    _generic("rename", rename, 3, "write", TWO_KEYS, "1.0.0", "Gives a key another name.", quick=True),
-    _generic(
-        "renamenx", rename_if_absent, 3, "write fast", TWO_KEYS, "1.0.0", "Gives a key another name if it is free."
+    renaming(_generic("rename", rename, 3, "write", TWO_KEYS, "1.0.0", "Gives a key another name.", quick=True)),
+    renaming(
+        _generic(
+            "renamenx", rename_if_absent, 3, "write fast", TWO_KEYS, "1.0.0", "Gives a key another name if it is free."
+        )
     ),
-    _generic("copy", copy, -3, "write denyoom", TWO_KEYS, "6.2.0", "Copies a key.", OF_VALUE),
+    copying(_generic("copy", copy, -3, "write denyoom", TWO_KEYS, "6.2.0", "Copies a key.", OF_VALUE), target_at=1),
     _generic("move", move, 3, "write fast", ONE_KEY, "1.0.0", "Moves a key to another database."),
     _server("dbsize", db_size, 1, "readonly fast", NO_KEYS, "1.0.0", "Counts the keys of the database."),
     dangerous(_server("flushdb", flush_db, -1, "write", NO_KEYS, "1.0.0", "Drops all keys of the database.")),

@@ -19,7 +19,7 @@ from kvservice.commands.inside import Several
 from kvservice.errors import NotAppliedError, ScriptStopped
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.digest import Uncounted
-from kvservice.keyspace.once import HAS_READS, Answer, digest_of, kept_form
+from kvservice.keyspace.once import HAS_READS, MEASURED_BYTES_MAX, Answer, digest_of, kept_form
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, Command, Handler, flags, leaf
 
@@ -61,7 +61,9 @@ def rows(find: Callable[[bytes], Command | None]) -> list[Command]:
         request_id, arguments = args[1], digest(context, row, command)
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return first[0]
-        reply = context.call(command)
+        # The reply becomes a part of the state, so every node needs it, whether anybody waits for it or not.
+        with context.replies.replaced(max(context.replies.bytes_max, MEASURED_BYTES_MAX)):
+            reply = context.call(command)
         context.once.remember(request_id, arguments, reply)
         return reply if row.inside is None or not isinstance(reply, list) else Uncounted(reply)
 

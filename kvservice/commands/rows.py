@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from kvservice.commands.growth import copying
 from kvservice.protocol.table import (
     MANY_ARGUMENTS,
     Args,
@@ -51,9 +52,12 @@ def keys_counted_at(position: int) -> KeyFinder:
     return keys_of
 
 
-def making_collection(row: Command) -> Command:
-    """Return the row of a write that may go through all elements of its keys, as SUNIONSTORE does."""
-    return replace(row, makes_collection=True)
+def making_collection(row: Command, target_at: int = 0) -> Command:
+    """Return the row of a write that may go through all elements of its keys, as SUNIONSTORE does.
+
+    ``target_at`` is the position, among its keys, of the one where it stores the result.
+    """
+    return copying(replace(row, makes_collection=True), target_at)
 
 
 class Family:

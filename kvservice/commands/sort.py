@@ -32,11 +32,14 @@ from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import ONE_KEY, Args, Command
 from kvservice.structures import Hash, List, Set, SortedSet
+from replication.feature_level import CORRECTED_LEVEL
 
 Sortable = List | Set | SortedSet
 
 INTSET: Final = 0
 """The form of a set of integers, which Redis keeps in order."""
+STORED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""With GET, each of many elements can find the same large value, so the result is not bounded by the data."""
 WORDS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
 """Options, and how many arguments each of them takes."""
 
@@ -64,14 +67,17 @@ class Pattern:
         if self.is_fixed:
             return [None] * len(texts)
         before, after, field, find = self.before, self.after, self.field, ctx.db.get
-        values = [find(before + text + after) for text in texts]
-        missing = [text for text, value in zip(texts, values, strict=True) if value is None]
+        # What many equal elements find is copied once.
+        values = {text: find(before + text + after) for text in texts}
+        missing = [text for text in texts if values[text] is None]
         for text in missing:
             ctx.missed(before + text + after)
-        ctx.hits += len(values) - len(missing)
+        ctx.hits += len(texts) - len(missing)
         if field:
-            return [value.get(field) if type(value) is Hash else None for value in values]
-        return [text_of(value) if type(value) in STRING_TYPES else None for value in values]  # type: ignore[arg-type]
+            found = {text: value.get(field) if type(value) is Hash else None for text, value in values.items()}
+        else:
+            found = {text: text_of(value) if type(value) in STRING_TYPES else None for text, value in values.items()}  # type: ignore[arg-type]
+        return [*map(found.get, texts)]
 
 
 class Wish:
@@ -253,9 +259,13 @@ def _settled(ctx: Context, parts: Iterable[list[bytes]], wish: Wish) -> Reply:
     answers = (_got(ctx, texts, patterns) for texts in parts)
     if wish.target is None:
         return [text for texts in answers for text in texts]
-    result = List()
+    result, size_bytes = List(), 0
     for texts in answers:
-        result.extend([text or b"" for text in texts])
+        elements = [text or b"" for text in texts]
+        size_bytes += sum(map(len, elements))
+        if patterns and size_bytes > STORED_BYTES_MAX and ctx.tables.level >= CORRECTED_LEVEL:
+            raise RequestError(f"SORT with GET stores at most {STORED_BYTES_MAX} bytes")
+        result.extend(elements)
     return _stored(ctx, wish.target, result)
 
 
@@ -314,7 +324,7 @@ ROWS: Final = [
         making_collection(_row(
             "sort", sort, -2, "write denyoom", ONE_KEY, "1.0.0", "Sorts a list, set or sorted set, and may store it.",
             _OF_SORTED, find_keys=keys_of,
-        ))
+        ), target_at=1)
     ),
     _for_all(
         sliced(_row(

@@ -66,6 +66,7 @@ class GroupRunner:
                 counted.append(session)
                 commands: list[Args] = list(decode_commands(text))
                 rows = [machine.table.by_name[args[0].upper()] for args in commands]
+                machine.replies.renew()
                 replies = self._long_replies.execute_mixed(session, rows, commands)
                 if self._long_entries.is_long:
                     encode_ahead(session, replies)

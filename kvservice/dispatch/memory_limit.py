@@ -3,10 +3,10 @@
 Guarantees: decided here, on the leader, before proposing; what is evicted goes through the log by name, so that every
 node evicts the same. A write is refused only if nothing may be evicted and nothing is on its way out.
 Leaves to the caller: asking before each group of writes that may need memory (service).
-Bounds: writes that are proposed and not yet applied are not counted yet: the limit is overrun by at most those. A limit
-that memory is far above, as after CONFIG SET, is reached in slices of SLICE_VICTIMS; a write evicts a slice as well, or
-twice its own size if that is more, up to VICTIMS_MAX. A node that comes to lead while it loads a received snapshot lets
-in what its callers sent before: the keys that it still has say nothing of those that come.
+Bounds: writes that are not applied yet are counted by dispatch/coming_writes. A limit that memory is far above, as
+after CONFIG SET, is reached in slices of SLICE_VICTIMS; a write evicts a slice as well, or twice its own size if that
+is more, up to VICTIMS_MAX. A node that comes to lead while it loads a received snapshot lets in what its callers sent
+before: the keys that it still has say nothing of those that come.
 Reference: Redis ``evict.c``, performEvictions and maxmemory-eviction-tenacity.
 """
 
@@ -15,15 +15,16 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable, Sequence
-from itertools import chain
 from time import perf_counter, time_ns
 from typing import Final
 
 from kvservice.commands.news import EVICT, EVICT_IF
-from kvservice.dispatch.batch import COMMAND_BYTES, Call
+from kvservice.dispatch.batch import Call
+from kvservice.dispatch.coming_writes import bytes_of
 from kvservice.dispatch.service import Service
 from kvservice.keyspace.cluster_settings import ClusterSettings
 from kvservice.keyspace.eviction import NOT_USE, VICTIMS_MAX, Evictor, Victim
+from kvservice.observability.process_memory import process_memory_bytes
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
@@ -74,6 +75,7 @@ class MemoryLimit:
         self.refresh()
         self.config_changed(POLICY_FIELDS)
         service.make_room = self.make_room
+        service.coming.process_bytes = process_memory_bytes()
         service.this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
@@ -133,7 +135,7 @@ class MemoryLimit:
         if excess <= 0 or service.node.is_restoring:
             return True
         started = perf_counter()
-        victims = self._victims(excess, coming_bytes or _bytes_of(commands))
+        victims = self._victims(excess, coming_bytes or bytes_of(commands))
         service.stats.latency.note("eviction-cycle", (perf_counter() - started) * 1000)
         if not victims:
             return bool(self._leaving)
@@ -189,8 +191,3 @@ class MemoryLimit:
             keys = row.keys_of(args)
             if keys:
                 self._evictor.touch(call.db, keys, now_ms)
-
-
-def _bytes_of(commands: Sequence[Args]) -> int:
-    """Return about how much memory commands will need."""
-    return sum(map(len, chain.from_iterable(commands))) + COMMAND_BYTES * len(commands)

@@ -78,6 +78,8 @@ class Router:
         self.is_away = False
         """Whether calls go to the forwarder. False until a leader is known: the first proposal finds out."""
         self.on_switched: Callable[[], None] = lambda: None
+        self.on_ended: Callable[[Batch], None] = lambda _batch: None
+        """Told of a batch of writes that was applied or refused. Not of those that a change of leadership drops."""
         self.admit_home: Callable[[Call], Call] = lambda call: call
         """Checks what the leader alone decides of a call that was meant for another leader."""
         self._runner = runner
@@ -142,10 +144,7 @@ class Router:
         if self.is_away:
             self._send_away(call, payload)
             return
-        batch = self._open
-        if batch is None:
-            batch = self._open = self._last = Batch()
-            self.schedule()
+        batch = self._open or self.open_batch()
         if payload:
             if call.db != batch.db:
                 select = b"*2\r\n$6\r\nSELECT\r\n$%d\r\n%d\r\n" % (len(str(call.db)), call.db)
@@ -175,10 +174,7 @@ class Router:
 
     def enqueue_group(self, group: Group) -> None:
         """Put the plain writes of many callers into this turn's batch; only while this node leads. Hot."""
-        batch = self._open
-        if batch is None:
-            batch = self._open = self._last = Batch()
-            self.schedule()
+        batch = self._open or self.open_batch()
         if batch.db:
             batch.payload.append(SELECT_0)
             batch.payload_bytes += len(SELECT_0)
@@ -200,10 +196,14 @@ class Router:
         The commit of an entry shows that this node was the leader when it proposed the entry, and says nothing of later
         times. So a read needs an entry that is proposed after the read arrived, unless nobody else can be the leader.
         """
-        if self._open is None and not self.node.reads_at_once:
+        return self._last if self.node.reads_at_once else self.open_batch()
+
+    def open_batch(self) -> Batch:
+        """Return the batch that writes join now; one that is opened here is proposed even if none does."""
+        if self._open is None:
             self._open = self._last = Batch()
             self.schedule()
-        return self._last
+        return self._open
 
     def read_group(self, group: Group) -> None:
         """Let the plain reads of many callers wait for a round; only while this node leads. Hot."""
@@ -249,9 +249,8 @@ class Router:
 
     def move_time(self) -> None:
         """Propose an entry that only carries a new stamp, unless one is about to be anyway or another node leads."""
-        if self._open is None and not self.is_away:
-            self._open = self._last = Batch()
-            self.schedule()
+        if not self.is_away:
+            self.open_batch()
 
     def _wait_behind(self, call: Call) -> None:
         """Let reads, already counted as pending, wait for an entry; nothing may join what waits with them."""
@@ -369,6 +368,7 @@ class Router:
 
     def applied(self, batch: Batch) -> None:
         """Learn that a batch needs no waiting for any more."""
+        self.on_ended(batch)
         self._grouped.discard(batch)
         if batch is self._proposed:
             self._proposed = None
@@ -434,6 +434,8 @@ class Router:
         """Answer writes and scripts that wait for their turn with an error."""
         self._unfold()
         batch, self._open = self._open, None
+        if batch is not None:
+            self.on_ended(batch)
         self._answer((batch.calls if batch is not None else []) + self.scripts.take_waiting(), error)
 
     def _end(self, calls: list[Call]) -> None:

@@ -399,6 +399,7 @@ class Runner:
     def _run(self, call: Call) -> list[Reply]:
         row = call.row
         self.running = call
+        self.machine.replies.renew()
         count = len(call.commands)
         started_ns = perf_counter_ns()
         if count > 1 and (row is None or not row.is_quick or self._slow_us < ONE_BY_ONE_BELOW_US):

@@ -128,6 +128,7 @@ class SentCalls:
 
     def _run(self, call: Call) -> list[Reply]:
         self._runner.running = call
+        self._machine.replies.renew()
         try:
             return self._machine.execute(call.db, call.rows, call.commands)
         finally:

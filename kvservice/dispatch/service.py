@@ -21,6 +21,7 @@ from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYT
 from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.batch import COMMAND_BYTES, Call, Group
 from kvservice.dispatch.blocked import Blocked
+from kvservice.dispatch.coming_writes import LARGE_BYTES, ComingWrites, Growth
 from kvservice.dispatch.copies import Answer, IsEnough, Wait
 from kvservice.dispatch.dataset_walks import DatasetWalks
 from kvservice.dispatch.divergence import Divergence
@@ -80,7 +81,9 @@ class Service:
         self.router.on_switched = self._switched
         self.on_switched: set[Callable[[], None]] = {sent_calls.look_at_level}
         """Called when this node begins or ceases to lead, or may not propose for a while."""
-        admitter = Admitter(self)
+        self.coming = ComingWrites(self)
+        self.router.on_ended = self.coming.ended
+        self._admitter = admitter = Admitter(self)
         self._admit, self.refusal_of, self.router.admit_home = admitter.admit, admitter.refusal_of, admitter.admit_home
         self.kill_script: Callable[[Session, Args], Reply | Pending]
         """Ends the script that runs."""
@@ -158,10 +161,12 @@ class Service:
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
         self.forwarder.outcome_timeout_s = config.outcome_timeout_ms / 1000
         self.router.scripts.busy_ms, self.router.scripts.limit_ms = config.busy_reply_threshold, config.script_time_max
+        self.machine.replies.bytes_max = config.output_buffer_bytes_max
         self.runner.watch(config.slowlog_log_slower_than, config.latency_monitor_threshold)
 
     def _switched(self) -> None:
         self._leader_changed()
+        self.coming.clear()
         for listener in [*self.on_switched]:
             listener()
 
@@ -274,12 +279,14 @@ class Service:
             self._submit_mixed(session, commands, arrived_ns)
         elif row.is_write:
             assert raw is not None
-            if self._node.bytes_pending > QUEUED_BYTES_MAX or (
-                self.maxmemory and row.deny_oom and not self.make_room(commands, 0)
+            if session.pending and not self.router.may_write(session):
+                self._hold(session, commands)
+            elif (
+                self._node.bytes_pending > QUEUED_BYTES_MAX
+                or (self.maxmemory and row.deny_oom and not self.reserve(len(raw) + len(commands) * COMMAND_BYTES))
+                or (row.sizes_after is not None and self.coming.size_bytes)
             ):
                 self._submit_mixed(session, commands, arrived_ns)
-            elif session.pending and not self.router.may_write(session):
-                self._hold(session, commands)
             else:
                 call = Call(session, session.db, [row] * len(commands), commands, arrived_ns, row)
                 self._enqueue(call, raw)
@@ -323,12 +330,19 @@ class Service:
 
     def write_group(self, group: Group) -> None:
         """Take the plain writes of many callers; each by itself where memory is short. Hot."""
-        if not self.maxmemory or self.make_room((), len(group.payload) + group.writes * COMMAND_BYTES):
+        if not self.maxmemory or self.reserve(len(group.payload) + group.writes * COMMAND_BYTES):
             self.router.enqueue_group(group)
             return
         for session, text in group.unfold():
             session.pending -= 1
             self.submit(session, list(decode_commands(text)), None)
+
+    def reserve(self, size_bytes: int) -> bool:
+        """Make room for plain writes that are enqueued next; False if each of them has to be looked at. Hot."""
+        if self.coming.is_full or not self.make_room((), size_bytes):
+            return False
+        self.coming.reserve(size_bytes)
+        return True
 
     def propose(self, session: Session, commands: list[Args]) -> None:
         """Put writes of the node itself into this turn's batch, in front of what is submitted after them.
@@ -342,6 +356,7 @@ class Service:
         """Let a session's held commands go, until one of them holds it again."""
         session.held = False
         self.holds.forget(session)
+        self.coming.forget(session)
         self.tracking.answered(session)
         backlog = session.backlog
         while backlog and not session.held and not session.is_closed:
@@ -357,13 +372,16 @@ class Service:
         for position, args in enumerate(commands):
             transaction, watch = session.transaction, session.watch
             row, args = self._admit(session, args)
-            if self._must_wait(session, row) or (row.is_write and self._speculator.may_take(row, args)):
+            growth = self._admitter.growth_of(session.db, row, args)
+            waits_for_room = self.coming.makes_wait(session, row, growth, is_first=position == 0)
+            if waits_for_room or self._begins_call(session, row, args, growth):
                 self.dispatch(session, rows, group, arrived_ns)
                 rows, group = [], []
-                if self._is_held_back(session, row, args):
+                if waits_for_room or self._is_held_back(session, row, args, growth):
                     session.transaction, session.watch = transaction, watch
                     self._hold(session, commands[position:])
                     return
+            row, args = self._admitter.reserve(row, args, growth)
             if self.monitors.sessions:
                 self.monitors.note(session, commands[position], args[0] if row is ANSWERED else None, transaction)
             if session.tracking is not None:
@@ -392,6 +410,15 @@ class Service:
                 return
         self.dispatch(session, rows, group, arrived_ns)
 
+    def _begins_call(self, session: Session, row: Command, args: Args, growth: Growth) -> bool:
+        """Tell whether a command may have to wait, here or at the leader; those before it go ahead without it."""
+        return (
+            self._must_wait(session, row)
+            or growth.added_bytes >= LARGE_BYTES
+            or growth.copies > 0
+            or (row.is_write and self._speculator.may_take(row, args))
+        )
+
     def _must_wait(self, session: Session, row: Command) -> bool:
         """Tell whether an admitted command waits: a script for its caller's earlier replies, any other for a pause."""
         if row.is_script and session.pending:
@@ -401,9 +428,12 @@ class Service:
             self.holds.add(session)
         return is_paused
 
-    def _is_held_back(self, session: Session, row: Command, args: Args) -> bool:
+    def _is_held_back(self, session: Session, row: Command, args: Args, growth: Growth) -> bool:
         """Tell whether a command that begins a call has to be sent again later; who holds it sees to that."""
         if self._must_wait(session, row) or not self.router.may_write(session):
+            return True
+        if growth.copies > 1 and session.pending:
+            # A transaction is judged by the sizes of the keys that it copies, which these writes may change.
             return True
         return self._speculator.holds(session, row, args)
 

@@ -90,7 +90,7 @@ class Transactions:
         if transaction is None:
             # A whole transaction, of another node's caller or of one that is code of this node.
             is_whole = row is not None and row.inside is not None
-            return row, args, _because(error) if error is not None and is_whole else error
+            return row, args, discarded(error) if error is not None and is_whole else error
         if name in NEVER_QUEUED:
             return row, args, error
         if error is None:
@@ -135,7 +135,12 @@ class Transactions:
         rows: set[Command] = set()
         for name, length in set(zip(words, words[len(inside) :], strict=False)):
             row = table.by_name.get(cast("bytes", name))
-            if row is None or not row.is_plain or not row.arity_min <= cast("int", length) <= row.arity_max:
+            if (
+                row is None
+                or not row.is_plain
+                or row.sizes_after is not None
+                or not row.arity_min <= cast("int", length) <= row.arity_max
+            ):
                 return None
             rows.add(row)
         name = name_for(rows, is_watching=False)
@@ -161,7 +166,7 @@ class Transactions:
             and (not session.pending or service.router.may_write(session))
             and service.node.bytes_pending <= QUEUED_BYTES_MAX
             and size_bytes <= config.key_bytes_max
-            and (not config.maxmemory or not shape.row.deny_oom or service.is_away or service.make_room((), size_bytes))
+            and (not service.maxmemory or not shape.row.deny_oom or service.reserve(size_bytes))
         )
 
     def _queue(self, transaction: Transaction, row: Command, args: Args) -> RedanError | None:
@@ -205,7 +210,7 @@ class Transactions:
             error = next(filter(None, map(session.forbids, transaction.rows, transaction.commands)), None)
         if error is not None or transaction.is_spoilt:
             self.end(session)
-            return row, args, TransactionAborted() if error is None else _because(error)
+            return row, args, TransactionAborted() if error is None else discarded(error)
         if not all(queued.is_data for queued in set(transaction.rows)):
             return row, args, None
         watch = self._watching.take(session)
@@ -217,7 +222,10 @@ class Transactions:
         its_row = self._service.table.find_any(whole[0])
         assert its_row is not None
         error = self._service.refusal_of(session, its_row, whole)
-        return its_row, whole, _because(error) if error is not None else None
+        if error is None:
+            return its_row, whole, None
+        self._watching.forget(watch)
+        return its_row, whole, discarded(error)
 
     def _count(self, row: Command | None) -> None:
         """Count a command that has run already, and taken no time."""
@@ -306,6 +314,6 @@ class MixedTransaction:
         self._pending.resolve(reply)
 
 
-def _because(error: RedanError) -> TransactionAborted:
+def discarded(error: RedanError) -> TransactionAborted:
     """Return Redis's error for an EXEC that may not run itself."""
     return TransactionAborted(f"Transaction discarded because of: {error.line.removeprefix('ERR ')}")

@@ -70,7 +70,11 @@ class Watching:
 
     def end(self, session: Session) -> None:
         """Let a caller watch nothing any more."""
-        if watch := self.take(session):
+        self.forget(self.take(session))
+
+    def forget(self, watch: bytes) -> None:
+        """Let the log forget a watch that no EXEC will end; nothing if the name is empty."""
+        if watch:
             self._unneeded.append(watch)
             self._forget()
 

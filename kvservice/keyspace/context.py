@@ -13,6 +13,7 @@ from typing import Final, Protocol
 from kvservice.keyspace.cluster_settings import ClusterSettings
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.once import OnceTable
+from kvservice.keyspace.reply_budget import ReplyBudget
 from kvservice.keyspace.state_tables import StateTables
 from kvservice.keyspace.thresholds import Thresholds
 from kvservice.protocol.reply import Reply
@@ -50,6 +51,7 @@ class Context:
         "on_miss",
         "once",
         "publish",
+        "replies",
         "tables",
     )
 
@@ -70,6 +72,8 @@ class Context:
         """First replies to writes with a request id: part of the state."""
         self.tables = StateTables()
         """What else the state has beside keys."""
+        self.replies = ReplyBudget()
+        """How much memory the replies of the commands that run now may still take; not part of the state."""
         self.applying = False
         """True while an entry of the log is applied; False for a read outside the log."""
         self.index = 0

@@ -21,6 +21,7 @@ import google_crc32c
 from kvservice.errors import OutcomeUnknownError, RequestError
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
+from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 
 REQUESTS_MAX: Final = 100_000
@@ -28,6 +29,8 @@ BYTES_MAX: Final = 32 * 1024 * 1024
 """About 300 bytes for each at most: few answers are longer than that."""
 REPLY_BYTES_MAX: Final = 1024 * 1024
 """A longer answer (the old value of a SET …) is not kept: it would push out thousands of others."""
+MEASURED_BYTES_MAX: Final = 128 * REPLY_BYTES_MAX
+"""A reply whose estimated size is above this is certainly too long: the estimate of a short element is generous."""
 REQUEST_BYTES: Final = 200
 """What a request costs besides its reply: an id, a digest, a tuple, and its place in the dict."""
 ID_BYTES_MAX: Final = 64
@@ -134,6 +137,8 @@ class OnceTable:
 
 def kept_form(reply: Reply) -> bytes:
     """Return a reply as it is remembered."""
+    if size_of(reply) > MEASURED_BYTES_MAX:
+        return b""
     encoded = encode_replies([reply])
     return encoded if len(encoded) <= REPLY_BYTES_MAX else b""
 

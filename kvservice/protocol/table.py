@@ -33,7 +33,8 @@ KeyFinder = Callable[[Args], Sequence[bytes]]
 GrowthCheck = Callable[[Args, Callable[[bytes], int], int], None]
 """Raises RequestError if the command would make a value longer than so many bytes; the function in between tells how
 long the value at a key is now. Says nothing of arguments that the command itself refuses."""
-
+SizeOf = Callable[[bytes], int]
+"""Returns about how many bytes the value at a key takes; 0 if there is none."""
 
 MANY_ARGUMENTS: Final = 5_000
 """From so many on a command is looked at by itself: some ms of work."""
@@ -142,6 +143,8 @@ class Command:
     """Whether the work depends on nothing but the bytes of the command itself; None: what the flag ``fast`` says."""
     check_growth: GrowthCheck | None = None
     """Where a value can become longer than the longest argument: asked before the command is proposed."""
+    sizes_after: Callable[[Args, SizeOf], dict[bytes, int]] | None = None
+    """Where it can add far more memory than its own bytes: returns how large keys will be (commands/growth)."""
     begin: Callable[[Any, Args], Walk | None] | None = None
     """Begins what ``run`` does at once, where that would take long; returns None where it does not."""
     begins_from: int = 0
@@ -196,7 +199,7 @@ class Command:
         fixed(self, "is_write", "write" in uses or (self.is_script and "readonly" not in uses))
         fixed(self, "is_data", self.plane is Plane.DATA)
         is_plain = self.is_data and not (self.subcommands or self.check_growth or self.is_script or self.blocking)
-        is_plain = is_plain and not self.makes_collection
+        is_plain = is_plain and not self.makes_collection and not (self.sizes_after and "denyoom" in self.flags)
         fixed(self, "is_plain", is_plain and (self.begin is None or self.begins_from > self.plain_max))
         fixed(self, "needs_leader", self.is_write or "readonly" in uses)
         fixed(self, "deny_oom", "denyoom" in self.flags)

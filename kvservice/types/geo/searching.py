@@ -342,7 +342,7 @@ ROWS: Final = [
     making_collection(_row(
         "georadius", _around_place(True), -6, "write denyoom", ONE_KEY, "3.2.0",
         "Answers or stores the members in a circle (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
-    )),
+    ), target_at=1),
     sliced(_row(
         "georadius_ro", _around_place(False), -6, "readonly", ONE_KEY, "3.2.10",
         "Answers the members in a circle (GEOSEARCH's old form).", _AROUND,
@@ -350,7 +350,7 @@ ROWS: Final = [
     making_collection(_row(
         "georadiusbymember", _around_member(True), -5, "write denyoom", ONE_KEY, "3.2.0",
         "Answers or stores the members around one of them (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
-    )),
+    ), target_at=1),
     sliced(_row(
         "georadiusbymember_ro", _around_member(False), -5, "readonly", ONE_KEY, "3.2.10",
         "Answers the members around one of them (GEOSEARCH's old form).", _AROUND,

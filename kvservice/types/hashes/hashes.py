@@ -127,7 +127,10 @@ def hmget(ctx: Context, args: Args) -> Reply:
 
 
 def _values_of(fields: Hash, names: Args) -> list[bytes | None]:
-    return fields.get_all(names, 0)
+    distinct = [*dict.fromkeys(names)]
+    values = fields.get_all(distinct, 0)
+    # A field that is named many times is copied once.
+    return values if len(distinct) == len(names) else [*map(dict(zip(distinct, values, strict=True)).get, names)]
 
 
 def hexists(ctx: Context, args: Args) -> Reply:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.growth import copying
 from kvservice.commands.lookup import current_string, read_string
 from kvservice.commands.rows import Family
 from kvservice.errors import DamagedValue, RequestError, WrongType
@@ -189,7 +190,9 @@ ROWS: Final = [
         "pfcount", pfcount, -2, "readonly", ALL_KEYS, "2.8.9",
         "Estimates how many different elements were added.", _OF_KEYS,
     ),
-    _row("pfmerge", pfmerge, -2, "write denyoom", ALL_KEYS, "2.8.9", "Merges HyperLogLogs into one.", _OF_KEYS),
+    copying(
+        _row("pfmerge", pfmerge, -2, "write denyoom", ALL_KEYS, "2.8.9", "Merges HyperLogLogs into one.", _OF_KEYS)
+    ),
     _row(
         "pfdebug", pfdebug, 3, "write denyoom admin", KeySpec(2, 2), "2.8.9",
         "Shows the inside of a HyperLogLog.", "O(N) where N is the number of registers",

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
+from kvservice.commands.growth import extending
 from kvservice.commands.lookup import current_string, raw_of, read_string, writable
 from kvservice.commands.options import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.rows import Family
@@ -206,14 +207,17 @@ def run_compiled(ctx: Context, key: bytes, operations: Any) -> Reply:
 
 def check_bitfield(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
     """Raise RequestError if BITFIELD would make a string too long, or is no BITFIELD."""
+    if length_written(args) > bytes_max:
+        raise RequestError(BAD_BIT_OFFSET)
+
+
+def length_written(args: Args) -> int:
+    """Return the number of bytes up to the end of the last integer that BITFIELD writes. Raise RequestError."""
     compiled = compiled_of(args)
     if compiled is not None:
-        if compiled.bits_min > bytes_max * 8:
-            raise RequestError(BAD_BIT_OFFSET)
-        return
-    for operation in operations_of(args):
-        if operation.word != b"GET" and operation.offset + operation.width.bits > bytes_max * 8:
-            raise RequestError(BAD_BIT_OFFSET)
+        return int(compiled.bits_min + 7) >> 3
+    ends = [operation.offset + operation.width.bits for operation in operations_of(args) if operation.word != b"GET"]
+    return (max(ends, default=0) + 7) >> 3
 
 
 def bitfield_ro(ctx: Context, args: Args) -> Reply:
@@ -231,16 +235,19 @@ _row = Family("bitmap", "bitmap").row
 _COST: Final = "O(N) where N is the number of integers named"
 
 ROWS: Final = [
-    _row(
-        "bitfield",
-        bitfield,
-        -2,
-        "write denyoom",
-        ONE_KEY,
-        "3.2.0",
-        "Reads and changes integers within a string.",
-        _COST,
-        check_growth=check_bitfield,
+    extending(
+        _row(
+            "bitfield",
+            bitfield,
+            -2,
+            "write denyoom",
+            ONE_KEY,
+            "3.2.0",
+            "Reads and changes integers within a string.",
+            _COST,
+            check_growth=check_bitfield,
+        ),
+        length_written,
     ),
     _row(
         "bitfield_ro",

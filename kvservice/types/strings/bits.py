@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from kvservice.commands.collections import dropped
+from kvservice.commands.growth import copying, extending
 from kvservice.commands.lookup import current_string, raw_of, read_string, writable
 from kvservice.commands.options import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.rows import Family
@@ -225,28 +226,33 @@ _OF_READ: Final = "O(N) where N is the number of bytes looked at"
 _OF_ALL: Final = "O(N) where N is the number of bytes of all strings"
 
 ROWS: Final = [
-    _row(
-        "setbit",
-        setbit,
-        4,
-        "write denyoom",
-        ONE_KEY,
-        "2.2.0",
-        "Sets or clears one bit of a string.",
-        check_growth=check_setbit,
+    extending(
+        _row(
+            "setbit",
+            setbit,
+            4,
+            "write denyoom",
+            ONE_KEY,
+            "2.2.0",
+            "Sets or clears one bit of a string.",
+            check_growth=check_setbit,
+        ),
+        lambda args: bit_offset(args[2]) // 8 + 1,
     ),
     _row("getbit", getbit, 3, "readonly fast", ONE_KEY, "2.2.0", "Returns one bit of a string."),
     _row("bitcount", bitcount, -2, "readonly", ONE_KEY, "2.6.0", "Counts the set bits of a string.", _OF_READ),
     _row("bitpos", bitpos, -3, "readonly", ONE_KEY, "2.8.7", "Finds the first set or clear bit.", _OF_READ),
-    _row(
-        "bitop",
-        bitop,
-        -4,
-        "write denyoom",
-        KeySpec(2, -1),
-        "2.6.0",
-        "Combines strings bit by bit.",
-        _OF_ALL,
-        check_growth=check_bitop,
+    copying(
+        _row(
+            "bitop",
+            bitop,
+            -4,
+            "write denyoom",
+            KeySpec(2, -1),
+            "2.6.0",
+            "Combines strings bit by bit.",
+            _OF_ALL,
+            check_growth=check_bitop,
+        )
     ),
 ]

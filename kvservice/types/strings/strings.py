@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
-from kvservice.commands.lookup import current_string, raw_of, read_string, writable
+from kvservice.commands.growth import extending
+from kvservice.commands.lookup import SharedTexts, current_string, raw_of, read_string, writable
 from kvservice.commands.many_keys import ManyKeys
 from kvservice.commands.options import (
     GETEX_WORDS,
@@ -231,6 +232,7 @@ def mget(ctx: Context, args: Args) -> Reply:
     """Answer the strings at several keys, null where there is none."""
     find = ctx.db.get
     reply: list[Reply] = []
+    texts = SharedTexts()
     ctx.expect(len(args))
     for key in each(args[1:]):
         value = find(key)
@@ -239,7 +241,7 @@ def mget(ctx: Context, args: Args) -> Reply:
             reply.append(None)
             continue
         ctx.hits += 1
-        reply.append(text_of(value) if type(value) in STRING_TYPES else None)
+        reply.append(value if type(value) is bytes else texts.of(key, value))
     return reply
 
 
@@ -249,10 +251,11 @@ class ManyStrings(ManyKeys):
     def __init__(self, ctx: Context, args: Args) -> None:
         super().__init__(ctx, args)
         self._answers: list[Reply] = []
+        self._texts = SharedTexts()
 
     def take(self, found: list[Value | None]) -> None:
         """Take the values at the next keys."""
-        self._answers += [text_of(value) if type(value) in STRING_TYPES else None for value in found]  # type: ignore[arg-type]
+        self._answers += map(self._texts.of, self.used, found)
 
     def reply(self) -> Reply:
         """Return the strings."""
@@ -422,15 +425,18 @@ ROWS: Final = [
     _row(
         "substr", getrange, 4, "readonly", ONE_KEY, "1.0.0", "Returns part of a string (GETRANGE's old name).", _OF_PART
     ),
-    _row(
-        "setrange",
-        setrange,
-        4,
-        "write denyoom",
-        ONE_KEY,
-        "2.2.0",
-        "Overwrites part of a string.",
-        _OF_WRITTEN,
-        check_growth=check_setrange,
+    extending(
+        _row(
+            "setrange",
+            setrange,
+            4,
+            "write denyoom",
+            ONE_KEY,
+            "2.2.0",
+            "Overwrites part of a string.",
+            _OF_WRITTEN,
+            check_growth=check_setrange,
+        ),
+        lambda args: integer(args[2]) + len(args[3]) if args[3] else 0,
     ),
 ]

@@ -1,0 +1,64 @@
+"""How much memory the replies of one caller's commands may take while these commands run together.
+
+A pipeline or a transaction of a few kilobytes can ask for gigabytes. Once its replies have used up the budget, its
+reads are refused without being run. Its writes still run, because the log has them, and their long replies are dropped.
+
+An entry whose replies nobody waits for, as on a follower or at a restart, is applied with no budget at all. So its
+reads are not run, and none of its replies is kept.
+
+Guarantees: the keys and the digest do not depend on the budget. The replies exceed it by one reply at most.
+Leaves to the caller: calling ``renew`` before each caller's commands (dispatch/runner).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from kvservice.errors import RepliesTooLarge, WriteReplyDropped
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.slots import slot_of
+from kvservice.protocol.reply import ErrorReply, Reply, Status
+from kvservice.protocol.reply_size import SHARED_BYTES_MIN, memory_of, size_of
+from kvservice.protocol.table import Args
+
+DEFAULT_BYTES: Final = 256 * 1024 * 1024
+"""That of ``output_buffer_bytes_max``."""
+SHORT_TYPES: Final = frozenset({int, float, bool, type(None), Status, ErrorReply})
+"""Replies of these types take about as much memory as their commands, and are not counted."""
+
+NOT_RUN: Final = ErrorReply(RepliesTooLarge())
+DROPPED: Final = ErrorReply(WriteReplyDropped())
+
+
+class ReplyBudget:
+    """The budget of the commands that run now."""
+
+    __slots__ = ("bytes_max", "left")
+
+    def __init__(self) -> None:
+        self.bytes_max = self.left = DEFAULT_BYTES
+        """``left`` is negative once the budget is used up."""
+
+    def renew(self) -> None:
+        """Begin with the commands of another caller."""
+        self.left = self.bytes_max
+
+    @contextmanager
+    def replaced(self, size_bytes: int) -> Iterator[None]:
+        """Give the commands that run within the block a budget of their own; a negative one is used up already."""
+        before, self.left = self.left, size_bytes
+        try:
+            yield
+        finally:
+            self.left = before
+
+    def spend(self, db: Database, args: Args, reply: Reply) -> None:
+        """Count the reply of a command, unless it is the very string that the database holds; hot."""
+        size = size_of(reply)
+        if size >= SHARED_BYTES_MIN:
+            if type(reply) is bytes and len(args) > 1 and db.values[slot_of(args[1])].get(args[1]) is reply:
+                return
+            size = memory_of(reply) if size > self.bytes_max >> 8 else size
+        self.left -= size

@@ -1,0 +1,112 @@
+"""A few short commands cannot make a node gather unbounded replies, and a replay gathers none."""
+
+from __future__ import annotations
+
+import tracemalloc
+from random import Random
+
+import pytest
+
+from kvservice.commands import once
+from kvservice.commands.transactions import composed
+from kvservice.keyspace.machine import Machine
+from kvservice.node_commands.registry import TABLE
+from kvservice.protocol.reply import OK, ErrorReply
+from tests.kvservice.fake_node import Bench
+
+MB = 1024 * 1024
+BUDGET = 4 * MB
+COUNT = 60
+FILL = [f"SETRANGE big {MB - 1} x", f"RPUSH list {'e' * MB}", f"HSET hash f {'v' * MB}"]
+READS = ["GETRANGE big 1 -1", "GET big", "MGET big", "LINDEX list 0", "LRANGE list 0 -1", "HGETALL hash"]
+WRITES = ["GETEX big", "LMOVE list list LEFT RIGHT", "SORT list ALPHA"]
+
+
+@pytest.fixture
+def bench():
+    bench = Bench(output_buffer_bytes_max=BUDGET, value_bytes_max=2 * MB)
+    bench.run(bench.peer(), *FILL)
+    return bench
+
+
+def peak_of(act):
+    tracemalloc.start()
+    try:
+        return act(), tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def replayed(bench):
+    """Return a machine that has applied the log, and the most memory that its last entry took."""
+    machine, peak = Machine(TABLE, 16, Random), 0
+    for entry in bench.node.log:
+        machine.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        _, peak = peak_of(lambda entry=entry: machine.replay(entry.payload))
+        machine.end_entry()
+    return machine, peak
+
+
+def reasons(replies):
+    return {reply.cause.reason for reply in replies if isinstance(reply, ErrorReply)}
+
+
+@pytest.mark.parametrize("line", READS + WRITES)
+def test_a_transaction_applies_its_writes_and_refuses_replies_beyond_the_bound(bench, line):
+    replies, peak = peak_of(lambda: bench.run(bench.peer(), "MULTI", "SET a 1", *[line] * COUNT, "INCR a", "EXEC")[-1])
+    assert peak < BUDGET + 6 * MB
+    assert (replies[0], replies[-1], len(replies)) == (OK, 2, COUNT + 2)
+    assert reasons(replies[:4]) == set()
+    assert reasons(replies) == {"REPLIES_TOO_LARGE" if line in READS else "WRITE_REPLY_DROPPED"}
+    machine, peak = replayed(bench)
+    assert peak < (100_000 if line in READS else 4 * MB)
+    assert machine.is_equal(bench.machine)
+
+
+@pytest.mark.parametrize("line", READS + WRITES)
+@pytest.mark.parametrize("before", [[], ["SET a 1"]])
+def test_a_pipeline_gathers_no_more_than_the_bound(bench, before, line):
+    peer = bench.peer()
+    replies, peak = peak_of(lambda: bench.run(peer, *before, *[line] * COUNT))
+    assert peak < BUDGET + 6 * MB
+    assert len(replies) == len(before) + COUNT
+    assert reasons(bench.run(peer, line)) == set(), "the next command has a budget of its own"
+    machine, _peak = replayed(bench)
+    assert machine.is_equal(bench.machine)
+
+
+def test_values_that_are_not_copied_use_none_of_the_budget(bench):
+    peer = bench.peer()
+    bench.run(peer, *(f"SET k{number} {'v' * MB}" for number in range(8)))
+    assert bench.run(peer, "MULTI", *(f"GET k{number}" for number in range(8)), "EXEC")[-1] == [b"v" * MB] * 8
+
+
+@pytest.mark.parametrize(
+    "line",
+    [f"MGET{' big' * COUNT}", f"HMGET hash{' f' * COUNT}", "SORT names BY nosort GET b*"],
+    ids=lambda line: line[:5],
+)
+def test_a_value_that_one_command_names_many_times_is_copied_once(bench, line):
+    bench.run(bench.peer(), f"RPUSH names{' ig' * COUNT}")
+    [reply], peak = peak_of(lambda: bench.run(bench.peer(), line))
+    assert [*map(len, reply)] == [MB] * COUNT
+    assert peak < 3 * MB
+
+
+def test_a_replay_keeps_the_answer_of_a_request_with_its_reads(bench):
+    inside = [[b"INCR", b"n"], [b"STRLEN", b"big"]]
+    whole = composed(b"", map(TABLE.row_for, inside), inside)
+    replies = []
+    bench.service.ask(0, [once.wrapped(b"id", TABLE.row_for(whole), whole)], replies.extend)
+    bench.run(bench.peer(), "PING")
+    assert replies == [[1, MB]]
+    assert replayed(bench)[0].once.answers() == bench.machine.once.answers()
+
+
+def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monkeypatch):
+    def exhausted(_value):
+        raise MemoryError
+
+    monkeypatch.setattr("kvservice.types.strings.strings.text_of", exhausted)
+    first, read, last = bench.run(bench.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
+    assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
