@@ -13,6 +13,7 @@ from kvservice.keyspace.context import Context
 from kvservice.keyspace.digest import StateDigests
 from kvservice.keyspace.waits import WaitTable
 from kvservice.protocol.table import CommandTable
+from replication.feature_level import CORRECTED_LEVEL
 
 
 class Serving:
@@ -28,6 +29,7 @@ class Serving:
         """Whether the command that runs now is that of a client who has waited."""
         self.waits = context.tables.of(WaitTable)
         self.waits.on_use = self._tell_of_filled
+        self.waits.is_order_shared = lambda: context.tables.level >= CORRECTED_LEVEL
 
     def _tell_of_filled(self) -> None:
         waits = self.waits if len(self.waits) else None

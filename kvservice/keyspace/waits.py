@@ -147,6 +147,8 @@ class WaitTable:
         """Whether all that follows in the entry counts as one command."""
         self._refused: dict[bytes, None] = {}
         """Names of waits that may not begin any more, oldest first."""
+        self.is_order_shared: Callable[[], bool] = lambda: True
+        """Tells whether all members order the awaited keys by their oldest wait, which earlier versions do not."""
         self.on_use: Callable[[], None] = lambda: None
         """Told when the first has come or the last has gone."""
         self.on_due: Callable[[], None] = lambda: None
@@ -284,13 +286,19 @@ class WaitTable:
 
     def emptied(self, index: int) -> None:
         """Learn that a database has lost all keys."""
-        self.lost_keys |= {place: None for place in self._by_place if place[0] == index}
+        self.lost_keys |= {place: None for place in self._places() if place[0] == index}
 
     def swapped(self, left: Database, right: Database) -> None:
         """Learn that two databases have exchanged their keys."""
-        for place in self._by_place:
+        for place in self._places():
             if place[0] in (left.index, right.index):
                 self.ready[place] = self.lost_keys[place] = None
+
+    def _places(self) -> Iterable[Place]:
+        """Return the awaited keys. The order of ``_by_place`` depends on ended waits, which no snapshot has."""
+        if not self.is_order_shared():
+            return self._by_place
+        return {(wait.db, key): None for wait in self._waits.values() for key in wait.keys}
 
     def serve(self, context: Context, row_for: Callable[[Args], Command]) -> list[Reply]:
         """Run the commands of those who wait for keys that are filled; return what they got.

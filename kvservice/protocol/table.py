@@ -242,6 +242,11 @@ class CommandTable:
         """Add rows that only nodes may name: they stand in the log, and no client finds them."""
         self._internal.update((row.name.upper().encode(), row) for row in rows)
 
+    @property
+    def internal_rows(self) -> list[Command]:
+        """The rows that only nodes may name."""
+        return [*self._internal.values()]
+
     def is_internal(self, name: bytes) -> bool:
         """Tell whether only nodes may name a command, whose name is in capitals."""
         return name in self._internal

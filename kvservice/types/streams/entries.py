@@ -23,6 +23,7 @@ from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS
 from kvservice.types.streams.ids import id_of, shown
 from kvservice.types.streams.trimming import Options, trimmed
 from persistence.compiled import load
+from replication.feature_level import CORRECTED_LEVEL
 
 NOT_ABOVE: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
 NOT_ABOVE_ZERO: Final = "The ID specified in XADD must be greater than 0-0"
@@ -126,11 +127,16 @@ def xsetid(ctx: Context, args: Args) -> Reply:
     if added is not None and added < len(stream.entries):
         raise RequestError("The entries_added specified in XSETID is smaller than the target stream length")
     stream = opened(ctx, key, Stream)
+    before = stream.last_id, stream.added, stream.deleted_id
     stream.last_id = last_id
     if added is not None:
         stream.added = added
     stream.deleted_id = deleted_id or stream.deleted_id
-    closed(ctx, key, stream, stream.cost)
+    if before == (stream.last_id, stream.added, stream.deleted_id) and ctx.tables.level >= CORRECTED_LEVEL:
+        # Redis counts it as a change, but it breaks no WATCH.
+        ctx.db.changes += 1
+    else:
+        closed(ctx, key, stream, stream.cost)
     if ctx.on_event is not None:
         ctx.on_event(STREAM, b"xsetid", key)
     return OK

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
 from kvservice.commands.growth import extending
-from kvservice.commands.lookup import current_string, raw_of, read_string, writable
+from kvservice.commands.lookup import current_string, raw_of, read_string, writable_bits
 from kvservice.commands.options import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
@@ -165,7 +165,7 @@ def bitfield(ctx: Context, args: Args) -> Reply:
     value, changes, bytes_min = current_string(ctx, key), ctx.db.changes, (max(ends) + 7) >> 3
     before = changes
     is_longer = bytes_min > len(raw_of(value))
-    buffer = writable(ctx.db, key, value, bytes_min)
+    buffer = writable_bits(ctx, key, value, bytes_min)
     replies: list[Reply] = []
     for operation in operations:
         reply, is_new = change(buffer, operation)
@@ -179,6 +179,8 @@ def bitfield(ctx: Context, args: Args) -> Reply:
 def _changed(ctx: Context, key: bytes, changes: int, before: int, is_longer: bool) -> None:
     """Count how many integers were changed, and tell of it. Redis says nothing of a string that only became longer."""
     ctx.db.changes = changes
+    if changes > before:
+        ctx.db.tell(key)
     if ctx.on_event is not None and (changes > before or is_longer):
         ctx.on_event(STRING if changes > before else UNTOLD, b"setbit", key)
 
@@ -200,7 +202,7 @@ def run_compiled(ctx: Context, key: bytes, operations: Any) -> Reply:
         return cast("Reply", operations.run(raw_of(read_string(ctx, key)), None, False)[0])
     value, changes, bytes_min = current_string(ctx, key), ctx.db.changes, (operations.bits_min + 7) >> 3
     is_longer = bytes_min > len(raw_of(value))
-    replies, stored = operations.run(b"", writable(ctx.db, key, value, bytes_min), is_longer)
+    replies, stored = operations.run(b"", writable_bits(ctx, key, value, bytes_min), is_longer)
     _changed(ctx, key, changes + stored, changes, is_longer)
     return cast("Reply", replies)
 

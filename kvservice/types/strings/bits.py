@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from kvservice.commands.collections import dropped
 from kvservice.commands.growth import copying, extending
-from kvservice.commands.lookup import current_string, raw_of, read_string, writable
+from kvservice.commands.lookup import current_string, raw_of, read_string, writable_bits
 from kvservice.commands.options import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.rows import Family
 from kvservice.errors import RequestError
@@ -45,7 +45,7 @@ def setbit(ctx: Context, args: Args) -> Reply:
     byte, mask = offset >> 3, 128 >> (offset & 7)
     value, changes = current_string(ctx, key), ctx.db.changes
     is_longer = byte >= len(raw_of(value))
-    buffer = writable(ctx.db, key, value, byte + 1)
+    buffer = writable_bits(ctx, key, value, byte + 1)
     was_set = buffer[byte] & mask
     if bit:
         buffer[byte] |= mask
@@ -53,7 +53,10 @@ def setbit(ctx: Context, args: Args) -> Reply:
         buffer[byte] &= ~mask & 255
     if bool(was_set) == bool(bit) and not is_longer:
         ctx.db.changes = changes
-    elif ctx.on_event is not None:
+        return bit
+    ctx.db.changes = changes + 1
+    ctx.db.tell(key)
+    if ctx.on_event is not None:
         ctx.on_event(STRING, b"setbit", key)
     return 1 if was_set else 0
 
