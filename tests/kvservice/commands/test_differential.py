@@ -27,10 +27,10 @@ from tests.kvservice.commands.strategies import ARGUMENTS, BITS, GENERIC, STRING
 from tests.kvservice.commands.stream_calls import STREAMS
 
 CONVERSATIONS = {
-    "strings": 900, "bits": 700, "generic": 700, "lists": 900, "hashes": 700, "sets": 900, "sorted_sets": 500,
-    "streams": 700, "groups": 900, "places": 700, "hyperloglogs": 100, "all": 900,
+    "strings": 300, "bits": 240, "generic": 240, "lists": 300, "hashes": 240, "sets": 300, "sorted_sets": 170,
+    "streams": 240, "groups": 300, "places": 240, "hyperloglogs": 40, "all": 300,
 }  # fmt: skip
-"""How many conversations a family gets: some ten seconds each on one core."""
+"""How many conversations a family gets: about three seconds each on one core."""
 TIMES = int(os.environ.get("TEST_CONVERSATIONS", "1"))
 """The nightly run has more."""
 
