@@ -6,7 +6,8 @@ names that are taken from the state of a machine. test_snapshot_equivalence.py f
 
 from __future__ import annotations
 
-from hashlib import sha1
+from contextlib import suppress
+from itertools import cycle
 from random import Random
 
 from kvservice.commands.transactions import composed
@@ -17,6 +18,7 @@ from kvservice.keyspace.leases import LeaseTable
 from kvservice.keyspace.users import UserTable
 from kvservice.keyspace.versions import VersionTable
 from kvservice.node_commands.registry import TABLE
+from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
@@ -29,8 +31,15 @@ LOGGED = {
 """Every command that can be in the log. Of a script the log has the writes."""
 OF_CLIENTS = sorted({name.partition("|")[0] for name in LOGGED} & set(ARGUMENTS))
 
+TRIES = 30
 LIVES = (b"n1/1/", b"n2/1/")
 LISTS, SORTED_SETS, STREAM, STRINGS = (b"l1", b"l2", b"l3"), (b"z1", b"z2"), b"x", (b"a", b"b")
+NEED_A_VALUE = (
+    "LSET l1 0 e", "PFADD h e", "PFDEBUG TODENSE h", "XCLAIM x g c 0 0-1", "XAUTOCLAIM x g c 0 0", "XGROUP SETID x g 0",
+    "XGROUP DESTROY x g", "XGROUP CREATECONSUMER x g d", "XGROUP DELCONSUMER x g d", "XSETID x 1800000000000",
+    "RENAMENX a c", "RENAME b c", "GEORADIUSBYMEMBER none m 1 km",
+)  # fmt: skip
+"""Calls of commands whose generated arguments seldom succeed."""
 SOURCES = [b"return %d" % number for number in range(4)]
 
 
@@ -56,14 +65,26 @@ class Entries:
                 once = self._with_request_id(f"REDAN.ONCE.WAITING.{name.upper()}".encode(), make)
                 self.makers[f"redan.once.waiting.{name}"] = once
                 self.makers[f"redan.wait.redan.once.waiting.{name}"] = self._waiting(f"redan.once.waiting.{name}", once)
-        self._names = sorted(name for name in self.makers if name in LOGGED)
+        self._names = sorted(self.makers)
+        self._in_turn = cycle(OF_CLIENTS)
 
     def entry(self):
         """Return the commands of the next entry."""
-        commands = [self._command() for _ in range(self.chance.randint(0, 4))]
+        commands = [self._command() for _ in range(self.chance.randint(0, 5))]
         if self.chance.random() < 0.15:
             commands.insert(0, [b"SELECT", b"1"])
-        return commands
+        return [self._that_succeeds(next(self._in_turn)), *commands]
+
+    def _that_succeeds(self, name):
+        """Return a call of a client's command that does not fail on the present state, if its pool has one."""
+        machine = self.machine
+        for call in self.chance.sample(pool_of(name), TRIES):
+            with suppress(RequestError):
+                row = TABLE.row_for(call)
+                fork = machine.fork(machine.clock.stamp_ms)
+                if row.name in LOGGED and not isinstance(machine.try_on(fork, row, call), ErrorReply):
+                    return call
+        return self._meeting_others()
 
     def _command(self):
         return self.makers[self.pick(self._names)]() if self.chance.random() < 0.5 else self._of_a_client()
@@ -73,7 +94,9 @@ class Entries:
             roll = self.chance.random()
             if roll < 0.5:
                 call = self._meeting_others()
-            elif roll < 0.65:
+            elif roll < 0.6:
+                call = words(self.pick(NEED_A_VALUE))
+            elif roll < 0.7:
                 call = self.pick(stores(self.pick([*STORES])))
             else:
                 call = self.pick(pool_of(self.pick(OF_CLIENTS)))
@@ -167,7 +190,6 @@ class Entries:
         pick, recent, watches, waits = self.pick, self._recent, self._watches, self._waits
         key = lambda: pick([*STRINGS, *STRINGS, *LISTS])  # noqa: E731
         lock = lambda: [pick([b"door", b"gate"]), self._lease()]  # noqa: E731
-        script = lambda source: [sha1(source).hexdigest().encode(), source]  # noqa: E731
         settings = lambda: b"%d" % self.machine.tables.of(ClusterSettings).digest  # noqa: E731
         limits = words("1 100 100")
         return {
@@ -177,7 +199,6 @@ class Entries:
             "function|delete": lambda: [b"FUNCTION", b"DELETE", pick([b"one", b"two"])],
             "function|flush": lambda: words("FUNCTION FLUSH"),
             "redan.script.keep": lambda: [b"REDAN.SCRIPT.KEEP", pick([b"lasting", b"passing"]), pick(SOURCES)],
-            "redan.script.used": lambda: [b"REDAN.SCRIPT.USED", script(pick(SOURCES))[0]],
             "redan.library.keep": self._library,
             "redan.once": self._with_request_id(b"REDAN.ONCE", self._of_a_client),
             "redan.once.growing": self._with_request_id(b"REDAN.ONCE.GROWING", lambda: self._exec(b"REDAN.EXEC")),

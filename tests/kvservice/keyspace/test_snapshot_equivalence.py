@@ -20,13 +20,13 @@ from kvservice.node_commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.protocol.reply import ErrorReply
 from replication.feature_level import NEWEST_LEVEL
-from tests.kvservice.keyspace.log_entries import LOGGED, Entries
+from tests.kvservice.keyspace.log_entries import LOGGED, Entries, words
 from tests.kvservice.keyspace.snapshot_copies import loaded_from
 
 START_MS = 1_700_000_000_000
-SEEDS = range(8)
+SEEDS = range(6)
 ENTRIES = 250
-FOLLOWED = 5
+FOLLOWED = 4
 """Each loaded machine is compared for so many entries; one in fifty for all that remain."""
 
 
@@ -113,4 +113,19 @@ def test_a_loaded_machine_goes_on_as_the_one_that_kept_running(seed):
 def test_every_table_and_every_command_of_the_log_is_compared():
     used = sum(map(compared, SEEDS), Counter())
     assert {form.name for table, form in FORMS.items() if not used[table] and table is not FeatureLevel} == set()
-    assert {name for name in LOGGED if not used[name]} == set()
+    assert [name for name in LOGGED if not used[name]] == []
+
+
+def test_the_order_of_serving_does_not_depend_on_waits_that_have_ended():
+    running = Observed(Machine(TABLE, 2, Random))
+    lines = [
+        f"REDAN.NEEDS.NEWER.VERSION {NEWEST_LEVEL}",
+        *(f"REDAN.WAIT.BRPOPLPUSH n/1/{number} 0 BRPOPLPUSH {key} done 0" for number, key in enumerate("aba")),
+        "REDAN.UNWAIT TIMEOUT n/1/0",
+        "SELECT 1",
+        "RPUSH a 1",
+        "RPUSH b 2",
+    ]
+    running.apply(START_MS, [*map(words, lines)])
+    loaded = Observed(loaded_from(running.machine))
+    assert loaded.apply(START_MS, [words("SWAPDB 0 1")]) == running.apply(START_MS, [words("SWAPDB 0 1")])
