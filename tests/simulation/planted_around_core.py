@@ -278,7 +278,7 @@ def forwards_twice() -> Planted:
     """What was sent to a leader whose stream broke is sent again."""
 
     def lose(of: Forwarder, link: Any) -> None:
-        for waiting in of._waiting.values():
+        for waiting in of.waiting.values():
             if waiting.link is link:
                 of._wait_again(waiting)
 
@@ -292,9 +292,9 @@ def answers_callers_out_of_order() -> Planted:
     deliver = RemoteSession.deliver
 
     def deliver_newest(session: RemoteSession, replies: list[Reply]) -> None:
-        session._calls.reverse()
+        session.waiting.reverse()
         deliver(session, replies)
-        session._calls.reverse()
+        session.waiting.reverse()
 
     with patch.object(RemoteSession, "deliver", deliver_newest):
         yield

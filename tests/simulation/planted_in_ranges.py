@@ -19,7 +19,8 @@ def removes_ranges_by_what_a_node_still_stores() -> Iterator[None]:
     """Keys whose deadline has passed count where the node has not dropped them yet."""
 
     def first_stored(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
-        return db.in_order(db.key_count + 1).from_first(first, end, count)
+        stored = (key for keys in db.values for key in keys)
+        return sorted(key for key in stored if first <= key and (end is None or key < end))[:count]
 
     with patch.object(key_ranges, "first_live", first_stored):
         yield

@@ -31,6 +31,8 @@ def test_the_simulator_finds_every_planted_bug() -> None:
     print("\n" + "\n".join(lines))
     assert len(PLANTED_BUGS) >= 25
     assert [caught.name for caught in all_caught if caught.failure is None] == []
+    # A planted bug that no longer fits the code ends a run too, by such an error, and shows nothing about the judges.
+    assert [caught.name for caught in all_caught if "AttributeError" in caught.failure.reason] == []
     for seed, conditions in dict.fromkeys((caught.seed, WHERE.get(caught.name, ANY)) for caught in all_caught):
         report = simulate(seed, SECONDS, conditions)
         assert report.failure is None, f"without a bug, seed {seed}, {conditions}: {report.failure.reason}"
