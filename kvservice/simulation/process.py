@@ -116,8 +116,8 @@ class Process:
     # ---- starting
 
     def boot(self) -> None:
-        """Begin to recover from the disk. What that raises ends the process later."""
-        self.scheduler.spawn(self._start())
+        """Begin to recover from the disk. What that raises, now or later, ends the process."""
+        self.scheduler.start(self._start())
 
     async def _start(self) -> None:
         host, state = self.host, self.state

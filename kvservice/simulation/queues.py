@@ -105,10 +105,11 @@ class Taker(Client):
                     raise RuleBroken("taken once", f"{self.name} gets {taken!r}, which another one has")
         super().replies_left(session, replies)
 
-    def reset_left(self, session: ClientSession) -> None:
-        """Note that a node has ended."""
-        self.queue.excused += 1
-        super().reset_left(session)
+    def _give_up(self) -> None:
+        assert self._session is not None
+        # Closed, and not by this client: its node has ended.
+        self.queue.excused += self._session.is_closed
+        super()._give_up()
 
 
 class Worker(Client):

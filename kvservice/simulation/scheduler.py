@@ -45,9 +45,14 @@ class SimulatedScheduler:
 
     async def sleep(self, seconds: float) -> None:
         """Let other events happen for so long, and a little longer."""
-        # A coroutine that is being closed may clean up, but must not wait any more.
-        if not self._has_ended:
+        if self._has_ended:
+            return
+        try:
             await _wait(seconds + self._random.random() * WAIT_SECONDS_MAX)
+        except GeneratorExit:
+            # The coroutine is being closed, perhaps as garbage: it may clean up, but must not wait any more.
+            self._has_ended = True
+            raise
 
     async def in_thread(
         self, work: Callable[Parameters, Result], /, *args: Parameters.args, **kwargs: Parameters.kwargs
@@ -55,6 +60,11 @@ class SimulatedScheduler:
         """Call a function after other events have had their turn."""
         await self.sleep(0)
         return work(*args, **kwargs)
+
+    def start(self, work: Coroutine[object, None, None]) -> None:
+        """Run a coroutine from now on."""
+        self._running.append(work)
+        self._step(work)
 
     def spawn(self, work: Coroutine[object, None, None]) -> None:
         """Run a coroutine from the next turn on."""

@@ -13,7 +13,8 @@ Leaves to the caller: printing (`kvservice.simulation.report`).
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from random import Random
 from typing import Final
 
@@ -301,7 +302,7 @@ class World:
         """Run cycles until so much virtual time has gone by. Raises what broke."""
         end_us = self.clock.now_us + int(virtual_seconds * SECOND_US)
         garbage = Garbage()
-        with diverted(self._logged):
+        with diverted(self._logged), self._closing_at_failure():
             while self.clock.now_us < end_us:
                 self._safety(self.random.randrange(20, 90))
                 if self.random.random() < 0.5:
@@ -309,9 +310,21 @@ class World:
                 self._liveness()
                 garbage.after(sum(host.incarnation for host in self.hosts.values()))
 
+    @contextmanager
+    def _closing_at_failure(self) -> Iterator[None]:
+        """Close the coroutines of a run that has failed: Python warns of those that never began."""
+        try:
+            yield
+        except Exception:
+            for host in self.hosts.values():
+                if host.process is not None:
+                    host.process.scheduler.end()
+            raise
+
     def _logged(self, event: str, fields: dict[str, object]) -> None:
         """Judge what a node logs."""
-        self.trace("%s logs %s %s", self.acting.name, event, fields)
+        # Not all fields: some have the real time in them.
+        self.trace("%s logs %s %s", self.acting.name, event, fields.get("error", ""))
         if event in (Event.DAMAGE_FOUND, Event.DAMAGE_SET_ASIDE):
             self.acting.finds_damage(str(fields["error"]))
         elif event in (Event.COMMAND_DEFECT, Event.DEFECT_FOUND):

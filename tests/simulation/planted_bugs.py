@@ -198,6 +198,7 @@ WHERE: Final[dict[str, Conditions]] = {
 
 FIRST_SEED: Final = {
     "does not match logs": 81,
+    "revives a forgotten watch": 3,
     "lease that others do not honour": 5,
     "reads by answers to an earlier round": 13,
     "reads before the no op is committed": 7,

@@ -167,3 +167,14 @@ def test_the_log_keeps_what_it_reported_through_power_cuts_at_random_calls() -> 
         assert found == list(range(1, len(found) + 1))
         assert reported <= len(found) <= queued
     assert torn > 10
+
+
+def test_a_directory_is_renamed_with_its_files_and_stays_so_after_a_power_cut() -> None:
+    disk, _handle = disk_with_a_file(b"kept")
+    disk.rename(FOLDER, Path("/aside"))
+    disk.power_returns(lambda: False)
+    assert disk.listdir(Path("/aside")) == ["f"]
+    assert disk.content(Path("/aside/f")) == b"kept"
+    assert "d" not in disk.listdir(Path("/"))
+    disk.remove_tree(Path("/aside"))
+    assert disk.paths() == []

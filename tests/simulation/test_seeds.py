@@ -18,7 +18,6 @@ from kvservice.simulation.messages import messages_heard
 from kvservice.simulation.process import Process
 from kvservice.simulation.range_clients import ranges_read
 from kvservice.simulation.report import simulate, total_line
-from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.watchers import changes_seen
 from kvservice.simulation.world import DRIFT, World
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
@@ -115,7 +114,7 @@ def test_ranges_are_read_and_removed_as_a_whole_by_nodes_with_and_without_an_ord
     assert ranges_read(world.clients) > 20
 
 
-@pytest.mark.parametrize("faults", [("transfer",), ("transfer", "kill")])
+@pytest.mark.parametrize("faults", [("transfer",), ("transfer", "kill"), ("transfer", "wipe", "lost write")])
 def test_what_clients_wait_for_is_taken_once_and_not_lost(faults: tuple[str, ...]) -> None:
     report = simulate(1, 15.0, QUEUES._replace(faults=faults))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
@@ -211,5 +210,7 @@ def test_a_level_that_is_raised_too_early_is_noticed(level: int, monkeypatch: py
         look(levels, node)
 
     monkeypatch.setattr(Levels, "look", believe_all)
-    with pytest.raises(RuleBroken, match="nobody gets what it cannot read"):
-        World(6, RENEWED._replace(first_level=level)).run(40)
+    # It takes a renewed leader beside a member that is not renewed yet.
+    conditions = RENEWED._replace(faults=("kill", "transfer", "transfer"), first_level=level)
+    failures = (simulate(seed, 20, conditions).failure for seed in range(20))
+    assert next(filter(None, failures)).reason.startswith("nobody gets what it cannot read")
