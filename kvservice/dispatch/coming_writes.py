@@ -7,7 +7,7 @@ are applied, and are then judged by the memory that is really used.
 
 A transaction cannot wait between its commands. It is refused if they would add more than the room that is left.
 
-Without ``maxmemory``, three quarters of the memory that the process may have take its place, but only for writes that
+Without ``maxmemory``, two thirds of the memory that the process may have take its place, but only for writes that
 add far more than their own bytes (commands/growth).
 
 Guarantees: writes exceed ``maxmemory`` by at most a sixteenth of it or 1 MiB, and what one command or pipeline adds.
@@ -25,6 +25,7 @@ from kvservice.dispatch.batch import COMMAND_BYTES, Batch
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import cost_of
+from kvservice.observability.process_memory import process_memory_bytes
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
 
@@ -75,20 +76,26 @@ class ComingWrites:
         """Oldest first."""
         self._waiting: dict[Session, None] = {}
         self.size_bytes = 0
-        self.process_bytes = NO_LIMIT
+        self.process_bytes = process_memory_bytes()
         """The memory that the system gives this process."""
 
     # -- how much room there is ---------------------------------------------------------------------------------------
 
     @property
     def _limit_bytes(self) -> int:
-        return self._service.maxmemory or self.process_bytes * 3 // 4
+        return self._service.maxmemory or self.process_bytes * 2 // 3
 
     @property
     def room_bytes(self) -> int:
         """How much the writes that are not applied yet may add."""
         limit = self._limit_bytes
         return max(limit - self._service.machine.memory.used_bytes, limit // ROOM_SHARE, ROOM_BYTES_MIN)
+
+    @property
+    def overflow_bytes(self) -> int:
+        """A size of the keys that admitted writes do not reach, and at which the process is in danger."""
+        maxmemory = self._service.config.maxmemory
+        return max(maxmemory * 5 // 4, self.process_bytes // 2) if maxmemory else self.process_bytes * 2 // 3
 
     @property
     def is_full(self) -> bool:
@@ -175,15 +182,9 @@ class ComingWrites:
         if growth.sizes:
             reserved.sizes.update(growth.sizes)
 
-    def makes_wait(self, session: Session, row: Command, growth: Growth, *, is_first: bool) -> bool:
-        """Tell whether a write has to wait for room; the caller is to be held then, and is released from here.
-
-        Of a call that another node sent, only the first command waits: that node could not tell which part of its call
-        was applied if the leader were lost in between.
-        """
+    def makes_wait(self, session: Session, row: Command, growth: Growth) -> bool:
+        """Tell whether a write has to wait for room; the caller is to be held then, and is released from here."""
         if not row.deny_oom or not (self._service.maxmemory or growth.added_bytes or growth.copies) or not self.is_full:
-            return False
-        if session.kind == "remote" and not is_first:
             return False
         self._waiting[session] = None
         return True

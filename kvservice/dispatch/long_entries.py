@@ -79,13 +79,13 @@ class LongEntries:
     def _pause(self) -> None:
         """Let the machine look as it does between entries, for long reads that began before."""
         machine = self._machine
-        context, db = machine.context, machine.context.db
+        context, db, reply_bytes_left = machine.context, machine.context.db, machine.replies.left
         machine.is_paused, context.applying = True, False
 
         def go_on() -> None:
             machine.is_paused, context.applying = False, True
             machine.begin_read(0)
-            context.db = db
+            context.db, machine.replies.left = db, reply_bytes_left
             self._until_ns = perf_counter_ns() + self.slice_ns
             if self._slices.go_on():
                 self._pause()

@@ -24,7 +24,6 @@ from kvservice.dispatch.coming_writes import bytes_of
 from kvservice.dispatch.service import Service
 from kvservice.keyspace.cluster_settings import ClusterSettings
 from kvservice.keyspace.eviction import NOT_USE, VICTIMS_MAX, Evictor, Victim
-from kvservice.observability.process_memory import process_memory_bytes
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
@@ -75,7 +74,6 @@ class MemoryLimit:
         self.refresh()
         self.config_changed(POLICY_FIELDS)
         service.make_room = self.make_room
-        service.coming.process_bytes = process_memory_bytes()
         service.this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:

@@ -21,11 +21,12 @@ from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYT
 from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.batch import COMMAND_BYTES, Call, Group
 from kvservice.dispatch.blocked import Blocked
-from kvservice.dispatch.coming_writes import LARGE_BYTES, ComingWrites, Growth
+from kvservice.dispatch.coming_writes import LARGE_BYTES, NO_GROWTH, ComingWrites, Growth
 from kvservice.dispatch.copies import Answer, IsEnough, Wait
 from kvservice.dispatch.dataset_walks import DatasetWalks
 from kvservice.dispatch.divergence import Divergence
 from kvservice.dispatch.forwarder import Forwarder
+from kvservice.dispatch.gone_nodes import EarlierStart
 from kvservice.dispatch.holds import Holds
 from kvservice.dispatch.inner_caller import InnerCaller
 from kvservice.dispatch.lease_ends import LeaseEnds
@@ -138,8 +139,7 @@ class Service:
     @node.setter
     def node(self, node: Node | StartingNode) -> None:
         self._node = self.router.node = self.this_node.consensus = node
-        self.index_found = node.last_index
-        """The last entry that an earlier start of this node can have applied."""
+        self.earlier_start = EarlierStart(node.last_index, node.hard_state)
 
     @property
     def is_away(self) -> bool:
@@ -161,6 +161,7 @@ class Service:
         self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
         self.forwarder.outcome_timeout_s = config.outcome_timeout_ms / 1000
         self.router.scripts.busy_ms, self.router.scripts.limit_ms = config.busy_reply_threshold, config.script_time_max
+        self.machine.overflow.bound_bytes = self.coming.overflow_bytes
         self.machine.replies.bytes_max = config.output_buffer_bytes_max
         self.runner.watch(config.slowlog_log_slower_than, config.latency_monitor_threshold)
 
@@ -373,11 +374,14 @@ class Service:
             transaction, watch = session.transaction, session.watch
             row, args = self._admit(session, args)
             growth = self._admitter.growth_of(session.db, row, args)
-            waits_for_room = self.coming.makes_wait(session, row, growth, is_first=position == 0)
-            if waits_for_room or self._begins_call(session, row, args, growth):
+            # A call of another node is not cut for want of room: if this node lost its leadership between the parts,
+            # the other one would send all of them again.
+            may_cut = position == 0 or session.kind != "remote"
+            waits_for_room = may_cut and self.coming.makes_wait(session, row, growth)
+            if waits_for_room or self._begins_call(session, row, args, growth if may_cut else NO_GROWTH):
                 self.dispatch(session, rows, group, arrived_ns)
                 rows, group = [], []
-                if waits_for_room or self._is_held_back(session, row, args, growth):
+                if waits_for_room or self._is_held_back(session, row, args, growth if may_cut else NO_GROWTH):
                     session.transaction, session.watch = transaction, watch
                     self._hold(session, commands[position:])
                     return

@@ -35,6 +35,7 @@ from kvservice.keyspace.kinds import KINDS, content_of, kind_of
 from kvservice.keyspace.once import OnceTable
 from kvservice.keyspace.pausing import each
 from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.sparse_string import SparseString
 from kvservice.keyspace.state_tables import StateTables
 from kvservice.keyspace.values import Value
 from kvservice.protocol.marks import end_of_mark
@@ -324,7 +325,7 @@ class Reading:
                 code, text = 0, value
             elif type(value) is int:
                 code, text = 1, b"%d" % value
-            elif type(value) is bytearray:
+            elif type(value) is bytearray or type(value) is SparseString:
                 code, text = BYTEARRAY_CODE, value  # type: ignore[assignment]
             else:
                 code, text = kind_of(value).code, _pack(content_of(value))

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from kvservice.keyspace.events import STRING, WHOLE
 from kvservice.keyspace.kinds import kind_of
 from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.sparse_string import SparseString
 from kvservice.keyspace.values import STRING_TYPES, Value
 from persistence.compiled import load
 
@@ -87,7 +88,7 @@ def seen(value: Value | None) -> Seen:
     if value is None or type(value) is int:
         return value
     if type(value) in STRING_TYPES:
-        assert isinstance(value, (bytes, bytearray))
+        assert isinstance(value, (bytes, bytearray, SparseString))
         return bytes(value) if len(value) <= TEXT_BYTES_MAX else Other(b"string")
     return Other(kind_of(value).type_name)
 

@@ -36,6 +36,7 @@ from kvservice.keyspace.digest import ChainState
 from kvservice.keyspace.kept_slot import CHUNK_BYTES, KeptSlot, Other, Plain
 from kvservice.keyspace.kinds import KINDS_BY_CODE
 from kvservice.keyspace.once import Answer, OnceTable
+from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.state_tables import CLASSES_BY_CODE, Record, StateTables
 from kvservice.keyspace.values import DEADLINE_BYTES, Value, cost_of
@@ -231,8 +232,11 @@ class SnapshotWalk:
 class ImageLoader:
     """Reads the chunks of a walk, in order, into databases and tables that are empty."""
 
-    def __init__(self, databases: Sequence[Database], once: OnceTable, tables: StateTables) -> None:
+    def __init__(
+        self, databases: Sequence[Database], once: OnceTable, tables: StateTables, overflow: Overflow | None = None
+    ) -> None:
         self._databases = databases
+        self._overflow = overflow
         self._once = once
         self._tables = tables
         self.is_finished = False
@@ -262,12 +266,7 @@ class ImageLoader:
                 parts, answers, end = _decoder.decode(chunk)
         except msgspec.MsgspecError as error:
             raise ImageDamaged(f"not a chunk of a snapshot: {error}") from None
-        for index, slot, values, deadlines, others in parts:
-            if index >= len(self._databases):
-                raise TooFewDatabases(index, len(self._databases))
-            if not (index >= 0 and 0 <= slot < SLOTS):
-                raise ImageDamaged(f"no place for database {index}, slot {slot}")
-            _load_part(self._databases[index], slot, values, deadlines, others)
+        self._load_parts(parts)
         for answer in answers:
             if self._once.knows(answer.request_id):
                 raise ImageDamaged("a request is answered twice")
@@ -284,6 +283,16 @@ class ImageLoader:
             self._check_counts(counts)
             self.is_finished = True
         return self.is_finished
+
+    def _load_parts(self, parts: list[Part]) -> None:
+        for index, slot, values, deadlines, others in parts:
+            if index >= len(self._databases):
+                raise TooFewDatabases(index, len(self._databases))
+            if not (index >= 0 and 0 <= slot < SLOTS):
+                raise ImageDamaged(f"no place for database {index}, slot {slot}")
+            _load_part(self._databases[index], slot, values, deadlines, others)
+            if others and self._overflow is not None and self._overflow.is_reached:
+                self._overflow.shrink(self._databases[index], [key for key, _code, _frozen in others])
 
     def _check_counts(self, counts: dict[int, int]) -> None:
         for index, count in counts.items():

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
+from kvservice.keyspace.sparse_string import SparseString
 from kvservice.keyspace.values import Value
 from kvservice.structures import COLLECTIONS, Collection, Hash, List, Set, SortedSet, Stream
 
@@ -71,7 +72,7 @@ def content_of(value: Value) -> Value | tuple[int, int, int]:
     """Return what is equal for equal values: of a collection its form, length and digest."""
     if type(value) in COLLECTIONS:
         return value.form, len(value), value.digest()  # type: ignore[union-attr,arg-type]
-    return value
+    return bytes(value) if type(value) is SparseString else value
 
 
 def _thawing(value_class: type[Collection]) -> Callable[[Any], Collection]:
@@ -93,6 +94,7 @@ def register_collection(value_class: type[Collection], type_name: bytes, code: i
 register(bytes, Kind(b"string", 0, _text_encoding, _same, _same, _same))
 register(int, Kind(b"string", 1, lambda _value: b"int", _same, _same, _same))
 register(bytearray, Kind(b"string", 2, lambda _value: b"raw", bytearray, bytes, bytearray))
+KINDS[SparseString] = KINDS[bytearray]._replace(copied=_same)
 register_collection(Hash, b"hash", 3, (b"listpack", b"hashtable"))
 register_collection(List, b"list", 4, (b"listpack", b"quicklist"))
 register_collection(Set, b"set", 5, (b"intset", b"listpack", b"hashtable"))

@@ -7,7 +7,7 @@ Leaves to the caller: walking over the slots (snapshots/reload).
 from __future__ import annotations
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.kinds import content_of
+from kvservice.keyspace.kinds import content_of, kind_of
 
 
 def have_same(ours: Database, theirs: Database, slot: int, stamp_ms: int) -> bool:
@@ -27,11 +27,11 @@ def _are_alike(ours: Database, theirs: Database, slot: int) -> bool:
     )
 
 
-def _live(db: Database, slot: int, stamp_ms: int) -> dict[bytes, tuple[type, object, int]]:
+def _live(db: Database, slot: int, stamp_ms: int) -> dict[bytes, tuple[int, object, int]]:
     """Return what the live keys of a slot have: type, content, deadline in ms or 0."""
     deadlines = db.expires[slot] or {}
     return {
-        key: (type(value), content_of(value), due_ms)
+        key: (kind_of(value).code, content_of(value), due_ms)
         for key, value in db.values[slot].items()
         if (due_ms := deadlines.get(key, 0)) == 0 or due_ms > stamp_ms
     }

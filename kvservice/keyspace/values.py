@@ -1,7 +1,8 @@
 """Values of the keyspace, and what they cost in memory.
 
 A string has no wrapper object. Its Python type is its encoding: ``int`` is Redis's int, ``bytes`` is embstr or raw by
-length, ``bytearray`` is raw: a string that was changed in place (APPEND, SETRANGE, SETBIT), which stays raw.
+length, ``bytearray`` is raw: a string that was changed in place (APPEND, SETRANGE, SETBIT), which stays raw. A
+``SparseString`` stands for a ``bytearray``, and is counted as that.
 
 Guarantees: ``cost_of`` follows CPython's allocator (16-byte steps), so that the sums agree with the process's growth.
 Leaves to the caller: never storing a ``bytes`` that spells a canonical 64-bit integer where Redis would store an int.
@@ -11,12 +12,13 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from kvservice.keyspace.sparse_string import SparseString
 from kvservice.structures import Collection
 
-StringValue: TypeAlias = bytes | bytearray | int
+StringValue: TypeAlias = bytes | bytearray | int | SparseString
 Value: TypeAlias = StringValue | Collection
 
-STRING_TYPES: Final = (bytes, int, bytearray)
+STRING_TYPES: Final = (bytes, int, bytearray, SparseString)
 STRING_BYTES_MAX: Final = 512 * 1024 * 1024
 """A string never grows beyond this, on any node, whatever its configuration says: Redis's proto-max-bulk-len."""
 

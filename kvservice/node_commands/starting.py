@@ -10,6 +10,7 @@ from time import time
 
 from kvservice.node_commands.ports import MemberView, PeerView, Sighting
 from kvservice.settings.config import Config
+from replication.core.messages import HardState
 from replication.errors import Stopped
 
 
@@ -20,6 +21,7 @@ class StartingNode:
     leader_id: str | None = None
     term = 0
     last_index = 0
+    hard_state = HardState(0, "")
     commit_index = 0
     applied_index = 0
     is_replayed = False

@@ -210,7 +210,8 @@ class Event(StrEnum):
     SCRIPT_LOGGED = "script_logged", "What a script gave to `redis.log`, or why the process of the scripts ended."
     DEFECT_FOUND = (
         "defect_found",
-        "A defect outside of a command. If it was in the consensus driver, exit code 1. Please report it.",
+        "A defect outside of a command. If it cut short consensus, an entry or the routing of commands, the node ends "
+        "with exit code 1. Please report it.",
     )
     EVENT_LOOP_STALLED = (
         "event_loop_stalled",

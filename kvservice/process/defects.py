@@ -2,7 +2,8 @@
 
 Guarantees: each is in the log with its trace. One that came through the consensus driver stops the node at once: its
 order of persist, send, apply and answer was cut short, so what it would do next could be wrong, and the other nodes do
-better without it.
+better without it. So does one that cut short a long entry, which stays half applied, or the code that holds the calls
+of many clients: these would wait for ever, and now lose their connections.
 A connection that ends by an error of the network is no defect, and is logged by the library that has it.
 Leaves to the caller: what stopping means (process/server). Defects of commands never come here: they are answered.
 Reference: asyncio, ``loop.set_exception_handler``, for the keys of a context.
@@ -17,7 +18,13 @@ from typing import Any, Final
 
 from kvservice.observability.logs import Event, Log
 
-CORE: Final = "replication."
+CORE: Final = (
+    "replication.",
+    "kvservice.dispatch.long_entries",
+    "kvservice.dispatch.router",
+    "kvservice.dispatch.forwarder",
+    "kvservice.dispatch.script_turns",
+)
 """Modules whose calls must not be cut short."""
 
 log = Log("server")
@@ -41,5 +48,5 @@ def watch_loop(loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None]) -
 
 
 def is_of_core(error: BaseException) -> bool:
-    """Tell whether an exception came through the consensus driver or core."""
+    """Tell whether an exception came through a module whose calls must not be cut short."""
     return any(str(frame.f_globals.get("__name__", "")).startswith(CORE) for frame, _ in walk_tb(error.__traceback__))

@@ -22,7 +22,7 @@ from kvservice.protocol.reply import Encoded, ErrorReply, Reply, Status
 from kvservice.protocol.session import Session
 from kvservice.settings.config import Config
 from kvservice.simulation.scripts import SimulatedInterpreter
-from replication.core.messages import Entry, EntryKind
+from replication.core.messages import Entry, EntryKind, HardState
 from replication.errors import NotLeading, ReplicationError, Stopped
 from replication.feature_level import NEWEST_LEVEL
 from replication.node import Node
@@ -38,6 +38,7 @@ class QueueNode:
         self.is_restoring = False
         self.leader_id: str | None = "n1"
         self.term = 1
+        self.hard_state = HardState(0, "")
         self.refuses: ReplicationError | None = None
         """What a proposal or a read of the leader is told instead of being taken."""
         self.reads: deque[object] = deque()

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.growth import copying
-from kvservice.commands.lookup import current_string, read_string
+from kvservice.commands.lookup import current_string, raw_of, read_string
 from kvservice.commands.rows import Family
 from kvservice.errors import DamagedValue, RequestError, WrongType
 from kvservice.keyspace.context import Context
@@ -51,10 +51,11 @@ STANDARD_ERROR: Final = 1.04 / REGISTERS**0.5
 
 def _checked(value: StringValue) -> Text:
     """Return a string that is a HyperLogLog as far as its head and length tell. Raise WrongType."""
-    if not isinstance(value, int) and len(value) >= HEAD_BYTES and value.startswith(MAGIC):
-        encoding = value[ENCODING_AT]
-        if encoding == SPARSE or (encoding == DENSE and len(value) == DENSE_BYTES):
-            return value
+    text = raw_of(value)
+    if len(text) >= HEAD_BYTES and text.startswith(MAGIC):
+        encoding = text[ENCODING_AT]
+        if encoding == SPARSE or (encoding == DENSE and len(text) == DENSE_BYTES):
+            return text
     raise WrongType("Key is not a valid HyperLogLog string value.")
 
 

@@ -110,3 +110,15 @@ def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monke
     monkeypatch.setattr("kvservice.types.strings.strings.text_of", exhausted)
     first, read, last = bench.run(bench.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
     assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
+
+
+def test_an_entry_that_pauses_keeps_its_budget(bench):
+    long_entries = bench.service.runner.long_entries
+    long_entries.first_slice_ns = long_entries.slice_ns = 0
+    pauses = []
+    bench.service.holds.begin_entry = lambda: pauses.append(True)
+    replies = bench.run(
+        bench.peer(), "MULTI", "SET a 1", *["STRLEN a"] * 3_000, *["GET big", *["STRLEN a"] * 500] * 9, "EXEC"
+    )[-1]
+    assert pauses
+    assert sum(type(reply) is bytes for reply in replies) <= BUDGET // MB + 1

@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from kvservice.observability.logs import configure
-from kvservice.process.defects import watch_loop
+from kvservice.process.defects import is_of_core, watch_loop
 from replication.core.messages import Heartbeat
 from tests.harness.local_server import LocalServer
 from tests.harness.lone_raft import node
+from tests.kvservice.fake_node import Bench
 
 
 def two_leaders_in_one_term() -> None:
@@ -92,3 +93,36 @@ async def test_a_node_whose_driver_was_cut_short_ends_with_1_as_a_kill_would_end
     assert await reader.readexactly(7) == b"$1\r\nv\r\n"
     writer.close()
     assert await again.stopped() == 0
+
+
+@pytest.mark.parametrize("place", ["a long entry", "the router", "the forwarder"])
+def test_a_defect_that_would_leave_callers_waiting_ends_the_node(place):
+    bench = Bench()
+    peer, service = bench.peer(), bench.service
+
+    def fail(*_arguments):
+        raise MemoryError
+
+    if place == "a long entry":
+        service.runner.long_entries.first_slice_ns, bench.ends_long_entries = 0, False
+        bench.send(peer, "MULTI", *["INCR n", "GET n"] * 10_000, "EXEC")
+        bench.turn()
+        bench.commit()
+        peer.deliver = bench.machine.end_entry = fail
+    elif place == "the router":
+        bench.send(peer, "SET a 1")
+        bench.node.propose = fail
+    else:
+        bench.lead(None, 2)
+        bench.send(peer, "SET a 1")
+        bench.lead("n1", 3, is_leader=True)
+        service.forwarder.take_home = fail
+
+    def run_the_loop():
+        for _ in range(1_000):
+            bench.turn()
+            bench.fire_timers()
+
+    with pytest.raises(MemoryError) as raised:
+        run_the_loop()
+    assert is_of_core(raised.value)

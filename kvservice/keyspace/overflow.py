@@ -1,0 +1,37 @@
+"""Lets a node apply and load more long strings than it has memory for, if they are mostly padding.
+
+Guarantees: nothing happens below the bound, and the state is the same with or without it (keyspace/sparse_string).
+Leaves to the caller: setting the bound (dispatch/coming_writes), and naming the keys that were written or loaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.sparse_string import SparseString
+
+NO_BOUND: Final = 1 << 62
+
+
+class Overflow:
+    """That of one machine."""
+
+    def __init__(self, databases: Sequence[Database]) -> None:
+        self._databases = databases
+        self.bound_bytes = NO_BOUND
+
+    @property
+    def is_reached(self) -> bool:
+        """Whether the keys take more than the bound."""
+        return sum([db.bytes_used for db in self._databases]) > self.bound_bytes
+
+    @staticmethod
+    def shrink(db: Database, keys: Iterable[bytes]) -> None:
+        """Keep the strings at some keys in less memory, where that can be done."""
+        for key in keys:
+            value = db.values[slot_of(key)].get(key)
+            if type(value) is bytearray and (sparse := SparseString.of(value)) is not None:
+                db.exchange(key, sparse)

@@ -1,0 +1,34 @@
+"""After a restart, a node gives back only what its waiting clients certainly did not get."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from replication.core.log import RaftLog
+from replication.core.messages import HardState
+from tests.kvservice.fake_node import Bench
+
+
+@pytest.mark.parametrize(
+    ("hard_state", "left"),
+    [
+        pytest.param(HardState(1, "n2"), [b"job"], id="a follower applies only what its disk has"),
+        pytest.param(HardState(1, "n1"), [], id="a leader applies what its followers have"),
+        pytest.param(HardState(1, "", True), [], id="a lost disk says nothing"),
+    ],
+)
+def test_an_element_that_may_have_been_delivered_is_not_given_back(hard_state, left):
+    bench = Bench()
+    service, node = bench.service, bench.node
+    service.watching.begin_life("n1", 1)
+    bench.run(bench.peer(), "BLPOP jobs 0")
+    # The next start finds a log that ends before the push.
+    node.hard_state = hard_state
+    service.node = node
+    bench.run(bench.peer(), "RPUSH jobs job")
+    node.raft = SimpleNamespace(log=RaftLog(node.last_index, 1, 0, runs=[(0, 0), (1, 1)]))
+    service.watching.begin_life("n1", 2)
+    service.blocked.tidy()
+    assert bench.run(bench.peer(), "LRANGE jobs 0 -1", "DEL none")[0] == left

@@ -1,0 +1,103 @@
+"""A node of b11048f could write an entry that it had no memory to apply, at any start. Today's program opens it."""
+
+from __future__ import annotations
+
+import os
+import resource
+from contextlib import suppress
+
+import pytest
+import redis
+
+from tests.harness.process import NodeProcess
+from tests.released.programs import TODAY, released_node
+
+pytestmark = pytest.mark.slow
+
+MB = 1024 * 1024
+MEMORY = 1024 * MB
+BIT = 120_000_000
+DAYS = [("SETBIT", f"day:{number}", BIT, 1) for number in range(100)]
+READS = [("SET", "a", 1), *[("GETRANGE", "big", 1, -1)] * 2000]
+
+
+class LimitedNode:
+    """A node that may have one GiB."""
+
+    def __init__(self, node):
+        self.node = node
+
+    def start(self):
+        self.node.launch()
+        resource.prlimit(self.node.pid, resource.RLIMIT_DATA, (MEMORY, MEMORY))
+        self.node.wait_until_ready()
+        return redis.Redis(*self.node.addresses["resp"], socket_timeout=60, retry=None)
+
+    def has_ended(self):
+        os.waitid(os.P_PID, self.node.pid, os.WEXITED | os.WNOWAIT)
+        return not self.node.is_running
+
+
+def send(client, commands, *, is_transaction):
+    pipeline = client.pipeline(transaction=is_transaction)
+    for command in commands:
+        pipeline.execute_command(*command)
+    return pipeline.execute(raise_on_error=False)
+
+
+@pytest.fixture
+def upgraded(tmp_path):
+    """Return what ends a released node by a transaction, and starts today's program on its directory."""
+    node = released_node("b11048f", tmp_path, "--maxmemory", "64mb")
+    limited = LimitedNode(node)
+
+    def upgrade_after(commands):
+        client = limited.start()
+        client.set("big", b"x" * 10 * MB)
+        with suppress(redis.ConnectionError):
+            send(client, commands, is_transaction=True)
+        assert limited.has_ended()
+        assert "MemoryError" in node.log_path.read_text()
+        TODAY.is_run_by(node)
+        return limited, limited.start()
+
+    yield upgrade_after
+    node.kill()
+
+
+def test_an_entry_with_gigabytes_of_reads_opens(upgraded):
+    _limited, client = upgraded(READS)
+    assert (client.get("a"), client.strlen("big")) == (b"1", 10 * MB)
+
+
+def test_an_entry_that_makes_gigabytes_of_padding_opens_with_all_its_writes(upgraded):
+    limited, client = upgraded(DAYS)
+    assert client.dbsize() == 101
+    with pytest.raises(redis.OutOfMemoryError):
+        client.set("more", 1)
+    assert limited.node.stop() == 0
+    client = limited.start()
+    assert limited.node.wait_for_events("snapshot_loaded")
+    assert [(client.getbit(key, BIT), client.bitcount(key)) for _, key, _, _ in DAYS[::9]] == [(1, 1)] * 12
+    assert client.delete(*(key for _, key, _, _ in DAYS)) == 100
+    assert client.set("more", 1)
+
+
+def test_today_these_commands_are_refused_and_the_node_lives(tmp_path):
+    node = NodeProcess(tmp_path, "--maxmemory", "64mb")
+    try:
+        client = LimitedNode(node).start()
+        client.set("big", b"x" * 10 * MB)
+        with pytest.raises(redis.ResponseError, match="would add about"):
+            send(client, DAYS, is_transaction=True)
+        replies = send(client, DAYS, is_transaction=False)
+        assert replies[:4] == [0] * 4
+        assert {type(reply) for reply in replies[4:]} == {redis.OutOfMemoryError}
+        client.delete("day:0", "day:1")
+        # A connection that cannot keep up with the replies that are left may be closed as well.
+        with suppress(redis.ConnectionError):
+            assert "output_buffer_bytes_max" in str(send(client, READS, is_transaction=True)[-1])
+        node.kill()
+        assert LimitedNode(node).start().get("a") == b"1"
+    finally:
+        node.kill()
