@@ -143,7 +143,8 @@ class Bench:
         self.node = QueueNode()
         self.service.node = cast(Node, self.node)
         self.service.refusal = None
-        self.service.router.scripts.runs.interpreter = SimulatedInterpreter(self.soon.append)
+        runs = self.service.router.scripts.runs
+        runs.interpreter = SimulatedInterpreter(self.soon.append, runs.take_writes)
         self.now_s = 0.0
         self.ends_long_entries = True
         """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""

@@ -100,7 +100,8 @@ class LocalNode:
         self.machine.level_told = NEWEST_LEVEL
         stats = Stats(self.config)
         self.service = Service(self.config, TABLE, self.machine, stats, loop.call_soon, loop.call_later)
-        self.service.router.scripts.runs.interpreter = SimulatedInterpreter(loop.call_soon)
+        runs = self.service.router.scripts.runs
+        runs.interpreter = SimulatedInterpreter(loop.call_soon, runs.take_writes)
         self.log = MemoryLog(loop)
         self.health = Readiness()
         members = Members(self.config.name, Addresses(""), CLUSTER_ID)
