@@ -24,9 +24,9 @@ SETUPS: dict[str, dict] = {
 # With wrong clocks nobody can say when a key or lease must end, so only one setup has them.
 SETUP_WITH_WRONG_CLOCKS = "lease"
 # What a run takes, about: in all, to start and to judge, and for one fault.
-RUN_S = 100
-OVERHEAD_S = 15
-FAULT_S = 4.5
+RUN_S = 80
+OVERHEAD_S = 12
+FAULT_S = 4
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -78,12 +78,17 @@ def main() -> int:
     began = time.monotonic()
     total_s = arguments.minutes * 60
     count = max(len(arguments.checkers), len(arguments.setups), int(total_s / RUN_S))
+    pairs = pair_up(arguments.checkers, arguments.setups, count)
     reports: list[Report] = []
-    for number, (checker, setup) in enumerate(pair_up(arguments.checkers, arguments.setups, count)):
-        seed, runs_left = arguments.seed + number, count - number
-        seconds = (began + total_s - time.monotonic()) / runs_left - OVERHEAD_S
-        so_far = sum((report.faults for report in reports), Counter())
-        faults = arguments.faults or choose_faults(seconds, runs_left, so_far, Random(seed))
+    for number, (checker, setup) in enumerate(pairs):
+        seed, kind = arguments.seed + number, CHECKERS[checker]
+        to_come = [CHECKERS[name] for name, _setup in pairs[number:]]
+        share = kind.SHARE_OF_TIME / sum(each.SHARE_OF_TIME for each in to_come)
+        seconds = (began + total_s - time.monotonic()) * share - OVERHEAD_S
+        faults = arguments.faults or kind.ONLY_FAULTS
+        if not faults:
+            so_far = sum((report.faults for report in reports), Counter())
+            faults = choose_faults(seconds, sum(not each.ONLY_FAULTS for each in to_come), so_far, Random(seed))
         if setup == SETUP_WITH_WRONG_CLOCKS and not arguments.faults:
             faults = [*faults, "clock"]
         plan = Plan(checker, seconds, tuple(faults), seed, python=arguments.python, **SETUPS[setup])

@@ -16,6 +16,9 @@ class Checker:
 
     OPERATIONS_PER_SECOND_MIN: dict[str, float]
     """By kind of operation. Far below what a busy machine makes, and far above what stuck clients do."""
+    SHARE_OF_TIME = 1.0
+    ONLY_FAULTS: tuple[str, ...] = ()
+    """The faults of a long run, if only these can show what the checker looks for."""
 
     def __init__(self, cluster: Cluster, report: Report):
         self.cluster = cluster

@@ -18,7 +18,7 @@ class Histories(Checker):
     OPERATIONS_PER_SECOND_MIN = {
         "registers": 5,
         "list-append": 5,
-        "late reads": 5,
+        "late reads": 1,
         "bank": 1,
         "queues": 0.5,
         "streams": 1,
@@ -69,3 +69,14 @@ class Histories(Checker):
         wait_for(lambda: not self.cluster.insist("KEYS", "expiring:*"), "the last keys to expire")
         self.cluster.insist("DEL", "no such key")
         self.cluster.wait_until_applied(self.cluster.nodes)
+
+
+class LateReads(Histories):
+    """Only the workload of go/late_reads.go, which says why."""
+
+    OPERATIONS_PER_SECOND_MIN = {"late reads": 5}
+    SHARE_OF_TIME = 0.4
+    ONLY_FAULTS = ("pause-leader", "isolate-leader", "cut-one-way")
+
+    def _flags(self) -> list[str]:
+        return [*super()._flags(), "-only-late-reads"]

@@ -42,7 +42,7 @@ def writes_go_wrong() -> None:
         xadd=_lose_or_repeat(b"1-1"),
         incrby=lambda run, context, args: run(context, [*args[:2], b"%d" % (int(args[2]) + 1)]),
         mset=lambda run, context, args: run(context, args[:-2]),
-        set=lambda run, context, args: run(context, args[:3] if args[1].startswith(b"expiring:") else args),
+        set=lambda run, context, args: run(context, [*args[:-1], b"2000"] if b"PX" in args else args),
     )
 
 
@@ -72,7 +72,7 @@ def coordination_goes_wrong() -> None:
     from kvservice.commands import txn
     from kvservice.keyspace.once import OnceTable
 
-    OnceTable.first_reply = lambda _table, _request_id, _arguments: None
+    OnceTable.load = lambda _table, _answer: None
     txn.holds = lambda *_arguments: True
 
 

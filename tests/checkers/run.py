@@ -14,7 +14,7 @@ from tests.checkers.cluster import PATIENCE_S, Cluster, StuckError
 from tests.checkers.coordination import Coordination
 from tests.checkers.equality import Equality
 from tests.checkers.faults import FAULTS, LINK_FAULTS, Injector
-from tests.checkers.histories import Histories
+from tests.checkers.histories import Histories, LateReads
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.redis_comparison import RedisComparison
 from tests.checkers.tools import BUILD
@@ -24,6 +24,7 @@ CHECKERS: dict[str, type[Checker]] = {
     "redis-comparison": RedisComparison,
     "equality": Equality,
     "coordination": Coordination,
+    "late-reads": LateReads,
 }
 ATTEMPTS_OF_A_FAULT = 4
 

@@ -37,10 +37,10 @@ def test_histories_find_lost_repeated_and_half_done_writes(failed_run):
     assert at_once | at_the_end <= report.kinds
 
 
-def test_histories_find_a_stale_read_behind_a_late_reply(failed_run):
+def test_a_stale_read_behind_a_late_reply_is_found(failed_run):
     kinds = {"stale read behind a late reply"}
     bug = "reads_join_proposed_entries"
-    assert kinds <= failed_run("histories", planted_bug=bug, faults=("pause-leader",), until_found=kinds).kinds
+    assert kinds <= failed_run("late-reads", planted_bug=bug, faults=("pause-leader",), until_found=kinds).kinds
 
 
 def test_the_comparison_with_redis_finds_an_exec_that_should_not_have_run(failed_run):

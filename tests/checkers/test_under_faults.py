@@ -27,6 +27,10 @@ def test_histories_are_linearizable_with_lease_reads_tls_wrong_clocks_and_a_new_
     assert_passes(Plan("histories", 15, faults, seed=2, read_mode="lease", tls=True))
 
 
+def test_reads_behind_a_late_reply_are_not_stale():
+    assert_passes(Plan("late-reads", 8, ("pause-leader",), seed=6))
+
+
 def test_random_pipelines_are_answered_as_redis_answers_them():
     faults = ("transfer", "restart-leader", "reset-links")
     assert_passes(Plan("redis-comparison", 12, faults, seed=3, uncompiled_nodes=1), tools.REDIS_SERVER)

@@ -52,8 +52,8 @@ def test_errors_and_crashes_are_defects_and_what_faults_cause_is_not():
 
 
 def test_a_long_run_has_every_checker_in_every_setup_with_every_fault():
-    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 12))) == len(CHECKERS) * len(SETUPS)
-    assert {*choose_faults(85, 12, Counter(), Random(1)), "clock"} == set(FAULTS)
+    assert len(set(pair_up(list(CHECKERS), list(SETUPS), 15))) == len(CHECKERS) * len(SETUPS)
+    assert {*choose_faults(77, 12, Counter(), Random(1)), "clock"} == set(FAULTS)
 
 
 def test_short_runs_share_all_faults_among_them():

@@ -2,6 +2,9 @@ package main
 
 // Late reads: a client keeps sending reads while the reply to its write is late, as libraries do whose threads share a
 // connection. A node that was paused or cut off must not answer them from the state in which that write was applied.
+//
+// The workload also runs alone, because any other write that waits at such a node makes it ask the majority, which
+// hides the bug.
 
 import (
 	"fmt"
@@ -10,10 +13,7 @@ import (
 	"time"
 )
 
-const (
-	lateAfter      = 150 * time.Millisecond
-	clientsPerNode = 4
-)
+const lateAfter = 150 * time.Millisecond
 
 // A highWaterMark is the greatest number that was acknowledged so far.
 type highWaterMark struct {
@@ -36,10 +36,11 @@ func (m *highWaterMark) get() int64 {
 func lateReads() (int, string) {
 	var acknowledged highWaterMark
 	var increments, reads, overtaken atomic.Int64
-	// Every node has clients, so some are at the leader that is replaced, and others go on counting meanwhile.
-	runClients("late reads", clientsPerNode*len(respAddresses), func(c *client) {
-		c.fixedNode, c.usesGRPC = c.id/clientsPerNode, c.id%clientsPerNode == 0
+	// Every node has a client, so one is at the leader that is replaced, and the others go on counting meanwhile.
+	runClients("late reads", len(respAddresses), func(c *client) {
+		c.fixedNode, c.pause = c.id, time.Millisecond
 		for c.next() {
+			c.usesGRPC = c.oneIn(4) // for the next connection
 			before := acknowledged.get()
 			c.send(command{"INCR", "counter"})
 			var floors []int64 // what was acknowledged when each read was sent

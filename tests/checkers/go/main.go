@@ -29,6 +29,7 @@ var (
 	seed           int64
 	clocksAreRight bool
 	folder         string
+	onlyLateReads  bool
 )
 
 var (
@@ -75,6 +76,7 @@ func readFlags(arguments []string) {
 	flags.Int64Var(&seed, "seed", 1, "seed of the clients' choices")
 	flags.BoolVar(&clocksAreRight, "clocks-are-right", true, "whether to check when keys expire")
 	flags.StringVar(&folder, "folder", ".", "where to draw histories that are not linearizable")
+	flags.BoolVar(&onlyLateReads, "only-late-reads", false, "run no other workload")
 	flags.Parse(arguments)
 	respAddresses, grpcAddresses = strings.Split(*resp, ","), strings.Split(*grpc, ",")
 	if *certificate != "" {
@@ -92,6 +94,9 @@ func runWorkloads() {
 	}()
 	var running sync.WaitGroup
 	for name, run := range workloads {
+		if onlyLateReads && name != "late reads" {
+			continue
+		}
 		running.Go(func() {
 			operations, summary := run()
 			emit(result{Workload: name, Operations: operations, Text: summary})
