@@ -67,6 +67,8 @@ func decodeValues(values []*kvv1.Value) []any {
 			decoded[i] = kind.Status
 		case *kvv1.Value_Bulk:
 			decoded[i] = string(kind.Bulk)
+		case *kvv1.Value_Verbatim:
+			decoded[i] = string(kind.Verbatim.Text)
 		case *kvv1.Value_Integer:
 			decoded[i] = kind.Integer
 		case *kvv1.Value_Array:

@@ -4,10 +4,11 @@ package main
 // connection. A node that was paused or cut off must not answer them from the state in which that write was applied.
 //
 // The workload also runs alone, because any other write that waits at such a node makes it ask the majority, which
-// hides the bug.
+// hides the bug. Then only the client of a node that takes itself for the leader writes.
 
 import (
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,9 +39,20 @@ func lateReads() (int, string) {
 	var increments, reads, overtaken atomic.Int64
 	// Every node has a client, so one is at the leader that is replaced, and the others go on counting meanwhile.
 	runClients("late reads", len(respAddresses), func(c *client) {
-		c.fixedNode, c.pause = c.id, time.Millisecond
+		c.fixedNode, c.pause = c.id, 100*time.Microsecond
+		if !onlyLateReads {
+			c.pause = usualPause
+		}
+		mayWrite := !onlyLateReads
 		for c.next() {
 			c.usesGRPC = c.oneIn(4) // for the next connection
+			if onlyLateReads && (!mayWrite || c.oneIn(50)) {
+				info, _ := c.call("INFO", "raft").value.(string)
+				if mayWrite = strings.Contains(info, "raft_role:leader"); !mayWrite {
+					time.Sleep(usualPause)
+					continue
+				}
+			}
 			before := acknowledged.get()
 			c.send(command{"INCR", "counter"})
 			var floors []int64 // what was acknowledged when each read was sent
