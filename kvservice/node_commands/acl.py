@@ -19,7 +19,7 @@ from kvservice.commands.options import integer
 from kvservice.commands.users import USER
 from kvservice.errors import Overloaded, RequestError
 from kvservice.node_commands.acl_access import denial
-from kvservice.node_commands.acl_rules import CATEGORIES, User, digest_of, joined
+from kvservice.node_commands.acl_rules import CATEGORIES, BadRule, User, digest_of, joined
 from kvservice.node_commands.ports import ServerCall, ServerHandler
 from kvservice.node_commands.rights import DEFAULT
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
@@ -87,7 +87,10 @@ class Change:
         else:
             user = self._rights.edited(self._name)
             self._change(user)
-            self._wanted = user.text()
+            try:
+                self._wanted = user.stored_text()
+            except BadRule as bad:
+                raise RequestError(f"Error in ACL SETUSER: {bad}") from None
         self._call.service.ask(0, [[USER, self._name, before, self._wanted]], self._answered)
         return self.pending
 

@@ -3,7 +3,8 @@
 A user has flags, passwords as digests, and selectors: each says which commands, keys and channels go together. The
 first selector is the user's own, the others stand in parentheses.
 
-Guarantees: the rules, their order and the errors of Redis 7.2. ``User.read(user.text())`` gives an equal user.
+Guarantees: the rules, their order and the errors of Redis 7.2. ``User.read(user.stored_text())`` gives an equal
+user: unlike Redis, rules are refused whose text would mean something else when it is read again.
 Leaves to the caller: what a user may do with a command (node_commands/acl_access).
 Reference: the Redis documentation of ACL; redis/src/acl.c, ACLSetSelector and ACLUpdateCommandRules.
 """
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from typing import Final
 
@@ -41,10 +43,12 @@ USELESS_CHANNELS: Final = (
 NO_SUCH_PASSWORD: Final = "The password you are trying to remove from the user does not exist"
 BAD_DIGEST: Final = "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
 NO_FIRST_ARGUMENT: Final = "Allowing first-arg of a subcommand is not supported"
+NOT_READ_BACK: Final = "A pattern in a selector cannot end with ')'; write '[)]' to match that character"
 
 _DIGEST: Final = re.compile(rb"[0-9a-f]{64}")
 _BLANK: Final = re.compile(rb"[\s\0]")
 _KEYS: Final = re.compile(rb"(?:~|%([RWrw]{1,2})~)(.*)", re.DOTALL)
+_FIRST_SELECTOR: Final = re.compile(rb" \((?:[~%]|&\* |resetchannels )")
 
 
 class BadRule(Exception):  # noqa: N818 - said to the client in the words of its command
@@ -108,6 +112,9 @@ class Selector:
             raise BadRule(SYNTAX)
         access = (READ if b"R" in letters else 0) | (WRITE if b"W" in letters else 0)
         self.keys[pattern] = self.keys.get(pattern, 0) | access
+        if self.keys.get(b"*") == BOTH:
+            # It is shown as ~*, behind which no other pattern may stand.
+            self._let_keys(True)
 
     def _add_channel(self, pattern: bytes) -> None:
         if self.has_all_channels:
@@ -151,7 +158,7 @@ class Selector:
             raise BadRule(UNKNOWN)
         if b"|" in command:
             raise BadRule(NO_FIRST_ARGUMENT)
-        if not part:
+        if not part or _BLANK.search(part):
             raise BadRule(SYNTAX)
         if row.subcommands:
             found = row.subcommands.get(part.upper())
@@ -215,6 +222,14 @@ _SIMPLE: Final[dict[bytes, Callable[[Selector], None]]] = {
     b"nocommands": lambda selector: selector._let_commands(False),
     b"-@all": lambda selector: selector._let_commands(False),
 }
+_TAKING_AWAY: Final = (b"off", b"reset", b"resetpass", b"resetkeys", b"resetchannels", b"nocommands")
+
+
+def names_first_argument(table: CommandTable, rule: bytes) -> bool:
+    """Tell whether a rule is like ``+select|0``: it allows a command that has no subcommands with one argument."""
+    command, bar, _argument = rule.partition(b"|")
+    row = table.named(command[1:]) if bar and command[:1] == b"+" else None
+    return row is not None and not row.subcommands
 
 
 class User:
@@ -228,14 +243,47 @@ class User:
         """Shown, and nothing else: RESTORE always looks at what it gets."""
         self.passwords: dict[bytes, None] = {}
         """Digests."""
+        self.is_damaged = False
+        """Whether a part of its stored rules was left out (``read_stored``)."""
         self.selectors = [Selector(table)]
 
     @classmethod
     def read(cls, table: CommandTable, text: bytes) -> User:
-        """Return the user that a text of ``text`` means."""
+        """Return the user that a text of ``text`` means. Raise RequestError."""
         user = cls(table)
         user.follow(joined(text.split(b" ")))
         return user
+
+    @classmethod
+    def read_stored(cls, table: CommandTable, text: bytes) -> User:
+        """Return the user of a stored text, also of one that an earlier version stored without reading it back.
+
+        Of such a text only what is certain is followed. Selectors only add rights, so they are left out. Behind the
+        first rule like ``+select|0`` any word may have been part of that argument, so none of them grants anything.
+        """
+        with suppress(RequestError):
+            user = cls.read(table, text)
+            if user.text() == text or not any(names_first_argument(table, rule) for rule in text.split(b" ")):
+                return user
+        user, is_certain = cls(table), True
+        for rule in _FIRST_SELECTOR.split(text)[0].split(b" "):
+            if is_certain or rule[:1] == b"-" or rule in _TAKING_AWAY:
+                try:
+                    user.apply(rule)
+                except BadRule:
+                    if rule[:1] == b"-":
+                        user.apply(b"-@all")
+            is_certain = is_certain and not names_first_argument(table, rule)
+        user.is_damaged = True
+        return user
+
+    def stored_text(self) -> bytes:
+        """Return ``text``. Raise BadRule if it would not be read back as this user."""
+        text = self.text()
+        with suppress(RequestError):
+            if User.read(self._table, text).text() == text:
+                return text
+        raise BadRule(NOT_READ_BACK)
 
     def follow(self, rules: Sequence[bytes]) -> None:
         """Follow some rules. Raise RequestError in the words of ACL SETUSER."""

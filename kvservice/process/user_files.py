@@ -27,7 +27,7 @@ from kvservice.commands.users import ALWAYS, IF_NEW, USERS
 from kvservice.dispatch.service import Service
 from kvservice.errors import CommitTimeout, RedanError, RequestError
 from kvservice.keyspace.users import Rules, UserTable, fingerprint
-from kvservice.node_commands.acl_file import BadUserFile, file_text, read_users
+from kvservice.node_commands.acl_file import BadUserFile, file_text, read_users, readable
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 
@@ -76,7 +76,7 @@ class UserFiles:
         rights.has_caught_up = self._is_caught_up
         if self._aclfile is not None:
             rights.file = self
-            users = read_users(service.table, self._aclfile)
+            users = read_users(service.table, self._aclfile, takes_damaged=True)
             if users and fingerprint(users) != self._seen:
                 self._at_start = users
                 rights.expect(users)
@@ -147,9 +147,10 @@ class UserFiles:
             await asyncio.sleep(LOOK_SECONDS)
 
     async def _load_changed(self, path: Path) -> None:
-        users = await asyncio.to_thread(read_users, self._service.table, path)
+        users = await asyncio.to_thread(read_users, self._service.table, path, takes_damaged=True)
         if fingerprint(users) == self._seen:
             return
+        users = await asyncio.to_thread(read_users, self._service.table, path)
         if not users:
             # A file that was emptied by mistake would let everybody in.
             raise BadUserFile(f"{path} has no users; ACL LOAD removes all of them")
@@ -207,7 +208,7 @@ class UserFiles:
         await self._propose(users, ALWAYS)
 
     async def _save(self, path: Path) -> None:
-        users = self._rights.rules
+        users = await asyncio.to_thread(readable, self._service.table, self._rights.rules)
         text = file_text(users)
         try:
             text.decode()  # the next start would refuse the file
