@@ -32,6 +32,7 @@ from kvservice.api.callers import address_of, authorization_of, user_of
 from kvservice.api.convert import ReplyTooLarge
 from kvservice.api.status import status_of
 from kvservice.api.transport_errors import UnknownMethod
+from kvservice.api.unsent import UnsentAnswers
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword
 from kvservice.keyspace.defects import InternalError
 from kvservice.node_commands.rights import Rights
@@ -82,7 +83,10 @@ class MethodStats:
 class Gate:
     """Admission and counts of all calls of a server."""
 
-    def __init__(self, config: Config, rights: Rights, on_defect: Callable[[str, BaseException], None]) -> None:
+    def __init__(
+        self, config: Config, rights: Rights, unsent: UnsentAnswers, on_defect: Callable[[str, BaseException], None]
+    ) -> None:
+        self.unsent = unsent
         self._config = config
         self._rights = rights
         self._on_defect = on_defect
@@ -133,9 +137,22 @@ class Gate:
         if isinstance(exception, grpc.aio.InternalError):
             raise exception
         if isinstance(exception, RedanError):
+            _free_frames(exception)
             return exception
         self._on_defect(method, exception)
         return InternalError(f"internal error in {method}: {type(exception).__name__}")
+
+
+def _free_frames(exception: BaseException | None) -> None:
+    """Let an exception forget the functions that it has ended.
+
+    Their replies would stay until the next garbage collection, because a task and its exception refer to each other.
+    """
+    while exception is not None:
+        step = exception.__traceback__
+        while step is not None:
+            step.tb_next, step = None, step.tb_next
+        exception = exception.__context__
 
 
 class Outcome:
@@ -159,6 +176,7 @@ def counted(gate: Gate, stats: MethodStats) -> Any:
         # The client went away or its deadline passed; the two look the same here, and a write to a client that has
         # just gone is an InternalError.
         outcome.code = "CANCELLED"
+        _free_frames(gone)
         raise CancelledError from gone
     finally:
         stats.running -= 1
@@ -205,6 +223,16 @@ def decoder(method: MethodDescriptor) -> Callable[[bytes], Message]:
     return decode
 
 
+def _encoded(gate: Gate, context: CallContext, response: Message) -> bytes:
+    """Return the only response of a call as it is sent. Raise ReplyTooLarge."""
+    encoded = response.SerializeToString()
+    if len(encoded) > gate.message_bytes_max:
+        raise ReplyTooLarge(len(encoded), gate.message_bytes_max)
+    if (sent := gate.unsent.count(context, len(encoded))) is not None:
+        context.add_done_callback(lambda _context: sent())  # type: ignore[arg-type]  # the stubs want a class
+    return encoded
+
+
 def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
     """Return the handler of a call with one request and one response."""
     decode, stats = decoder(method), gate.stats_of(method)
@@ -217,11 +245,7 @@ def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
                 gate.admit(context)
                 gate.take(len(raw))
                 taken = len(raw)
-                response = await call(decode(raw), context)
-                encoded = response.SerializeToString()
-                if len(encoded) > gate.message_bytes_max:
-                    raise ReplyTooLarge(len(encoded), gate.message_bytes_max)
-                return encoded
+                return _encoded(gate, context, await call(decode(raw), context))
             except Exception as exception:
                 error = gate.as_error(method.name, exception)
                 outcome.code = error.grpc_status
@@ -244,7 +268,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
                 gate.admit(context)
                 async with aclosing(call(decode(raw), context)) as responses:
                     async for response in responses:
-                        await context.write(response.SerializeToString())
+                        await gate.unsent.write(context, response.SerializeToString())
                 return
             except Exception as exception:
                 error = gate.as_error(method.name, exception)

@@ -17,13 +17,20 @@ from typing import Final
 from kvservice.api.status import code_of, outcome_of, text_of
 from kvservice.errors import OutcomeUnknownError, RedanError
 from kvservice.protocol.reply import OK, ErrorReply, MapReply, NullArray, PairsReply, Reply, SetReply, Status, Verbatim
+from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
 
 INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
 
+UNREAD: Final = "too many answers have not been read (output-buffer-bytes-max)"
+
 VALUES_TAG: Final = b"\x1a"
 """Field 3, length-delimited: PipelineResponse.values."""
+_BULK_TAG: Final = b"\x1a"
+_ARRAY_TAG: Final = b"\x3a"
+_ELEMENT_TAG: Final = b"\x0a"
+"""Of Value.bulk, Value.array and ArrayValue.values."""
 SHORT_BYTES_MAX: Final = 120
 """Longest bulk reply whose two lengths, of the value and of the bytes, are one byte each."""
 
@@ -42,6 +49,13 @@ class ReplyTooLarge(OutcomeUnknownError):  # noqa: N818 - named as the rest of t
             f"the command was executed, but its reply of {reply_bytes} bytes does not fit into a message of "
             f"{limit_bytes} bytes (grpc-max-message-bytes)"
         )
+
+
+class ReplyDropped(ReplyTooLarge):
+    """The command ran, and its reply does not fit beside those that the client has not read."""
+
+    def __init__(self) -> None:
+        OutcomeUnknownError.__init__(self, f"the command was executed, but {UNREAD}")
 
 
 def to_value(reply: Reply) -> kv_pb2.Value:
@@ -88,21 +102,6 @@ def to_error(error: RedanError) -> kv_pb2.CommandError:
     )
 
 
-def size_of(reply: Reply) -> int:
-    """Return about how many bytes a reply takes on the wire, without encoding it; never much too little."""
-    if isinstance(reply, bytes):
-        return len(reply) + 12
-    if isinstance(reply, (Status, ErrorReply, Verbatim)):
-        return 2 * len(reply.text) + 64
-    if isinstance(reply, dict):
-        return 12 + sum(size_of(key) + size_of(value) + 12 for key, value in reply.items())
-    if isinstance(reply, (MapReply, PairsReply)):
-        return 12 + sum(map(size_of, reply)) + 12 * len(reply)
-    if isinstance(reply, list):
-        return 12 + sum(map(size_of, reply))
-    return 16
-
-
 def varint(number: int) -> bytes:
     """Return a number of at least 0 in protobuf's variable length."""
     out = bytearray()
@@ -113,12 +112,12 @@ def varint(number: int) -> bytes:
     return bytes(out)
 
 
-def encode_values(replies: Iterable[Reply], limit_bytes: int) -> bytes:
-    """Return replies as the field ``values`` of PipelineResponse, on the wire; hot.
+def encode_values(replies: Iterable[Reply], limit_bytes: int, head: bytes = b"") -> bytes:
+    """Return replies as the field ``values`` of PipelineResponse, on the wire, behind ``head``; hot.
 
     A reply after which they would take more than ``limit_bytes`` together is replaced by the error ReplyTooLarge.
     """
-    out: list[bytes] = []
+    out = [head]
     append = out.append
     total = 0
     for reply in replies:
@@ -149,8 +148,30 @@ def encode_values(replies: Iterable[Reply], limit_bytes: int) -> bytes:
             total -= size_of(reply)
             append(_framed(kv_pb2.Value(error=to_error(too_large))))
             continue
-        append(_framed(to_value(reply)))
+        _put_value(out, VALUES_TAG, reply)
     return b"".join(out)
+
+
+def _put_value(out: list[bytes], tag: bytes, reply: Reply) -> int:
+    """Append a field that has a reply as its Value, and return its length.
+
+    Texts and arrays of them are not copied here. The generated classes would copy each text four times.
+    """
+    place = len(out)
+    out.append(b"")
+    if type(reply) is bytes:
+        out.append(reply)
+        length = len(reply)
+        kind = _BULK_TAG + varint(length)
+    elif type(reply) is list:
+        length = 0
+        for element in reply:
+            length += _put_value(out, _ELEMENT_TAG, element)
+        kind = _ARRAY_TAG + varint(length)
+    else:
+        length, kind = 0, to_value(reply).SerializeToString()
+    out[place] = tag + varint(len(kind) + length) + kind
+    return len(out[place]) + length
 
 
 def _framed(value: kv_pb2.Value) -> bytes:

@@ -15,13 +15,15 @@ from typing import Protocol
 from kvservice.api.callers import address_of, authorization_of, is_tls, user_of
 from kvservice.api.calls import CallContext
 from kvservice.api.commands import check_database
-from kvservice.api.convert import ReplyTooLarge, size_of
+from kvservice.api.convert import ReplyDropped, ReplyTooLarge
 from kvservice.api.once import once
 from kvservice.api.session import ApiSession
+from kvservice.api.unsent import UnsentAnswers
 from kvservice.cluster.members import Members
 from kvservice.dispatch.service import Service
 from kvservice.errors import OutcomeUnknownError
 from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
@@ -60,10 +62,11 @@ class Read(Protocol):
 class Edge:
     """The service as the gRPC servicers see it."""
 
-    def __init__(self, service: Service, members: Members, loop: AbstractEventLoop) -> None:
+    def __init__(self, service: Service, members: Members, unsent: UnsentAnswers, loop: AbstractEventLoop) -> None:
         self.service = service
         self.config = service.config
         self._members = members
+        self._unsent = unsent
         self._loop = loop
         self._open: set[ApiSession] = set()
 
@@ -97,11 +100,15 @@ class Edge:
         args: Args,
         read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED,
     ) -> Reply:
-        """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded."""
+        """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyDropped."""
         check_database(database, self.config)
         with self.session(context, read_mode) as session:
             session.db = database
             [reply] = await session.run([args])
+            if (size_bytes := size_of(reply)) <= self.config.grpc_max_message_bytes:
+                await self._unsent.wait_to_encode(context, size_bytes)
+            if session.is_evicted:
+                raise ReplyDropped
             return reply
 
     def check_size(self, reply: Reply) -> None:
@@ -116,7 +123,8 @@ class Edge:
     ) -> Iterator[ApiSession]:
         """Give a call a session, for as long as the block runs.
 
-        Raise InvalidField for a read mode that is none, and SessionEnded when others end the session meanwhile.
+        Raise InvalidField for a read mode that is none, SessionEnded when others end the session meanwhile, and
+        ReplyDropped when its replies find no room.
         """
         session = ApiSession(self.service, address_of(context), self._loop)
         session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)
@@ -138,7 +146,7 @@ class Edge:
                 raise
             if (task := current_task()) is not None:
                 task.uncancel()
-            raise SessionEnded from None
+            raise (ReplyDropped if session.is_evicted else SessionEnded) from None
         finally:
             self._open.discard(session)
             session.forget()

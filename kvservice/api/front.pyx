@@ -13,7 +13,9 @@ States of a connection::
 Guarantees: ``on_calls`` gets, once a turn, all calls whose request is complete and all streams that have begun. What is
 answered while it runs leaves with one system call for each connection. No client has more than a slice of a turn.
 What clients may have in memory before anybody takes it is bounded: headers, requests and their number. So are
-the answers that a client does not read; a stream that has begun is bounded by ``write`` instead.
+the answers that a client does not read; a stream that has begun is bounded by ``write`` instead. Unsent answers are
+reported to ``hold``. The calls that have some are reset when their connection is evicted, or is beyond its limit and
+reads nothing for a whole tick.
 Leaves to the caller: what a call does, deadlines, ``tick`` every few seconds, and ``flush`` after answers that are given
 outside of a turn. What is called from a turn must not raise.
 Reference: RFC 9113; gRPC over HTTP/2; epoll(7).
@@ -115,6 +117,12 @@ cdef class Connection:
     cdef size_t _slice
     cdef Py_ssize_t _unsent_bytes
     """Of the messages of all its calls."""
+    cdef Py_ssize_t _counted_bytes
+    """What ``Front.hold`` was last told of them."""
+    cdef long long _sent_bytes
+    cdef long long _sent_at_tick
+    """``_sent_bytes`` at the last tick, if it was beyond its limit then."""
+    cdef bint _was_backed_up
     cdef long long _heard
     """Tick at which something came last."""
     cdef bint _has_spoken
@@ -125,6 +133,27 @@ cdef class Connection:
         if self._session != NULL:
             nghttp2_session_del(self._session)
         free(self._out)
+
+    @property
+    def address(self) -> str:
+        """Where the client is, for the log."""
+        return self.peer.partition(":")[2]
+
+    def evict(self) -> None:
+        """Reset the calls whose answers wait to be read. The others go on."""
+        cdef Call call
+        for call in self._calls:
+            if call._sending is not None:
+                call._reset()
+        self._count()
+        self._touch()
+        self._front.flush_soon()
+
+    cdef int _count(self) except -1:
+        if self._counted_bytes != self._unsent_bytes:
+            self._counted_bytes = self._unsent_bytes
+            self._front.hold(self, self._unsent_bytes)
+        return 0
 
     cdef int _touch(self) except -1:
         """Have the next flush send what there is to say."""
@@ -180,6 +209,8 @@ cdef class Connection:
             self._size -= size
             if self._size:
                 memmove(self._out, self._out + size, self._size)
+        if self._counted_bytes > self._unsent_bytes:
+            self._count()
         cdef bint wants_write = nghttp2_session_want_write(self._session) != 0
         if not self._size and not wants_write and not nghttp2_session_want_read(self._session):
             return self._part()
@@ -200,6 +231,7 @@ cdef class Connection:
         calls, self._calls = self._calls, set()
         for call in calls:
             call._end()
+        self._count()
         if self._session != NULL:
             nghttp2_session_del(self._session)
             self._session = NULL
@@ -227,6 +259,12 @@ cdef class Connection:
     cdef int _look(self) except -1:
         """Do what a tick asks for: say goodbye to who is not there, ask who is silent, give back unused memory."""
         cdef long long silent = self._front._tick - self._heard
+        cdef bint is_backed_up = self._unsent_bytes >= self._front.unsent_bytes_max > 0
+        if is_backed_up and self._was_backed_up and self._sent_bytes == self._sent_at_tick:
+            self._front.on_stalled(self.address, self._unsent_bytes)
+            self.evict()
+            is_backed_up = False
+        self._was_backed_up, self._sent_at_tick = is_backed_up, self._sent_bytes
         if self._session == NULL:
             if silent >= PARTING_TICKS:
                 self._close()
@@ -272,6 +310,12 @@ cdef class Front:
     cdef public tuple unread
     cdef public tuple dropped
     """Arguments of ``finish`` for a call that is not begun then, and for one whose answer is not kept."""
+    cdef public object hold
+    """Told a connection and the bytes of its unsent answers; it may ``evict`` any connection."""
+    cdef public object on_stalled
+    """Told the address and the unsent bytes of a connection whose calls are reset because it does not read."""
+    cdef public object flush_soon
+    """Asks for a ``flush``."""
 
     def __cinit__(self, on_calls, find):
         # find(path) returns the method of a path, an object with `is_stream`; None if there is none.
@@ -284,6 +328,7 @@ cdef class Front:
         self.requests_max = 10_000
         self.unsent_bytes_max = 256 * 1024 * 1024
         self.overloaded = self.unread = self.dropped = (8, b"overloaded", [])
+        self.hold = self.on_stalled = self.flush_soon = lambda *_arguments: None
         self._epoll = epoll_create1(EPOLL_CLOEXEC)
         if self._epoll < 0:
             raise OSError(errno, "the front cannot be made")

@@ -105,7 +105,7 @@ cdef class Call:
     cdef Py_ssize_t _sent
     cdef list _queue
     cdef Py_ssize_t _queued
-    """Bytes of messages that the library has not taken; they count for the connection too."""
+    """Bytes of messages that the library has not taken. For the connection a message counts until all of it is."""
     cdef list _trailers
     cdef bint _has_begun
     cdef bint _is_finished
@@ -120,6 +120,11 @@ cdef class Call:
     def is_tls(self) -> bool:
         """Whether the client came by TLS."""
         return self._connection._tls is not None
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes of all answers of its connection that have not left."""
+        return self._connection._unsent_bytes
 
     def let_in(self, known) -> None:
         """Have ``sort_calls`` take calls of this client with the same `authorization`, as long as it is given the same."""
@@ -261,6 +266,8 @@ cdef class Call:
     cdef int _hear(self, bint is_first) except -1:
         """Pass on what a frame has brought."""
         cdef Front front = self._connection._front
+        if self._is_closed:
+            return 0
         if is_first:
             self._open()
         if self.is_complete and not self._is_finished:
@@ -423,13 +430,24 @@ cdef class Call:
         elif self._is_deferred:
             self._is_deferred = False
             nghttp2_session_resume_data(self._connection._session, self._stream_id)
+        if self._connection._unsent_bytes > self._connection._counted_bytes + QUEUED_BYTES:
+            self._connection._count()
         return self._connection._touch()
+
+    cdef int _reset(self) except -1:
+        """Drop what waits to be sent. No status can follow half a message; gRPC reads this as RESOURCE_EXHAUSTED."""
+        nghttp2_submit_rst_stream(
+            self._connection._session, NGHTTP2_FLAG_NONE, self._stream_id, NGHTTP2_ENHANCE_YOUR_CALM
+        )
+        return self._end()
 
     cdef int _end(self) except -1:
         """Learn that the stream has ended."""
+        if self._is_closed:
+            return 0
         self._is_closed = True
-        self._connection._unsent_bytes -= self._queued
-        self._sending, self._queue, self._queued = None, None, 0
+        self._connection._unsent_bytes -= self._queued + self._sent
+        self._sending, self._queue, self._queued, self._sent = None, None, 0, 0
         self._stop_waiting()
         self._let_go(0)
         if self.on_closed is not None and not self._is_finished:
@@ -456,16 +474,19 @@ cdef ssize_t _next_bytes(
     cdef Call call = <Call>source.ptr
     cdef size_t given = 0, size
     cdef nghttp2_nv[TRAILERS_MAX] fields
+    if call._is_closed:
+        return NGHTTP2_ERR_DEFERRED
     while call._sending is not None and given < room:
         size = min(room - given, <size_t>(PyBytes_GET_SIZE(call._sending) - call._sent))
         memcpy(into + given, PyBytes_AS_STRING(call._sending) + call._sent, size)
         given += size
         call._sent += size
         if call._sent == PyBytes_GET_SIZE(call._sending):
+            call._connection._unsent_bytes -= call._sent
             call._sending = call._queue.pop(0) if call._queue else None
             call._sent = 0
     call._queued -= given
-    call._connection._unsent_bytes -= given
+    call._connection._sent_bytes += given
     if call.on_room is not None and call._queued <= QUEUED_BYTES:
         call._connection._front._roomy.append(call.on_room)
         call.on_room = None
@@ -571,7 +592,8 @@ cdef int _on_data(
     cdef Call call
     if found != NULL:
         call = <Call>found
-        call._receive(text, size)
+        if not call._is_closed:
+            call._receive(text, size)
         if call._unread > 0 and not call._is_finished:
             # The connection's window is for all of its calls; a servicer that takes its time holds up its own only.
             call._owed += size

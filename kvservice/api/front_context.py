@@ -47,6 +47,10 @@ class Call(Protocol):
     def is_tls(self) -> bool:
         """Whether the client came by TLS."""
 
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes of all answers of its connection that have not left."""
+
     def let_in(self, known: object) -> None:
         """Remember that the client may call."""
 
@@ -182,6 +186,11 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
             yield parse(message)
 
     # -- what it gets
+
+    @property
+    def unsent_bytes(self) -> int:
+        """Bytes of all answers of the client's connection that have not left."""
+        return self._call.unsent_bytes
 
     async def send_initial_metadata(self, initial_metadata: Any) -> None:
         """Send the headers now; nobody here has any of his own."""

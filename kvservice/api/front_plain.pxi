@@ -59,15 +59,17 @@ cdef class PlainCalls:
             ):
                 others.append((call, reply))
                 continue
-            call._is_finished = True
             call._put(_framed(head) if reply is None else _framed_value(head, <bytes>reply))
+            if reply is not None and PyBytes_GET_SIZE(reply) > COPIED_BYTES_MAX:
+                call._put(<bytes>reply)
+            call._is_finished = True
             call._begin()
             answered += 1
         return answered, others
 
 
 cdef bytes _framed_value(bytes head, bytes value):
-    """Return a message of ``head`` and a field 2, behind gRPC's five bytes."""
+    """Return a message of ``head`` and a field 2, behind gRPC's five bytes. A long value is left out at its end."""
     cdef Py_ssize_t before = PyBytes_GET_SIZE(head), length = PyBytes_GET_SIZE(value), rest = length
     cdef uint8_t[12] field
     cdef int field_size = 1
@@ -79,13 +81,14 @@ cdef bytes _framed_value(bytes head, bytes value):
     field[field_size] = rest
     field_size += 1
     cdef Py_ssize_t size = before + field_size + length
-    cdef bytes made = PyBytes_FromStringAndSize(NULL, PREFIX_BYTES + size)
+    cdef Py_ssize_t copied = length if length <= COPIED_BYTES_MAX else 0
+    cdef bytes made = PyBytes_FromStringAndSize(NULL, PREFIX_BYTES + size - length + copied)
     cdef char* at = PyBytes_AS_STRING(made)
     at[0], at[1], at[2], at[3], at[4] = 0, size >> 24 & 255, size >> 16 & 255, size >> 8 & 255, size & 255
     at += PREFIX_BYTES
     memcpy(at, PyBytes_AS_STRING(head), before)
     memcpy(at + before, field, field_size)
-    memcpy(at + before + field_size, PyBytes_AS_STRING(value), length)
+    memcpy(at + before + field_size, PyBytes_AS_STRING(value), copied)
     return made
 
 

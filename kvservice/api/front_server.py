@@ -20,10 +20,8 @@ from typing import Any, Final, NamedTuple, cast
 
 import grpc
 
-from kvservice.api.convert import ReplyTooLarge
 from kvservice.api.edge import SessionEnded
 from kvservice.api.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
-from kvservice.errors import OutcomeUnknownError
 from kvservice.keyspace.defects import InternalError
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
@@ -39,16 +37,8 @@ ACCEPTS_MAX: Final = 100
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 PARTING_SECONDS: Final = 0.5
 """What clients get to read their last answers, beside the time that calls have."""
-UNREAD: Final = "too many answers of this connection have not been read (output-buffer-bytes-max)"
 
 log = Log("grpc")
-
-
-class ReplyDropped(ReplyTooLarge):
-    """The command ran, and its reply does not fit beside those that the client has not read."""
-
-    def __init__(self) -> None:
-        OutcomeUnknownError.__init__(self, f"the command was executed, but {UNREAD}")
 
 
 def is_built() -> bool:
@@ -81,6 +71,8 @@ class FrontServer:
     def __init__(self, connections_max: int) -> None:
         self.front: Any = _front.Front(self._begin, self.find)
         """The compiled part; its limits may be set."""
+        self.front.flush_soon = self.flush_soon
+        self.front.on_stalled = lambda address, size: log.warning(Event.CLIENT_TOO_SLOW, address=address, bytes=size)
         self.take_plain: Callable[[list[Call]], list[Call]] | None = None
         """Gets all calls of a turn that have come whole, and returns those that need their servicers."""
         self._connections_max = connections_max

@@ -5,7 +5,8 @@ run at once, so that many batches wait for the same commit.
 
 Guarantees: one response for each batch, in order, with one value for each command. What went wrong with the stream is
 said after the responses to all batches before. A client that does not read is not read from: at most ``BATCHES_MAX``
-batches of ``BATCH_BYTES`` together (or one, if it is longer) wait for their replies or to be read. A stream that others
+batches of ``BATCH_BYTES`` together (or one, if it is longer) wait for their replies or to be read, and none is run
+while ``output_buffer_bytes_max`` of replies wait. A stream that others
 end is over at once, and its client is told so after the response that is under way, whenever it reads that.
 Leaves to the caller: admission of the call and its end.
 
@@ -33,6 +34,7 @@ from kvservice.api.session import IS_STALE, ApiSession
 from kvservice.api.status import InvalidField
 from kvservice.errors import RedanError, RequestError
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
@@ -86,6 +88,7 @@ class Pipeline:
             assert task is not None
 
             session.on_killed = task.cancel
+            session.is_pipeline = True
             sessions[session.id] = session
             reader: Task[None] = self._loop.create_task(self._read(session))
             try:
@@ -103,7 +106,10 @@ class Pipeline:
                 if not isinstance(raw, bytes):  # grpc.aio.EOF
                     await put(None)
                     return
-                while self._bytes and self._bytes + len(raw) > BATCH_BYTES:
+                while self._bytes and (
+                    self._bytes + len(raw) > BATCH_BYTES
+                    or session.kept_bytes >= self._edge.config.output_buffer_bytes_max
+                ):
                     self._room.clear()
                     await self._room.wait()
                 await put(await self._submit(session, raw))
@@ -156,21 +162,33 @@ class Pipeline:
             session.read_as(read_mode)
 
     async def _write(self, session: ApiSession) -> None:
-        get, write = self._batches.get, self._context.write
-        limit_bytes = self._gate.message_bytes_max - HEADER_BYTES
-        while (batch := await get()) is not None:
-            if isinstance(batch, RedanError):
-                raise batch
-            replies = await batch.replies
-            if batch.selects:
-                replies = replies[1:]
-            for position, error in batch.refused:
-                replies.insert(position, ErrorReply(error))
-            head = kv_pb2.PipelineResponse(header=self._edge.header(), batch_id=batch.batch_id)
-            await write(head.SerializeToString() + encode_values(replies, limit_bytes))
-            self._bytes -= batch.size_bytes
-            self._gate.give_back(batch.size_bytes)
-            self._room.set()
+        # A call for each batch, so that an idle stream keeps nothing of its last one.
+        while await self._write_next(session):
+            pass
+
+    async def _write_next(self, session: ApiSession) -> bool:
+        """Send the response to the next batch; return False at the end of the stream."""
+        batch = await self._batches.get()
+        if batch is None:
+            return False
+        if isinstance(batch, RedanError):
+            raise batch
+        replies = await batch.replies
+        if batch.selects:
+            replies = replies[1:]
+        for position, error in batch.refused:
+            replies.insert(position, ErrorReply(error))
+        limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent
+        await unsent.wait_to_encode(self._context, min(size_of(replies), limit_bytes), is_stream=True)
+        head = kv_pb2.PipelineResponse(header=self._edge.header(), batch_id=batch.batch_id)
+        await unsent.write(self._context, encode_values(replies, limit_bytes, head.SerializeToString()))
+        session.release(batch.replies)
+        if self._last is batch.replies:
+            self._last = None
+        self._bytes -= batch.size_bytes
+        self._gate.give_back(batch.size_bytes)
+        self._room.set()
+        return True
 
 
 def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[str]]:

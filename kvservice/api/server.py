@@ -34,9 +34,10 @@ from kvservice.api.callers import guarded
 from kvservice.api.calls import AnyMethod, Gate, bidirectional, server_streaming, unary
 from kvservice.api.cluster import ClusterService
 from kvservice.api.compare_and_swap import CompareAndSwap
+from kvservice.api.convert import UNREAD, ReplyDropped
 from kvservice.api.edge import Edge
 from kvservice.api.front_context import ending_of
-from kvservice.api.front_server import UNREAD, FrontServer, ReplyDropped, as_server, is_built
+from kvservice.api.front_server import FrontServer, as_server, is_built
 from kvservice.api.hashes import HashCalls
 from kvservice.api.health import HealthService, NodeHealth
 from kvservice.api.kv import KeyValueService
@@ -47,6 +48,7 @@ from kvservice.api.ranges import RangeCalls
 from kvservice.api.sets import SetCalls
 from kvservice.api.sorted_sets import SortedSetCalls
 from kvservice.api.turn import Turn
+from kvservice.api.unsent import UnsentAnswers
 from kvservice.api.watching import Watching
 from kvservice.cluster.members import Members
 from kvservice.dispatch.service import Service
@@ -103,7 +105,8 @@ class ApiServer:
         """Where it listens; the port is the true one once it has started."""
         self.tls_address: HostPort | None = None
         """Where it listens with TLS, once it has started."""
-        self.gate = Gate(service.config, service.this_node.rights, _log_defect)
+        unsent = UnsentAnswers(service.config, service.this_node.buffers)
+        self.gate = Gate(service.config, service.this_node.rights, unsent, _log_defect)
         """Counts of calls, by method."""
         self._service = service
         self._node_health = health
@@ -118,7 +121,7 @@ class ApiServer:
         """Bind and serve. Raise OSError when the address cannot be had."""
         config = self._service.config
         loop = asyncio.get_running_loop()
-        edge = self._edge = Edge(self._service, self._members, loop)
+        edge = self._edge = Edge(self._service, self._members, self.gate.unsent, loop)
         key_value = KeyValueService(edge, self.gate, loop)
         watching = Watching(edge, loop)
         cluster = ClusterService(self._service, self._node_health, self._members, self._vitals)
@@ -153,6 +156,7 @@ class ApiServer:
         assert self._edge is not None
         self._turn = Turn(self._edge, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
         server.take_plain = self._turn.take
+        server.front.hold = self._service.this_node.buffers.hold
         self._limit(server)
         self._service.this_node.on_config_changed.append(lambda _fields: self._limit(server))
         server.start(listeners)

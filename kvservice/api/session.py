@@ -1,7 +1,8 @@
 """The caller behind a gRPC call or stream: submits batches of commands and gets their replies as one list each.
 
 Guarantees: a batch's future ends once, with exactly one reply for each of its commands, in order; or it is cancelled
-when the session ends. One future for a batch, nothing for a command.
+when the session ends. One future for a batch, nothing for a command. Replies count in the node's budget
+(node_commands/client_buffers) until the next batch is run, in a pipeline until they are released.
 Leaves to the caller: bounding how many batches wait.
 States: open → closed, for good; what is delivered after that is dropped, and its outcome is unknown to the client.
 """
@@ -14,10 +15,12 @@ from math import inf
 from typing import Final
 
 from kvservice.api.commands import known
+from kvservice.api.unsent import SHORT_BYTES_MAX
 from kvservice.dispatch.service import Service
 from kvservice.errors import DeadlinePassed
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
@@ -53,6 +56,12 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         self.is_killed = False
         """Whether others ended the session: CLIENT KILL, a stop of the node, a failure of the disk."""
         self.on_killed: Callable[[], object] = lambda: None
+        self.is_evicted = False
+        """Whether it was killed because all clients together held too much."""
+        self.is_pipeline = False
+        self.kept_bytes = 0
+        """Memory of the replies that have come and are not released."""
+        self._kept: dict[Future[list[Reply]], int] = {}
 
     def end_in(self, seconds: float) -> None:
         """Give up after so long."""
@@ -69,6 +78,8 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         if self.is_closed:
             future.cancel()
             return future
+        if self._kept and not self.is_pipeline:
+            self.release(next(iter(self._kept)))
         self.waiting.append((len(commands), future))
         self._service.submit(self, commands, None)
         if self.held:
@@ -87,6 +98,30 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         """End the future of a batch, unless its caller has given it up."""
         if not submission.done():
             submission.set_result(replies)
+        if self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX:
+            self.coming_bytes = 0
+            self._kept[submission] = memory_bytes = memory_of(replies)
+            self.kept_bytes += memory_bytes
+            self._count_buffers()
+
+    def release(self, submission: Future[list[Reply]]) -> None:
+        """Learn that the replies of a batch have been sent."""
+        if submission in self._kept:
+            self.kept_bytes -= self._kept.pop(submission)
+            self._count_buffers()
+
+    def count_coming(self, size_bytes: int) -> None:
+        """Count a part of a reply that will be delivered later; without room the session is ended."""
+        self.coming_bytes += size_bytes
+        self._count_buffers()
+
+    def evict(self) -> None:
+        """End the session, because all clients together hold too much."""
+        self.is_evicted = True
+        self.close()
+
+    def _count_buffers(self) -> None:
+        self._service.this_node.buffers.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
 
     def close(self, after_replies: bool = True) -> None:
         """End the session from outside; may be called twice."""
@@ -104,5 +139,8 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             future.cancel()
         self.waiting.clear()
         self.collected.clear()
+        if self._kept or self.coming_bytes:
+            self._kept.clear()
+            self._count_buffers()
         self._service.this_node.held_calls.discard(self)
         self._service.left(self)

@@ -31,6 +31,7 @@ from kvservice.api.edge import Edge, SessionEnded
 from kvservice.api.front_context import DEADLINE_EXCEEDED, Call, ending_of, seconds_of, text_of
 from kvservice.api.session import patience
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError
+from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
 from persistence.compiled import load
@@ -43,6 +44,8 @@ GET: Final[MethodDescriptor] = SERVICE.methods_by_name["Get"]
 SET: Final[MethodDescriptor] = SERVICE.methods_by_name["Set"]
 VALUE_HEAD_BYTES: Final = 6
 """What precedes a value in a response: its tag and its length."""
+
+log = Log("grpc")
 
 
 def path_of(method: MethodDescriptor) -> bytes:
@@ -108,10 +111,13 @@ class Group(CollectingSession[None]):
         """Answer the calls; hot."""
         if type(replies[0]) is ErrorReply and type(replies[0].cause) is DeadlinePassed:
             self._run_others()
-        elif self._is_read:
-            self._answer_reads(replies)
         else:
-            self._answer_writes(replies)
+            try:
+                (self._answer_reads if self._is_read else self._answer_writes)(replies)
+            except Exception as error:
+                # An entry may be being applied, and it is not at fault.
+                log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
+                self._refuse(self._plain.calls, SessionEnded())
         self._end()
 
     def close(self, after_replies: bool = True) -> None:

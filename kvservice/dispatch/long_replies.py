@@ -4,7 +4,8 @@ A read of a large collection runs in its place among the commands, and returns a
 replies to its caller stand in a line, and the caller is held until the line is empty.
 
 Guarantees: a caller's replies leave in order. However many wait, one slice runs in a turn, and it takes little more
-than SLICE_NS. Work for a caller ends with the caller.
+than SLICE_NS. Work for a caller ends with the caller. What is made counts as that caller's memory piece by piece, and
+no reply is begun for a client that is beyond its limit of unread bytes.
 Leaves to the caller: delivering what ``execute`` returns in the same turn, and looking ``Session.deliver`` up only
 after that call.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 from time import perf_counter_ns
 from typing import Final, NamedTuple
 
@@ -21,14 +23,20 @@ from kvservice.errors import RedanError
 from kvservice.keyspace.database import StampNeeded
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.pausing import each, pieces
-from kvservice.protocol.long_reply import LongReply, Unrolled
+from kvservice.keyspace.reply_budget import NOT_RUN, SHORT_TYPES
+from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import MapReply, PairsReply, Reply, SetReply
 from kvservice.protocol.reply_forms import Making, made_for, takes_resp
+from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
 
 SLICE_NS: Final = 1_000_000
 """A write of another client takes several turns, and each of them may have a slice."""
+LOOK_SECONDS: Final = 0.01
+"""Between two looks at a client that is beyond its limit."""
+AHEAD_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Larger replies of an entry are not copied while it is applied: their connection encodes them as the client reads."""
 
 
 class _Origin(NamedTuple):
@@ -73,7 +81,7 @@ class LongReplies:
         self._count = count
         self._call_later = call_later
         self._lines: dict[Session, _Line] = {}
-        self._turns: deque[tuple[_Line, Iterator[None]]] = deque()
+        self._turns: deque[tuple[_Line, Iterator[float | None]]] = deque()
         self._is_due = False
 
     def execute(self, session: Session, db: int, row: Command, commands: list[Args]) -> list[Reply]:
@@ -85,6 +93,9 @@ class LongReplies:
         assert start is not None
         replies: list[Reply] = []
         for args in commands:
+            if machine.replies.left < 0:
+                replies.append(NOT_RUN)
+                continue
             try:
                 reply = start(context, args)
             except RedanError as error:
@@ -95,6 +106,8 @@ class LongReplies:
                 reply = machine.defect(row, error)
             if type(reply) is LongReply:
                 self.expect(session, row, args, reply)
+            elif type(reply) not in SHORT_TYPES:
+                machine.replies.spend(context.db, args, reply)
             replies.append(reply)
         return replies
 
@@ -116,9 +129,12 @@ class LongReplies:
             # Replies come from many places. This way none of these pays for a look at a line that is rarely there.
             session.deliver = line.take  # type: ignore[method-assign]
             session.held = True
-            self._turns.append((line, self._emptied(line)))
-            self._go_on()
+            self._line_up(line, self._emptied(line))
         line.origins[reply] = _Origin(row, args)
+
+    def _line_up(self, line: _Line, steps: Iterator[float | None]) -> None:
+        self._turns.append((line, steps))
+        self._go_on()
 
     def _go_on(self) -> None:
         if self._turns and not self._is_due:
@@ -131,17 +147,19 @@ class LongReplies:
         line, steps = self._turns.popleft()
         self._go_on()
         begun_ns = last_ns = perf_counter_ns()
-        for _ in steps:
+        for wait_seconds in steps:
+            if wait_seconds:
+                self._call_later(wait_seconds, partial(self._line_up, line, steps))
+                return
             now_ns = perf_counter_ns()
             line.spent_ns += now_ns - last_ns
             last_ns = now_ns
             if now_ns - begun_ns >= SLICE_NS:
-                self._turns.append((line, steps))
-                self._go_on()
+                self._line_up(line, steps)
                 return
 
-    def _emptied(self, line: _Line) -> Iterator[None]:
-        """Deliver all that stands in a line, and let the caller go on."""
+    def _emptied(self, line: _Line) -> Iterator[float | None]:
+        """Deliver all that stands in a line, and let the caller go on. A step may ask for some seconds of waiting."""
         session = line.session
         while line.waiting:
             ready: list[Reply] = []
@@ -149,11 +167,10 @@ class LongReplies:
                 if type(reply) is LongReply:
                     if ready:
                         line.deliver(ready)
+                    # What another node has sent is in memory already, and is counted only once it is made.
+                    while session.is_backed_up and not session.is_closed and line.origins[reply].args is not None:
+                        yield LOOK_SECONDS
                     ready = [(yield from self._made(line, reply))]
-                elif ready and type(ready[0]) is Unrolled:
-                    # A connection writes a reply in parts only if it comes alone.
-                    line.deliver(ready)
-                    ready = [reply]
                 else:
                     ready.append(reply)
             session.pending -= 1
@@ -168,6 +185,8 @@ class LongReplies:
         """Make a reply, count it, and free its copies."""
         row, args = line.origins.pop(reply)
         line.spent_ns = 0
+        if reply.kind is not int:
+            reply.pieces = _counted(line.session, reply.pieces)
         making = made_for(line.session, reply)
         made: Reply = None
         try:
@@ -191,10 +210,19 @@ class LongReplies:
         return made
 
 
+def _counted(session: Session, made: Pieces) -> Pieces:
+    for piece in made:
+        session.count_coming(memory_of(piece))
+        yield piece
+
+
 def encode_ahead(session: Session, replies: list[Reply]) -> None:
     """Replace the long arrays among the replies of a long entry by their RESP, with pauses; at any depth."""
-    if takes_resp(session):
-        replies[:] = [_encoded_ahead(session, reply) for reply in each(replies)]
+    if takes_resp(session) and size_of(replies) <= AHEAD_BYTES_MAX:
+        try:
+            replies[:] = [_encoded_ahead(session, reply) for reply in each(replies)]
+        except Exception as error:
+            session.reply_failed(error)
 
 
 def _encoded_ahead(session: Session, reply: Reply) -> Reply:

@@ -3,7 +3,8 @@
 While somebody watches, every command is looked at by itself (dispatch/service) and the compiled front stands aside.
 Scripts run on the leader, so the commands that they call are shown there, whichever node their client asked.
 
-Guarantees: no password is shown. A watching client gets its own reply before the line of its command.
+Guarantees: no password is shown. A watching client gets its own reply before the line of its command, unless
+the lines of that turn are longer than WAITING_BYTES_MAX.
 Leaves to the caller: telling each command once.
 Reference: Redis ``replicationFeedMonitors``.
 """
@@ -12,12 +13,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from time import time
+from typing import Final
 
 from kvservice.observability.slowlog import redacted
 from kvservice.protocol.reply import QUEUED, ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command, CommandTable
 from kvservice.protocol.transaction import Transaction
+
+WAITING_BYTES_MAX: Final = 1024 * 1024
+"""More lines than this do not wait for the end of the turn: only a connection can count and limit them."""
 
 _ESCAPES = {
     **{byte: f"\\x{byte:02x}" for byte in range(256)},
@@ -34,6 +39,7 @@ class Monitors:
         self._call_soon = call_soon
         self.sessions: dict[Session, None] = {}
         self._lines: list[str] = []
+        self._waiting_bytes = 0
 
     @property
     def are_there(self) -> bool:
@@ -75,15 +81,33 @@ class Monitors:
             self._show(f"[{db} lua]", args)
 
     def _show(self, where: str, args: Args) -> None:
+        if all(session.is_closed for session in self.sessions):
+            return
         if not self._lines:
             self._call_soon(self._send)
-        words = " ".join(f'"{"".join(map(_ESCAPES.__getitem__, word))}"' for word in redacted(args))
-        self._lines.append(f"+{time():.6f} {where} {words}\r\n")
+        try:
+            words = " ".join(f'"{word.decode("latin-1").translate(_ESCAPES)}"' for word in redacted(args))
+            self._lines.append(f"+{time():.6f} {where} {words}\r\n")
+        except Exception as error:
+            self._fail(error)
+            return
+        self._waiting_bytes += len(words)
+        if self._waiting_bytes > WAITING_BYTES_MAX:
+            self._send()
 
     def _send(self) -> None:
-        lines, self._lines = "".join(self._lines).encode(), []
+        lines, self._lines, self._waiting_bytes = self._lines, [], 0
+        try:
+            encoded = "".join(lines).encode()
+            for session in [*self.sessions] if encoded else ():
+                session.push(encoded)
+        except Exception as error:
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        """Close those who watch, since they would miss a line. The command that they were to see is not at fault."""
         for session in [*self.sessions]:
-            session.push(lines)
+            session.reply_failed(error)
 
 
 def _is_hidden(row: Command, args: Args) -> bool:

@@ -275,11 +275,15 @@ def _count(session: Session, kind: bytes) -> int:
 
 def _send(hearers: Iterable[Session], messages: list[list[bytes]]) -> None:
     """Send messages to some clients; each is encoded once for each protocol."""
-    if not hearers:
-        return
-    arrays = [encode_command(message) for message in messages]
-    encoded = {2: b"".join(arrays), 3: b""}
+    encoded = {2: b"", 3: b""}
     for session in tuple(hearers):
-        if session.protocol == 3 and not encoded[3]:
-            encoded[3] = b"".join([b">" + array[1:] for array in arrays])
-        session.push(encoded[session.protocol])
+        if session.is_closed:
+            continue
+        try:
+            if not encoded[session.protocol]:
+                arrays = map(encode_command, messages)
+                pushes = (b">" + array[1:] for array in arrays)
+                encoded[session.protocol] = b"".join(pushes if session.protocol == 3 else arrays)
+            session.push(encoded[session.protocol])
+        except Exception as error:
+            session.reply_failed(error)

@@ -25,6 +25,7 @@ from kvservice.keyspace.subscriptions import CHANNEL
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.reply import PushReply, Reply
 from kvservice.protocol.reply_forms import takes_resp
+from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
 from kvservice.protocol.tracking_mode import TrackingMode
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
 
 KEYS_MAX: Final = 1_000_000
 """So many keys are remembered; the oldest is told as changed to make room."""
+OWED_BYTES_MAX: Final = 1024 * 1024
+"""A client that is owed more while it waits for a reply is told to forget all keys instead."""
 INVALIDATIONS: Final = b"__redis__:invalidate"
 """The channel on which a client in RESP2 hears of changes, by a second connection."""
 
@@ -56,6 +59,7 @@ class Tracking:
         """What is to be told, once: a client and a key, or None for all keys."""
         self._owed: dict[Session, list[Reply]] = {}
         """What clients are told when they have their replies. They are held until then, so that this moment comes."""
+        self._owed_bytes: dict[Session, int] = {}
         service.machine.on_replaced = self.forget_all
 
     # -- who wants to hear --------------------------------------------------------------------------------------------
@@ -71,6 +75,7 @@ class Tracking:
             # What it has read is forgotten as it comes up.
             self.sessions.pop(session, None)
             self._owed.pop(session, None)
+            self._owed_bytes.pop(session, None)
         else:
             self.sessions[session] = None
             for prefix in mode.prefixes:
@@ -193,13 +198,21 @@ class Tracking:
                 continue
             if session.pending:
                 session.held = True
-                self._owed.setdefault(session, []).append(keys)
+                self._owe(session, keys)
             else:
                 self._send_to(session, session.tracking, keys)
+
+    def _owe(self, session: Session, keys: Reply) -> None:
+        size_bytes = self._owed_bytes[session] = self._owed_bytes.get(session, 0) + size_of(keys)
+        if size_bytes > OWED_BYTES_MAX:
+            self._owed[session] = [None]
+        else:
+            self._owed.setdefault(session, []).append(keys)
 
     def answered(self, session: Session) -> None:
         """Learn that a client which was held has all its replies."""
         if session.tracking is not None and session in self._owed:
+            del self._owed_bytes[session]
             for keys in self._owed.pop(session):
                 self._send_to(session, session.tracking, keys)
             if takes_resp(session):
@@ -216,7 +229,11 @@ class Tracking:
                     session.push(encode_resp3([PushReply([b"tracking-redir-broken", mode.redirect])]))
                 return
             hearer = found
-        if hearer.protocol == 3:
-            hearer.push(encode_resp3([PushReply([b"invalidate", keys])]))
-        elif mode.redirect and CHANNEL + INVALIDATIONS in hearer.names_heard:
-            hearer.push(encode_resp2([[b"message", INVALIDATIONS, keys]]))
+        try:
+            if hearer.protocol == 3:
+                hearer.push(encode_resp3([PushReply([b"invalidate", keys])]))
+            elif mode.redirect and CHANNEL + INVALIDATIONS in hearer.names_heard:
+                hearer.push(encode_resp2([[b"message", INVALIDATIONS, keys]]))
+        except Exception as error:
+            # A client whose connection ends forgets all that it has cached.
+            hearer.reply_failed(error)

@@ -7,7 +7,8 @@ earlier one that the other node sends again: on a new stream, when it knows the 
 
 Guarantees: every call is answered once: by one reply for each command, or as not applied; those of one caller that are
 run are run in their order. Replies that are long together come in several answers to the same call, in order. Nothing
-is answered once the stream has ended.
+is answered once the stream has ended. A reply that is too long, cannot be encoded, or finds no room in the node's
+budget (node_commands/client_buffers) is answered as ``ReplyTooLong``; its size is known before it is encoded.
 Leaves to the caller: carrying requests and responses (forwarding/streams). A request whose bytes are no commands raises
 ``CallDamaged``; the stream is to be ended then.
 Reference: Raft thesis, section 6.2.
@@ -21,11 +22,13 @@ from typing import Final
 
 from kvservice.dispatch.service import Service
 from kvservice.dispatch.waiting import NO_TOUCH
-from kvservice.errors import Busy, RequestError
+from kvservice.errors import Busy, OutcomeUnknownError, RequestError
+from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.encoding import decode_commands
-from kvservice.protocol.reply import ErrorReply, Reply, Status
+from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
 from kvservice.protocol.table import Args
 from redan.raft.v1 import raft_pb2
 
@@ -33,19 +36,37 @@ RESPONSE_BYTES_MAX: Final = 1024 * 1024
 """A response is closed when it is so long."""
 REPLY_BYTES_MAX: Final = 1000 * 1024 * 1024
 """A reply that is longer does not fit into a message between nodes."""
-_SHORT: Final = frozenset({Status, ErrorReply, int, float, bool, type(None)})
+SHORT_BYTES_MAX: Final = 256
+"""A reply that is no longer than the error in its place is always passed on, as those of most writes are."""
+
+log = Log("forwarding")
 
 
 class CallDamaged(ValueError):  # noqa: N818 - named as the errors of the tree
     """The bytes of a call are no commands."""
 
 
-class ReplyTooLong(RequestError):  # noqa: N818 - named as the rest of the tree
-    """The reply does not fit into a message between nodes; only a read can have one like that."""
+class ReplyTooLong(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
+    """The command ran, and its reply does not fit into a message."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "REPLY_TOO_LARGE"
-    default_text = "the reply is too long to be passed on by this node; ask for less, or ask the leader"
+    default_text = (
+        "the command was executed, but its reply is too long to be passed on by this node (output-buffer-bytes-max); "
+        "ask for less, or ask the leader"
+    )
+
+
+class LongAnswer:
+    """The replies to a call that take several responses, as far as they are still to be sent."""
+
+    def __init__(self, address: str, replies: list[Reply]) -> None:
+        self.address = address
+        self.replies = replies
+
+    def evict(self) -> None:
+        """Answer with errors in place of the long replies."""
+        self.replies[:] = _within(self.replies, 0, 0)
 
 
 class Backlog(deque[list[Args]]):
@@ -129,9 +150,26 @@ class RemoteSession(CollectingSession[int]):
 
     def complete(self, submission: int, replies: list[Reply]) -> None:
         """Answer a call; hot."""
+        if self.coming_bytes:
+            self._forget_coming()
         self._stream.answered(submission, replies)
         if not self.waiting:
             self._stream.forget(self)
+
+    def count_coming(self, size_bytes: int) -> None:
+        """Count a part of a reply that is being made. Raise ReplyTooLong if there is no room for it."""
+        if self.coming_bytes + size_bytes > self._stream.call_bytes_max:
+            raise ReplyTooLong
+        self.coming_bytes += size_bytes
+        self._stream.service.this_node.buffers.hold(self, self.coming_bytes)
+
+    def evict(self) -> None:
+        """Let no further long reply be made for the call that is being answered."""
+        self.coming_bytes = self._stream.call_bytes_max
+
+    def _forget_coming(self) -> None:
+        self.coming_bytes = 0
+        self._stream.service.this_node.buffers.hold(self, 0)
 
     def give_back(self) -> None:
         """Give calls beyond the first ``pending`` ones back to the other node, and take no more."""
@@ -142,11 +180,13 @@ class RemoteSession(CollectingSession[int]):
             self._stream.returned(calls.pop()[1])
         if not calls:
             self.collected.clear()
+            self._forget_coming()
             self._stream.forget(self)
 
     def close(self, after_replies: bool = True) -> None:
         """Answer nothing more; what runs is finished."""
         self.is_closed = True
+        self._forget_coming()
         self.backlog.clear()
 
 
@@ -170,6 +210,13 @@ class ForwardedStream:
         self._has_ended = False
         self._outgoing: deque[tuple[int, list[Reply] | None]] = deque()
         """(call id, replies) not yet taken; None = not applied. Replies refer to the keyspace's own values."""
+        self._long_answers: dict[int, LongAnswer] = {}
+        """Those of them that count in the node's budget, by call id."""
+
+    @property
+    def call_bytes_max(self) -> int:
+        """How long the replies to one call may be together: the other node keeps them all until the last has come."""
+        return self.service.this_node.buffers.bytes_max // 2
 
     @property
     def callers(self) -> int:
@@ -220,16 +267,33 @@ class ForwardedStream:
             if replies is None:
                 answers.append(raft_pb2.ForwardReply(call_id=call_id, not_applied=True))
                 continue
-            first = _first_part(replies)
-            if first < len(replies):
-                outgoing.appendleft((call_id, replies[first:]))
-                replies = replies[:first]
-            encoded = encode_replies(replies)
-            if len(encoded) > REPLY_BYTES_MAX:
-                encoded = encode_replies([ErrorReply(ReplyTooLong())] * len(replies))
+            if call_id in self._long_answers:
+                replies = self._next_part(call_id, replies)
+            encoded = self._encoded(replies)
             length += len(encoded)
             answers.append(raft_pb2.ForwardReply(call_id=call_id, replies=encoded))
         return raft_pb2.ForwardResponse(replies=answers, term=self.service.node.term, refused=self.is_refusing)
+
+    def _next_part(self, call_id: int, replies: list[Reply]) -> list[Reply]:
+        """Take the replies that go into one response out of a long answer; the rest stays first in line."""
+        count, length = 1, size_of(replies[0])
+        while count < len(replies) and (length := length + size_of(replies[count])) <= RESPONSE_BYTES_MAX:
+            count += 1
+        part = replies[:count]
+        del replies[:count]
+        if replies:
+            self._outgoing.appendleft((call_id, replies))
+        else:
+            self.service.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
+        return part
+
+    def _encoded(self, replies: list[Reply]) -> bytes:
+        try:
+            return encode_replies(replies)
+        except Exception as error:
+            # If the stream ended over this, the other node would send a read again, with the same result.
+            log.error(Event.REPLY_FAILED, address=self.peer, error=repr(error), exc_info=error)
+            return encode_replies([ErrorReply(ReplyTooLong())] * len(replies))
 
     def ended(self) -> None:
         """Learn that the other node has gone: nobody is there to be answered."""
@@ -240,11 +304,18 @@ class ForwardedStream:
             session.close()
         self._sessions.clear()
         self._outgoing.clear()
+        while self._long_answers:
+            self.service.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
 
     # -- for its sessions ---------------------------------------------------------------------------------------------
 
     def answered(self, call_id: int, replies: list[Reply]) -> None:
         """Send the replies of a call."""
+        if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
+            reply_bytes_max = min(REPLY_BYTES_MAX, self.service.config.output_buffer_bytes_max + HEAD_BYTES)
+            replies = _within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
+            answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
+            self.service.this_node.buffers.hold(answer, memory_of(replies))
         self._put(call_id, replies)
 
     def returned(self, call_id: int) -> None:
@@ -268,21 +339,15 @@ def _no_such_database(call: raft_pb2.ForwardCall) -> list[Reply]:
     return [error] * len(decode_commands(call.commands))
 
 
-def _first_part(replies: list[Reply]) -> int:
-    """Return how many of the replies go together: all, unless they are long; the rest follows in other responses."""
-    kinds = set(map(type, replies))
-    if len(replies) == 1 or kinds <= _SHORT:
-        return len(replies)
-    length = 0
-    for count, reply in enumerate(replies):
-        length += _length(reply)
-        if length > RESPONSE_BYTES_MAX:
-            return max(1, count)
-    return len(replies)
-
-
-def _length(reply: Reply) -> int:
-    """Return about how many bytes a reply is encoded in."""
-    if type(reply) is bytes:
-        return len(reply)
-    return sum(map(_length, reply)) if isinstance(reply, list) else 16
+def _within(replies: list[Reply], reply_bytes_max: int, left_bytes: int) -> list[Reply]:
+    """Return the replies with an error in place of each that is too long, by itself or behind those before it."""
+    error = ErrorReply(ReplyTooLong())
+    kept: list[Reply] = []
+    for reply in replies:
+        size_bytes = size_of(reply)
+        if size_bytes <= max(SHORT_BYTES_MAX, min(reply_bytes_max, left_bytes)):
+            left_bytes -= size_bytes
+            kept.append(reply)
+        else:
+            kept.append(error)
+    return kept

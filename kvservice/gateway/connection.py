@@ -2,9 +2,10 @@
 
 States: open → closing (an answer is still on its way out; input is ignored) → closed.
 
-Guarantees: replies leave in the order of the commands; a client that does not read is not read from either, and what
-is kept for it is bounded by ``output_buffer_bytes_max`` plus one slice of replies; replies not yet encoded refer to
-the keyspace's own values and cost nothing.
+Guarantees: replies leave in the order of the commands. They are encoded only as fast as the client reads, and wait as
+values until then (gateway/unsent); all that waits counts in the node's budget (node_commands/client_buffers). A client
+with more than ``WRITE_BUFFER_BYTES`` unread is not read from. One with more than ``output_buffer_bytes_max`` unread is
+closed when it stops reading. If a reply cannot be encoded or sent, the connection is closed and nothing is raised.
 Leaves to the caller: which commands exist and what they do (service), accepting connections (gateway/listener).
 Bounds: ``PENDING_MAX`` submissions wait for a commit and ``BACKLOG_MAX`` slices are held before reading pauses; a slice
 is 16 KiB, or the rest of one argument, and one read of 256 KiB (uvloop's size) waits beside them.
@@ -15,21 +16,21 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections import deque
 from contextlib import suppress
 from typing import Final, cast
 
 from kvservice.dispatch.service import Service
 from kvservice.errors import RequestError
-from kvservice.gateway.long_replies import SLICE_REPLIES_MAX, TURN_BYTES, is_long, unrolled
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
 from kvservice.gateway.parting import part
+from kvservice.gateway.unsent import Unsent
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
-from kvservice.protocol.reply import Encoded, PushReply, Reply
+from kvservice.protocol.reply import PushReply, Reply
+from kvservice.protocol.reply_size import SLICE_BYTES, size_of
 from kvservice.protocol.session import Session
 from kvservice.security.protected_mode import DENIED, denies
 
@@ -38,13 +39,17 @@ BACKLOG_MAX: Final = 16
 READ_SLICE_BYTES: Final = 16 * 1024
 """What of one connection is parsed and run in one turn of the event loop, as in Redis: some ms of small commands.
 uvloop brings up to 32 times 256 KiB in one turn: with one client flooding, a PING of another took 2.5 s, now 4 ms."""
-SLICE_BYTES: Final = 256 * 1024
-"""Replies are encoded in slices of about this size."""
+TURN_BYTES: Final = 1024 * 1024
+"""A client that reads as fast as it is written to gets about so much in one turn of the event loop."""
 OUT_BYTES_MAX: Final = 64 * 1024
-"""More than this waits for nothing."""
+"""More than this is written at once. If the kernel leaves more than this unsent, further replies wait as values."""
 WRITE_BUFFER_BYTES: Final = 1024 * 1024
-"""Encoded replies beyond this wait as values: four slices keep a fast reader busy, and a thousand deaf clients cost
-1 GiB at the most."""
+"""A client may send on with so much unread: many read only when they have sent a whole pipeline."""
+EOF_LOOK_SECONDS: Final = 0.05
+LOOK_SECONDS: Final = 1.0
+IDLE_LOOKS_MAX: Final = 3
+"""A client beyond its limit is closed when so many looks in a row find that it has read nothing. Looks are counted,
+and not seconds, because a client cannot read while this node's event loop is held."""
 
 log = Log("gateway")
 
@@ -65,18 +70,21 @@ class Connection(Session, asyncio.Protocol):
         self._unread = memoryview(b"")
         """Received bytes that later turns parse; reading is paused while there are any."""
         self._is_slice_due = False
-        self._waiting: deque[Reply] = deque()
-        """Replies not yet encoded, because the client does not read."""
+        self._unsent = Unsent()
+        self._waiting = self._unsent.deliveries
+        """Empty unless replies wait as values, because they are large or the client does not read."""
+        self._is_sending_due = False
+        self._is_look_due = False
+        self._written_bytes = 0
+        """All that the transport was given."""
         self._outbox = outbox
         self._out: list[bytes] = []
         """Encoded replies that leave with their batch, or at the end of the turn."""
         self._out_bytes = 0
-        self._slice = 4
-        """How many replies are encoded together; adapted so that a slice is about SLICE_BYTES."""
         self._is_write_paused = False
         self._is_read_paused = False
         self._buffered_bytes = 0
-        """What the bound of all connections counts of this one."""
+        """What the budget of all clients counts of this one."""
         self._output_limit = OutputLimit(service.config)
         self._is_closing = False
         self._failure = b""
@@ -105,7 +113,7 @@ class Connection(Session, asyncio.Protocol):
             self.fd = sock.fileno()
             if not self.is_unix:
                 keep_alive(sock, self._service.config.tcp_keepalive)
-        transport.set_write_buffer_limits(high=min(WRITE_BUFFER_BYTES, self._service.config.output_buffer_bytes_max))
+        transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
         self._service.this_node.sessions[self.id] = self
 
     def _deny(self, transport: asyncio.Transport) -> None:
@@ -127,11 +135,8 @@ class Connection(Session, asyncio.Protocol):
             self.awaited.resolve(None)
         self._service.left(self)
         self.backlog.clear()
-        self._waiting.clear()
-        self._out.clear()
         self._unread = memoryview(b"")
-        self._limits.buffered_bytes -= self._buffered_bytes
-        self._buffered_bytes = 0
+        self._drop_buffers()
         self._service.this_node.sessions.pop(self.id, None)
 
     def data_received(self, data: bytes) -> None:
@@ -178,27 +183,37 @@ class Connection(Session, asyncio.Protocol):
     def eof_received(self) -> bool:
         """Close when the client has closed its side, once what it asked before is answered: ``echo SET a b | nc``.
 
-        Whoever waits for a key is taken to have gone, as in Redis.
+        Whoever waits for a key, or for copies without a time limit, is taken to have gone, as in Redis.
         """
         self._is_closing = True
-        if self._service.blocked.waits(self):
+        self._end_after_eof()
+        return not self.is_closed
+
+    def _end_after_eof(self) -> None:
+        awaited = self.awaited
+        waits_for_copies = awaited is not None and awaited.give_up is not None and not awaited.is_timed
+        if self.is_closed:
+            return
+        if waits_for_copies or self._service.blocked.waits(self):
             self.backlog.clear()
             self._end()
         else:
             self._end_if_answered()
-        return not self.is_closed
+        if not self.is_closed:
+            # A command that has not run yet may begin to wait, and a session is let go without telling its connection.
+            # The socket would stay open then until a keep-alive probe fails.
+            self._loop.call_later(EOF_LOOK_SECONDS, self._end_after_eof)
 
     def pause_writing(self) -> None:
-        """Stop encoding and reading: the client does not read."""
+        """Stop encoding: the client does not read."""
         self._is_write_paused = True
-        self._count_buffers()
-        self._pause_reading()
+        self._hold_back()
 
     def resume_writing(self) -> None:
         """Go on with the replies that wait."""
         self._is_write_paused = False
-        self._count_buffers()
         self._send_waiting()
+        self._count_buffers()
         if self._is_closing:
             self._end_if_answered()
         else:
@@ -233,8 +248,17 @@ class Connection(Session, asyncio.Protocol):
 
     @property
     def output_buffer_bytes(self) -> int:
-        """Bytes of replies not yet handed to the kernel."""
+        """Bytes of replies not yet handed to the kernel, encoded or not."""
+        return self._encoded_bytes + self._unsent.size_bytes
+
+    @property
+    def _encoded_bytes(self) -> int:
         return self._out_bytes + (self._transport.get_write_buffer_size() if self._transport is not None else 0)
+
+    @property
+    def is_backed_up(self) -> bool:
+        """Whether more than ``output_buffer_bytes_max`` waits for the client."""
+        return self.output_buffer_bytes > self._service.config.output_buffer_bytes_max
 
     def plain_protocol(self) -> int:
         """Return the protocol in which the front may answer plain commands; 0 while only this object may."""
@@ -246,13 +270,14 @@ class Connection(Session, asyncio.Protocol):
             or self.no_touch
             or self.reply_mode != "on"
             or self._waiting
+            or self._is_write_paused
             or self._is_closing
             or self._unread
             or not self._parser.is_between_commands
         ):
             return 0
         self.flush()
-        return self.protocol
+        return 0 if self._is_write_paused else self.protocol
 
     def rights_changed(self) -> None:
         """Tell the compiled front, which would go on serving plain commands without a look at the session."""
@@ -270,14 +295,20 @@ class Connection(Session, asyncio.Protocol):
             return
         if self.reply_mode != "on":
             replies = self._kept(replies)
-        if len(replies) == 1 and is_long(replies[0]):
-            replies = unrolled(cast("list[Reply]", replies[0]))
-        if len(replies) > self._slice or self._is_write_paused or self._waiting:
-            self._waiting.extend(replies)
-            if not self._is_write_paused:
+        try:
+            if self._is_write_paused or self._waiting or self.coming_bytes or size_of(replies) > SLICE_BYTES:
+                self.coming_bytes = 0
+                if replies:
+                    self._unsent.add_replies(replies, self.protocol)
                 self._send_waiting()
-        elif replies:
-            self._write(replies)
+                self._hold_back()
+            elif replies:
+                encoded = encode_resp2(replies) if self.protocol == 2 else encode_resp3(replies)
+                self._service.stats.net_output_bytes += len(encoded)
+                self._service.stats.writes += 1
+                self._write(encoded)
+        except Exception as error:
+            self.reply_failed(error)
         if self._is_closing:
             self._end_if_answered()
         elif self._is_read_paused:
@@ -287,18 +318,14 @@ class Connection(Session, asyncio.Protocol):
         """Send a subscriber messages in its protocol: whole replies, which may come between any others. Hot."""
         if self.is_closed or self._transport is None:
             return
-        if self._waiting:
-            # A long reply may be half on its way.
-            self._waiting.append(cast("Reply", Encoded(encoded)))
+        if self._is_write_paused or self._waiting or len(encoded) > SLICE_BYTES:
+            self._unsent.add_push(encoded)
+            self._send_waiting()
+            self._hold_back()
         else:
-            if not self._out:
-                self._outbox.add(self)
-            self._out.append(encoded)
-            self._out_bytes += len(encoded)
-            if self._out_bytes > OUT_BYTES_MAX:
-                self.flush()
-        if self._is_write_paused:
-            unread = self.output_buffer_bytes + sum([len(each) for each in self._waiting if type(each) is Encoded])
+            self._write(encoded)
+        if self._is_write_paused and not self.is_closed:
+            unread = self._encoded_bytes + self._unsent.pushed_bytes
             if self._output_limit.is_passed(unread, self._loop.time()):
                 log.warning(Event.SUBSCRIBER_TOO_SLOW, address=self.address, bytes=unread)
                 self._service.stats.subscribers_closed += 1
@@ -311,41 +338,83 @@ class Connection(Session, asyncio.Protocol):
         if not after_replies and self._transport is not None:
             self.is_closed = True
             self._transport.abort()
+            self._drop_buffers()
         else:
             self._end_if_answered()
 
+    def count_coming(self, size_bytes: int) -> None:
+        """Count a part of a reply that will be delivered later; without room the connection is closed."""
+        self.coming_bytes += size_bytes
+        self._count_buffers()
+
+    def reply_failed(self, error: Exception) -> None:
+        """Close: a part of the reply may have left already, so no error line could follow it."""
+        self.close(after_replies=False)
+        log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
+
+    def evict(self) -> None:
+        """Close, because all clients together hold too much."""
+        self.close(after_replies=False)
+
+    # -- limits -------------------------------------------------------------------------------------------------------
+
     def _count_buffers(self) -> None:
-        """Count what is held for this client; if all connections hold too much, end the one that holds most."""
-        limits = self._limits
-        size = self._parser.partial_bytes + (self.output_buffer_bytes if self._is_write_paused else 0)
-        if self.transaction is not None:
-            size += self.transaction.bytes
-        limits.buffered_bytes += size - self._buffered_bytes
-        self._buffered_bytes = size
-        if limits.buffered_bytes > limits.buffered_bytes_max:
-            connections = (each for each in self._service.this_node.sessions.values() if isinstance(each, Connection))
-            largest = max(connections, key=lambda each: each._buffered_bytes, default=self)
-            log.warning(Event.BUFFERS_FULL, address=largest.address, bytes=largest._buffered_bytes)
-            limits.buffered_bytes -= largest._buffered_bytes
-            largest._buffered_bytes = 0
-            largest.close(after_replies=False)
+        """Tell the budget of all clients what is held for this one."""
+        size = 0
+        if not self.is_closed:
+            size = self._parser.partial_bytes + self._unsent.memory_bytes + self.coming_bytes
+            size += self._encoded_bytes if self._is_write_paused else 0
+            size += self.transaction.bytes if self.transaction is not None else 0
+        if size != self._buffered_bytes:
+            self._buffered_bytes = size
+            self._service.this_node.buffers.hold(self, size)
+
+    def _drop_buffers(self) -> None:
+        self._unsent.clear()
+        self._out, self._out_bytes = [], 0
+        self._count_buffers()
+
+    def _hold_back(self) -> None:
+        """Apply the limits to what the client has not read."""
+        self._count_buffers()
+        if self.is_closed or not (self._waiting or self._is_write_paused):
+            return
+        # The compiled front would write its replies ahead of those that wait here, or into the middle of one.
+        if (leave_replies := getattr(self._transport, "leave_replies", None)) is not None:
+            leave_replies()
+        if self.output_buffer_bytes > WRITE_BUFFER_BYTES:
+            self._pause_reading()
+        if self.is_backed_up and not self._is_look_due:
+            self._look_later(0)
+
+    def _look_later(self, idle_looks: int) -> None:
+        self._is_look_due = True
+        self._loop.call_later(LOOK_SECONDS, self._look, self._sent_bytes, idle_looks)
+
+    def _look(self, sent_bytes: int, idle_looks: int) -> None:
+        """Close a client that stays beyond its limit without reading."""
+        self._is_look_due = False
+        if self.is_closed or not self.is_backed_up:
+            return
+        idle_looks = idle_looks + 1 if self._sent_bytes == sent_bytes else 0
+        if idle_looks < IDLE_LOOKS_MAX:
+            self._look_later(idle_looks)
+            return
+        log.warning(Event.CLIENT_TOO_SLOW, address=self.address, bytes=self.output_buffer_bytes)
+        self._service.stats.subscribers_closed += 1
+        self.close(after_replies=False)
+
+    @property
+    def _sent_bytes(self) -> int:
+        return self._written_bytes + self._out_bytes - self._encoded_bytes
 
     # -- details ------------------------------------------------------------------------------------------------------
 
-    def _write(self, replies: list[Reply]) -> None:
-        assert self._transport is not None
-        encoded = encode_resp2(replies) if self.protocol == 2 else encode_resp3(replies)
-        size = len(encoded)
-        if size > SLICE_BYTES:
-            self._slice = max(1, SLICE_BYTES * len(replies) // size)
-        elif len(replies) >= self._slice < SLICE_REPLIES_MAX:
-            self._slice *= 2
-        self._service.stats.net_output_bytes += size
-        self._service.stats.writes += 1
+    def _write(self, encoded: bytes) -> None:
         if not self._out:
             self._outbox.add(self)
         self._out.append(encoded)
-        self._out_bytes += size
+        self._out_bytes += len(encoded)
         if self._out_bytes > OUT_BYTES_MAX:
             self.flush()
 
@@ -353,22 +422,35 @@ class Connection(Session, asyncio.Protocol):
         """Hand the encoded replies to the transport."""
         out = self._out
         if out and self._transport is not None:
-            encoded = out[0] if len(out) == 1 else b"".join(out)
+            self._written_bytes += self._out_bytes
             self._out = []
             self._out_bytes = 0
-            self._transport.write(encoded)
+            try:
+                self._transport.write(out[0] if len(out) == 1 else b"".join(out))
+            except Exception as error:
+                self.reply_failed(error)
 
     def _send_waiting(self) -> None:
-        waiting, stats = self._waiting, self._service.stats
-        end = stats.net_output_bytes + TURN_BYTES
-        while waiting and not self._is_write_paused and self._transport is not None:
-            if stats.net_output_bytes > end:
+        """Encode and write what waits, as far as the client has room and this turn has time."""
+        stats, left_bytes = self._service.stats, TURN_BYTES
+        while self._waiting and not (self._is_write_paused or self._is_sending_due):
+            if left_bytes <= 0:
+                self._is_sending_due = True
                 self._loop.call_soon(self._send_more)
                 return
-            count = min(self._slice, len(waiting))
-            self._write([waiting.popleft() for _ in range(count)])
+            try:
+                encoded = self._unsent.next_slice()
+            except Exception as error:
+                self.reply_failed(error)
+                return
+            if encoded:
+                left_bytes -= len(encoded)
+                stats.net_output_bytes += len(encoded)
+                stats.writes += 1
+                self._write(encoded)
 
     def _send_more(self) -> None:
+        self._is_sending_due = False
         if not (self._is_write_paused or self.is_closed):
             self.resume_writing()
 
@@ -425,7 +507,7 @@ class Connection(Session, asyncio.Protocol):
     def _resume_reading(self) -> None:
         if (
             self._is_read_paused
-            and not self._is_write_paused
+            and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
             and not self._is_closing
             and self.pending <= PENDING_MAX // 2
             and len(self.backlog) <= BACKLOG_MAX // 2

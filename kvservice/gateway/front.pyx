@@ -328,9 +328,13 @@ cdef class Front:
         if kind != CUT and not command.is_write and not transport._waiting and self._read_way == _AT_ONCE:
             if self._plain.calls is not None:
                 self._plain.calls.session = transport._session
-            stopped = self._run(at, 0, end - at, &transport._out, transport._protocol, True, transport._prefixes)
+            try:
+                stopped = self._run(at, 0, end - at, &transport._out, transport._protocol, True, transport._prefixes)
+            except MemoryError as error:
+                transport._session.reply_failed(error)
+                return 0
             if stopped:
-                self._mark(transport)
+                self._answered(transport)
                 at += stopped
                 self._note_read(transport, stopped, command.row)
                 if at == end:
@@ -537,6 +541,13 @@ cdef class Front:
         if not transport._is_dirty:
             transport._is_dirty = True
             self._dirty.append(transport)
+        return 0
+
+    cdef int _answered(self, Transport transport) except -1:
+        """Let replies be written. Large ones go now, so that what is left is counted before others add theirs."""
+        self._mark(transport)
+        if transport._out.size > WRITE_BYTES and not transport._is_full:
+            self._send(transport)
         return 0
 
     cdef int _note(self, Transport transport) except -1:

@@ -71,7 +71,7 @@ cdef class Group:
         return self._next == self.callers
 
     def run(self, db, now_ms: int, stamp_ms: int, wall_clock_ms: int) -> tuple[list, list]:
-        """Run the commands and give the clients their replies; nothing leaves before ``Front.flush``.
+        """Run the commands and give the clients their replies; short ones leave with ``Front.flush``.
 
         Return the commands that are not plain after all, as (session, their RESP), and the sessions to be ``settled``.
         A group with writes stops at the first such commands, because the log has them before those of later callers.
@@ -93,9 +93,15 @@ cdef class Group:
                     if plain.calls is not None:
                         plain.calls.session = transport._session
                     out = &front._unheard if transport._is_closed else &transport._out
-                    stopped = front._run(self._commands.content, at, end, out, transport._protocol, False, None)
+                    try:
+                        stopped = front._run(self._commands.content, at, end, out, transport._protocol, False, None)
+                    except MemoryError as error:
+                        if self.writes:
+                            raise  # nobody can tell which of them were made, so this state must not be used
+                        transport._session.reply_failed(error)
+                        stopped = end
                     front._unheard.size = 0
-                    front._mark(transport)
+                    front._answered(transport)
                 if stopped < end:
                     # What comes behind a reply of the Connection's must be the Connection's as well.
                     transport._is_other = transport._is_answered_there = True

@@ -36,6 +36,10 @@ cdef class Transport:
         """Ask the Connection before the next command whether the front may serve it."""
         self._is_other = True
 
+    def leave_replies(self) -> None:
+        """Do the same, and leave to the Connection also the commands that wait in groups already."""
+        self._is_other = self._is_answered_there = True
+
     # -- what a protocol of asyncio asks of its transport
 
     def get_extra_info(self, name: str, default: object = None) -> object:
@@ -70,9 +74,10 @@ cdef class Transport:
 
     def abort(self) -> None:
         """Close, and forget what has not left."""
-        self._out.size = 0
-        self._is_blocked = False
-        self.close()
+        free(self._out.content)
+        self._out.content = NULL
+        self._out.size = self._out.room = 0
+        self._front._lose(self)
 
     def is_closing(self) -> bool:
         """Tell whether nothing more can be sent."""

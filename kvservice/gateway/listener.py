@@ -116,8 +116,9 @@ class Listener:
 
     @property
     def is_sending(self) -> bool:
-        """Whether a connection that was closed has replies that have not left yet."""
-        return any(session.is_closed for session in self._sessions.values() if isinstance(session, Connection))
+        """Whether a connection has replies that have not left yet."""
+        connections = (session for session in self._sessions.values() if isinstance(session, Connection))
+        return any(each.is_closed or each.output_buffer_bytes for each in connections)
 
     def close_idle(self, now_s: float) -> None:
         """Close sessions that have been silent for longer than ``timeout`` seconds; call about once a second."""

@@ -45,6 +45,8 @@ CALL_SECONDS: Final = 30.0
 STOP_SECONDS: Final = 2.0
 DATE_SECONDS: Final = 1.0
 SAMPLES_A_SLICE: Final = 64  # the library takes 7 us a line: half a millisecond
+ABORT: Final = "abort"
+"""In the ``state`` of a request's scope: the function that closes its connection at once."""
 
 _log = Log("admin")
 
@@ -182,6 +184,7 @@ class Caller(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Take the place of the longest waiting one if there is none left."""
         super().connection_made(transport)
+        self.app_state = {**self.app_state, ABORT: transport.abort}
         if self.without_certificate is not None and not transport.get_extra_info("peercert"):
             self.app = self.without_certificate
         self.since_s = self.loop.time()

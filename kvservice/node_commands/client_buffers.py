@@ -2,8 +2,8 @@
 
 It counts unfinished commands, and replies and messages that have not been sent yet.
 
-Guarantees: when ``hold`` returns, the sum is within the budget. Room is made by evicting whoever holds most, so a
-client that reads what it gets is not refused because others do not.
+Guarantees: when ``hold`` returns, the sum is within the budget. Room is made by evicting a client that holds much
+and has freed nothing for longest, so a client that reads what it gets is not refused because others do not.
 Leaves to the caller: the limit of a single client, and holding 0 bytes in the end.
 """
 
@@ -37,6 +37,7 @@ class ClientBuffers:
     def __init__(self, config: Config) -> None:
         self._config = config
         self._held: dict[Holder, int] = {}
+        """In the order in which they began to hold something, or last freed some of it."""
         self._pinned_bytes = 0
         self.held_bytes = 0
 
@@ -47,7 +48,9 @@ class ClientBuffers:
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
         """Note how much is held for a client now. If that is more than before, it or others may be evicted."""
-        growth = size_bytes - self._held.pop(holder, 0)
+        growth = size_bytes - self._held.get(holder, 0)
+        if growth < 0:
+            del self._held[holder]
         if size_bytes:
             self._held[holder] = size_bytes
         self.held_bytes += growth
@@ -71,8 +74,17 @@ class ClientBuffers:
 
     def _make_room(self) -> None:
         while self.held_bytes > self.bytes_max and self._held:
-            largest = max(self._held, key=self._held.__getitem__)
-            size_bytes = self._held.pop(largest)
+            holder = self._next_to_evict()
+            size_bytes = self._held.pop(holder)
             self.held_bytes -= size_bytes
-            log.warning(Event.BUFFERS_FULL, address=largest.address, bytes=size_bytes)
-            largest.evict()
+            log.warning(Event.BUFFERS_FULL, address=holder.address, bytes=size_bytes)
+            holder.evict()
+
+    def _next_to_evict(self) -> Holder:
+        held = self._held
+        largest = max(held, key=held.__getitem__)
+        if held[largest] > self.bytes_max // CLIENTS_AT_THEIR_LIMIT:
+            return largest
+        # Not simply the largest: among many that are stuck, that may be one which has just asked and will read.
+        much_bytes = (self.held_bytes - self._pinned_bytes) // (2 * len(held))
+        return next(holder for holder, size_bytes in held.items() if size_bytes >= much_bytes)

@@ -63,15 +63,6 @@ _PAIRED_IN: Final = {PairsReply: 3, MapReply: 2}
 """The version in which keys and values stand in arrays of two."""
 
 
-class ArrayHead:
-    """The beginning of an array whose elements follow as replies of their own: a long one is encoded in pieces."""
-
-    __slots__ = ("count",)
-
-    def __init__(self, count: int) -> None:
-        self.count = count
-
-
 def encode_resp2(replies: Sequence[Reply]) -> bytes:
     """Encode replies for a RESP2 connection."""
     if replies and replies[0] is replies[-1] is OK and replies.count(OK) == len(replies):
@@ -126,33 +117,24 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
             _encode_rare(reply, out, protocol, null)
 
 
-def _encode_rare(reply: Reply | ArrayHead, out: list[bytes], protocol: int, null: bytes) -> None:
+def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> None:
     """Append the encoding of a reply that is none of the hot kinds; raises TypeError for what is no reply."""
     match reply:
-        case Several() | Unrolled():
-            _encode_into(reply, out, protocol, null)
+        case list() | dict():
+            head, elements = opened(reply, protocol)
+            out.append(head)
+            _encode_into(elements, out, protocol, null)
         case LongReply():
             _encode_into([reply.whole()], out, protocol, null)
         case ErrorReply():
             out.append(b"-%b\r\n" % reply.text.translate(_LINE_ENDS))
         case Status():
             out.append(b"+%b\r\n" % reply.text.translate(_LINE_ENDS))
-        case ArrayHead():
-            out.append(b"*%d\r\n" % reply.count)
         case bool():
             out.append((b"#t\r\n" if reply else b"#f\r\n") if protocol == 3 else b":%d\r\n" % reply)
         case Coordinate():
             text = reply.text
             out.append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
-        case dict():
-            out.append(b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply)))
-            _encode_into(list(chain.from_iterable(reply.items())), out, protocol, null)
-        case PairsReply() | MapReply() if protocol == _PAIRED_IN[type(reply)]:
-            _encode_into([reply.pairs()], out, protocol, null)
-        case list():
-            mark = _MARKS.get(type(reply), b"*") if protocol == 3 else b"*"
-            out.append(b"%b%d\r\n" % (mark, len(reply) // 2 if mark == b"%" else len(reply)))
-            _encode_into(reply, out, protocol, null)
         case NullArray():
             out.append(b"_\r\n" if protocol == 3 else b"*-1\r\n")
         case Verbatim():
@@ -163,6 +145,20 @@ def _encode_rare(reply: Reply | ArrayHead, out: list[bytes], protocol: int, null
                 out.append(b"$%d\r\n%b\r\n" % (len(text), text))
         case _:
             raise TypeError(f"{type(reply).__name__} is no reply")
+
+
+def opened(reply: list[Reply] | dict[Reply, Reply], protocol: int) -> tuple[bytes, list[Reply]]:
+    """Return the bytes that an array, set or map begins with, and the replies that follow them."""
+    match reply:
+        case dict():
+            head = b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply))
+            return head, list(chain.from_iterable(reply.items()))
+        case Several() | Unrolled():
+            return b"", reply
+        case PairsReply() | MapReply() if protocol == _PAIRED_IN[type(reply)]:
+            return opened(reply.pairs(), protocol)
+    mark = _MARKS.get(type(reply), b"*") if protocol == 3 else b"*"
+    return b"%b%d\r\n" % (mark, len(reply) // 2 if mark == b"%" else len(reply)), reply
 
 
 def format_double(value: float) -> bytes:

@@ -1,9 +1,9 @@
 """Bounds on what one connection may make the parser hold.
 
 Guarantees: with these bounds a connection holds at most one unfinished command: ``query_buffer_bytes_max`` of arguments
-(each counted with ``ARGUMENT_OVERHEAD_BYTES``) plus one header line of ``INLINE_BYTES_MAX``. All connections together
-hold at most ``buffered_bytes_max``; beyond, the one that holds most is closed (gateway/connection).
-Leaves to the caller: the key-size limit (service), ``maxclients``, idle time and output buffers (connection).
+(each counted with ``ARGUMENT_OVERHEAD_BYTES``) plus one header line of ``INLINE_BYTES_MAX``.
+Leaves to the caller: the key-size limit (service), ``maxclients``, idle time and output buffers (connection), and the
+bound of all connections together (node_commands/client_buffers).
 Reference: redis/src/networking.c and server.h (PROTO_INLINE_MAX_SIZE, proto-max-bulk-len, client-query-buffer-limit).
 """
 
@@ -34,14 +34,10 @@ HELD_PER_RECEIVED_MAX: Final = 9
 """Held bytes for one received: an empty argument, six bytes on the wire, counts 48."""
 
 
-ALL_CONNECTIONS: Final = 2
-"""All connections together may buffer as much as so many that each use up their bound."""
-
-
 class Limits:
     """The configurable bounds; one object is shared by all connections, so that CONFIG SET acts at once."""
 
-    __slots__ = ("buffered_bytes", "bulk_bytes_max", "query_buffer_bytes_max")
+    __slots__ = ("bulk_bytes_max", "query_buffer_bytes_max")
 
     def __init__(
         self, bulk_bytes_max: int = 16 * 1024 * 1024, query_buffer_bytes_max: int = 1024 * 1024 * 1024
@@ -51,10 +47,3 @@ class Limits:
             raise ValueError(f"bulk_bytes_max is {bulk_bytes_max}, the least is {BULK_BYTES_FLOOR}")
         self.bulk_bytes_max = bulk_bytes_max
         self.query_buffer_bytes_max = query_buffer_bytes_max
-        self.buffered_bytes = 0
-        """What all connections hold of unfinished commands, and of replies to clients that do not read."""
-
-    @property
-    def buffered_bytes_max(self) -> int:
-        """Most that all connections together may hold so."""
-        return ALL_CONNECTIONS * self.query_buffer_bytes_max

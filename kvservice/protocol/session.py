@@ -194,9 +194,12 @@ class Session:
         """Whether its client has left so much unread that no further long reply should be made for now."""
         return False
 
-    def count_coming(self, size_bytes: int) -> bool:
-        """Count a part of a reply that will be delivered later; return False if there is no room for it."""
-        return True
+    def count_coming(self, size_bytes: int) -> None:
+        """Count a part of a reply that will be delivered later. Without room, end the session or raise RedanError."""
+
+    def reply_failed(self, error: Exception) -> None:
+        """Learn that a reply or message could not be made or sent. The caller must not wait for it, or miss it."""
+        self.close(after_replies=False)
 
     def push(self, encoded: bytes) -> None:
         """Send a subscriber messages in its protocol: whole replies, which may come between any others."""

@@ -295,13 +295,14 @@ class Config(BaseModel):
         unit="bytes", mutable=True, aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
     )  # fmt: skip
     query_buffer_bytes_max: Size = _clients(
-        GB, "Most bytes received and not yet executed, of one connection; beyond, it is closed. All together may have "
-        "twice as much.", unit="bytes",
+        GB, "Most bytes received and not yet executed, of one connection; beyond, it is closed. All clients together "
+        "may hold twice the larger of this and output_buffer_bytes_max.", unit="bytes",
         mutable=True, aliases=("client-query-buffer-limit",), ge=MB, le=16 * GB,
     )  # fmt: skip
     output_buffer_bytes_max: Size = _clients(
-        256 * MB, "Most bytes of replies not yet read, of one connection; beyond, it is closed. The compiled gRPC "
-        "server refuses its calls instead.", unit="bytes", mutable=True, ge=MB, le=16 * GB,
+        256 * MB, "Most bytes of replies not yet read, of one connection; beyond, it is closed once it stops reading, "
+        "or its gRPC calls are refused. Also the longest reply over HTTP or through a follower.",
+        unit="bytes", mutable=True, ge=MB, le=16 * GB,
     )  # fmt: skip
     pubsub_buffer_bytes_max: Size = _clients(
         32 * MB, "Most bytes of messages not yet read, of one subscriber; beyond, it is closed. 0 = no limit.",

@@ -31,6 +31,7 @@ from kvservice.web.decoding import BODY_BYTES_MAX, body_of, query_of, received, 
 from kvservice.web.errors import HttpError, failure_of, headers_of, status_of
 from kvservice.web.pages import page_for
 from kvservice.web.routes import ROUTES, Route
+from kvservice.web.sending import json_response
 from kvservice.web.values import Strict
 
 ANSWER_SECONDS: Final = 20.0
@@ -68,7 +69,7 @@ class WebApplication:
             return
         except Exception as exception:
             error = self._gate.as_error("HTTP", exception)
-            response = _json(failure_of(error), status_of(error))
+            response = self._json(request, failure_of(error), status_of(error))
             response.headers.update(headers_of(error))
         response.headers.update(HEADERS)
         await response(scope, receive, send)
@@ -92,10 +93,14 @@ class WebApplication:
             session = self._open_session(request, user)
             try:
                 call = Call(self._service, self._vitals, session, request_id)
-                return _json(await _while_wanted(request, route.handler(call, **arguments)), route.status)
+                result = await _while_wanted(request, route.handler(call, **arguments))
+                return self._json(request, result, route.status)
             finally:
                 self._sessions.discard(session)
                 session.forget()
+
+    def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
+        return json_response(body, status, self._service.this_node.buffers, guards.address_of(request))
 
     def _open_session(self, request: Request, user: bytes | None) -> ApiSession:
         session = ApiSession(self._service, guards.address_of(request), asyncio.get_running_loop())
@@ -138,7 +143,3 @@ async def _while_wanted(request: Request, handling: Awaitable[msgspec.Struct]) -
     finally:
         handler.cancel()
         disconnect.cancel()
-
-
-def _json(body: msgspec.Struct, status: int) -> Response:
-    return Response(msgspec.json.encode(body) + b"\n", status, media_type="application/json")

@@ -5,21 +5,21 @@ Guarantees: they take the commands that gRPC's Execute and Txn take. Of a refuse
 
 from __future__ import annotations
 
-from asyncio import to_thread
 from typing import Annotated, Any, Final, TypeAlias
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from kvservice.api.commands import CONNECTION_COMMANDS, check_value, refusal
-from kvservice.api.convert import size_of
 from kvservice.api.status import InvalidField
 from kvservice.api.txn import PARTS_MAX
 from kvservice.commands.txn import ABSENT, EQUAL, PRESENT, VERSION, Comparison, has_digest
 from kvservice.errors import RedanError, RequestError, ScriptMissing, ScriptStopped
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply_size import HEAD_BYTES, SLICE_BYTES, size_of
 from kvservice.protocol.table import Args
 from kvservice.web.call import Call
 from kvservice.web.errors import HttpError, failure_of, status_of
+from kvservice.web.sending import LargeReply
 from kvservice.web.values import Bytes, Database, Digest, Strict, Version, from_json, reply_to_json
 
 ARGUMENTS_MAX: Final = 100_000
@@ -86,7 +86,7 @@ async def run_command(call: Call, body: CommandRequest) -> CommandResult:
         reply = await call.run(*args)
     except RequestError as error:
         raise _error_of(call, args, error) from None
-    return CommandResult(await _converted(call, reply))
+    return CommandResult(_converted(call, reply))
 
 
 async def run_transaction(call: Call, body: TransactionRequest) -> TransactionResult:
@@ -103,7 +103,7 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
         ErrorReply(_error_of(call, args, reply.cause)) if isinstance(reply, ErrorReply) else reply
         for args, reply in zip(success if has_held else failure, replies, strict=True)
     ]
-    return TransactionResult(has_held, await _converted(call, replies))
+    return TransactionResult(has_held, _converted(call, replies))
 
 
 def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
@@ -157,16 +157,10 @@ def _comparison(call: Call, condition: Condition, field: str) -> Comparison:
     return Comparison(PRESENT if condition.exists else ABSENT, key)
 
 
-async def _converted(call: Call, reply: Reply) -> Any:
-    """Return a reply as JSON. A list may have millions of elements, so a thread converts it."""
-    if not isinstance(reply, (list, dict)):
-        return reply_to_json(reply)
-    bytes_max = call.config.output_buffer_bytes_max
-
-    def convert() -> object:
-        if size_of(reply) > bytes_max:
-            text = f"The command ran, but its reply has more than {bytes_max} bytes (output-buffer-bytes-max)."
-            raise HttpError(400, "REPLY_TOO_LARGE", text, "unknown")
-        return reply_to_json(reply)
-
-    return await to_thread(convert)
+def _converted(call: Call, reply: Reply) -> Any:
+    """Return a reply as JSON. A large one is converted while it is sent."""
+    size_bytes, bytes_max = size_of(reply), call.config.output_buffer_bytes_max
+    if size_bytes > bytes_max + HEAD_BYTES:
+        text = f"The command ran, but its reply has more than {bytes_max} bytes (output-buffer-bytes-max)."
+        raise HttpError(400, "REPLY_TOO_LARGE", text, "unknown")
+    return LargeReply(reply) if size_bytes > SLICE_BYTES else reply_to_json(reply)

@@ -15,12 +15,12 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 from msgspec.structs import astuple
 
 from kvservice.api.commands import bytes_of, integer_of, list_of
-from kvservice.api.convert import size_of
 from kvservice.api.status import InvalidField
 from kvservice.api.versions import read_version
 from kvservice.commands import versions
 from kvservice.commands.txn import digest_of
 from kvservice.protocol.reply import Status
+from kvservice.protocol.reply_size import size_of
 from kvservice.web.call import Call
 from kvservice.web.errors import no_such_key
 from kvservice.web.listing import KeySummary, summarize

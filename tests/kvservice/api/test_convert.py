@@ -5,9 +5,10 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvservice.api.convert import ReplyTooLarge, encode_values, size_of, to_value, varint
+from kvservice.api.convert import ReplyTooLarge, encode_values, to_value, varint
 from kvservice.errors import Loading, WrongType
 from kvservice.protocol.reply import OK, ErrorReply, MapReply, PairsReply, PushReply, Reply, SetReply, Status, Verbatim
+from kvservice.protocol.reply_size import size_of
 from redan.kv.v1 import kv_pb2
 
 LIMIT = 1 << 30

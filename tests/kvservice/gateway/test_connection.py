@@ -65,6 +65,11 @@ def loop() -> Iterator[asyncio.AbstractEventLoop]:
     made.close()
 
 
+def small_bench() -> Bench:
+    """Return a node on which a client may hold 1 MiB, and all together 2 MiB."""
+    return Bench(value_bytes_max=1 << 20, query_buffer_bytes_max=1 << 20, output_buffer_bytes_max=1 << 20)
+
+
 def connected(bench: Bench, loop: asyncio.AbstractEventLoop) -> tuple[Connection, Wire]:
     connection, wire = Connection(bench.service, Limits(), loop, Outbox(loop.call_soon)), Wire()
     connection.connection_made(wire)
@@ -122,7 +127,8 @@ def test_a_command_that_has_half_arrived_is_seen_in_memory(loop: asyncio.Abstrac
 
 
 def test_a_queue_without_end_has_the_bound_of_unfinished_commands(loop: asyncio.AbstractEventLoop) -> None:
-    bench, limits = Bench(), Limits(1 << 20, 1 << 20)
+    bench, limits = small_bench(), Limits(1 << 20, 1 << 20)
+    budget_bytes = bench.service.this_node.buffers.bytes_max
     client, other = [Connection(bench.service, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
     for each in (client, other):
         each.connection_made(Wire())
@@ -131,13 +137,13 @@ def test_a_queue_without_end_has_the_bound_of_unfinished_commands(loop: asyncio.
     while not client.is_closed:
         client.data_received(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$10000\r\n%b\r\n" % bytes(10_000))
         sent += 10_000
-        assert sent < 3 * limits.buffered_bytes_max
-    assert sent > limits.buffered_bytes_max // 2
+        assert sent < 3 * budget_bytes
+    assert sent > budget_bytes // 2
     assert not other.is_closed
 
 
 def test_unfinished_commands_of_all_clients_have_one_bound(loop: asyncio.AbstractEventLoop) -> None:
-    bench, limits = Bench(), Limits(1 << 20, 1 << 20)
+    bench, limits = small_bench(), Limits(1 << 20, 1 << 20)
     clients = [Connection(bench.service, limits, loop, Outbox(loop.call_soon)) for _ in range(4)]
     for client, size in zip(clients, (700_000, 900_000, 300_000, 100_000), strict=True):
         client.connection_made(Wire())
@@ -147,10 +153,10 @@ def test_unfinished_commands_of_all_clients_have_one_bound(loop: asyncio.Abstrac
     assert not any(client.is_closed for client in clients)
     for _ in range(20):
         clients[3].data_received(bytes(10_000))
-    assert [client.is_closed for client in clients] == [False, True, False, False], "the one that holds most"
+    assert [client.is_closed for client in clients] == [True, False, False, False], "the oldest that holds much"
     for client in clients:
         client.connection_lost(None)
-    assert limits.buffered_bytes == 0
+    assert bench.service.this_node.buffers.held_bytes == 0
 
 
 @pytest.mark.parametrize("wraps", [False, True])

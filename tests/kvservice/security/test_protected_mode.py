@@ -9,6 +9,7 @@ import pytest
 
 from kvservice.api.calls import CallContext, Gate
 from kvservice.api.status import outcome_of
+from kvservice.api.unsent import UnsentAnswers
 from kvservice.errors import NoAuthentication
 from kvservice.security.protected_mode import ProtectedMode, denies, is_loopback
 from kvservice.settings.config import Config
@@ -61,7 +62,8 @@ def called_from(peer: str) -> CallContext:
 
 def gate(**settings: Any) -> Gate:
     config = Config(**settings)
-    return Gate(config, FakeNode(config).rights, lambda _method, _error: None)
+    node = FakeNode(config)
+    return Gate(config, node.rights, UnsentAnswers(config, node.buffers), lambda _method, _error: None)
 
 
 def test_a_call_from_outside_is_refused_and_told_both_ways_out() -> None:

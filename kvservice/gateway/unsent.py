@@ -1,0 +1,111 @@
+"""Replies and messages of one connection that wait as values, until the client has room for their bytes.
+
+Guarantees: they come out in order, in slices of about SLICE_BYTES, however large a single reply or text is. Nothing is
+copied before its slice is asked for.
+Leaves to the caller: the limits, and when to ask.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from kvservice.protocol.encoding import encode_resp2, encode_resp3, opened
+from kvservice.protocol.long_reply import EncodedPart
+from kvservice.protocol.reply import Encoded, Reply, Verbatim
+from kvservice.protocol.reply_size import SLICE_BYTES, memory_of, size_of, slices_of
+
+DELIVERY_BYTES: Final = 512
+"""What a delivery takes beside its content, while it waits."""
+
+
+@dataclass(slots=True)
+class _Delivery:
+    slices: Iterator[bytes]
+    left_bytes: int
+    memory_bytes: int
+    is_push: bool
+
+
+class Unsent:
+    """What waits for one client."""
+
+    __slots__ = ("deliveries", "memory_bytes", "pushed_bytes", "size_bytes")
+
+    def __init__(self) -> None:
+        self.deliveries: deque[_Delivery] = deque()
+        self.size_bytes = 0
+        """About how many bytes the client is still to get."""
+        self.pushed_bytes = 0
+        """Those of them that it has not asked for."""
+        self.memory_bytes = 0
+        """What is kept in memory for that."""
+
+    def add_replies(self, replies: list[Reply], protocol: int) -> None:
+        """Let replies wait. They keep their protocol, whatever a later HELLO says."""
+        self._add(_Delivery(_encoded(replies, protocol), size_of(replies), memory_of(replies), is_push=False))
+
+    def add_push(self, encoded: bytes) -> None:
+        """Let messages wait."""
+        self.pushed_bytes += len(encoded)
+        self._add(_Delivery(_cut(encoded), len(encoded), len(encoded), is_push=True))
+
+    def next_slice(self) -> bytes:
+        """Return the next bytes to send; none if nothing waits any more."""
+        while self.deliveries:
+            first = self.deliveries[0]
+            encoded = next(first.slices, None)
+            taken = first.left_bytes if encoded is None else min(first.left_bytes, len(encoded))
+            first.left_bytes -= taken
+            self.size_bytes -= taken
+            if first.is_push:
+                self.pushed_bytes -= taken
+            if encoded:
+                return encoded
+            if encoded is None:
+                self.memory_bytes -= self.deliveries.popleft().memory_bytes + DELIVERY_BYTES
+        return b""
+
+    def clear(self) -> None:
+        """Forget everything."""
+        self.deliveries.clear()
+        self.size_bytes = self.pushed_bytes = self.memory_bytes = 0
+
+    def _add(self, delivery: _Delivery) -> None:
+        self.deliveries.append(delivery)
+        self.size_bytes += delivery.left_bytes
+        self.memory_bytes += delivery.memory_bytes + DELIVERY_BYTES
+
+
+def _encoded(replies: list[Reply], protocol: int) -> Iterator[bytes]:
+    """Yield the RESP of replies in slices."""
+    encode = encode_resp2 if protocol == 2 else encode_resp3
+    # No recursion: a script can answer arrays that are nested deeper than Python's stack allows.
+    levels = [slices_of(replies)]
+    while levels:
+        some, fits = next(levels[-1], ([], True))
+        if not some:
+            levels.pop()
+        elif fits:
+            yield encode(some)
+        elif isinstance(reply := some[0], (list, dict)):
+            head, elements = opened(reply, protocol)
+            levels.append(slices_of(elements))
+            yield head
+        elif isinstance(reply, (Encoded, EncodedPart)):
+            yield from _cut(reply)
+        elif isinstance(reply, (bytes, Verbatim)):
+            text = reply if isinstance(reply, bytes) else reply.text
+            is_verbatim = text is not reply and protocol == 3
+            yield b"=%d\r\ntxt:" % (len(text) + 4) if is_verbatim else b"$%d\r\n" % len(text)
+            yield from _cut(text)
+            yield b"\r\n"
+        else:
+            yield encode(some)
+
+
+def _cut(text: bytes) -> Iterator[bytes]:
+    for at in range(0, len(text), SLICE_BYTES):
+        yield text[at : at + SLICE_BYTES]

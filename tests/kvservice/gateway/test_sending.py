@@ -1,0 +1,190 @@
+"""Large replies are encoded in slices that add up to the whole, and a reply that fails ends only its own connection."""
+
+import json
+
+import msgspec
+import pytest
+
+from kvservice.dispatch import publications, tracking
+from kvservice.errors import RequestError
+from kvservice.forwarding import forwarded
+from kvservice.forwarding.forwarded import ForwardedStream, RemoteSession
+from kvservice.gateway import connection as connection_module
+from kvservice.gateway import unsent as unsent_module
+from kvservice.gateway.connection import Connection
+from kvservice.gateway.outbox import Outbox
+from kvservice.gateway.unsent import Unsent
+from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.protocol.limits import Limits
+from kvservice.protocol.reply import (
+    NULL_ARRAY,
+    OK,
+    Encoded,
+    ErrorReply,
+    MapReply,
+    PairsReply,
+    PushReply,
+    SetReply,
+    Several,
+    Verbatim,
+)
+from kvservice.protocol.reply_codec import decode_replies, encode_replies
+from kvservice.protocol.reply_size import SLICE_BYTES, measured_in_python, memory_of, size_of
+from kvservice.web.sending import _sliced
+from kvservice.web.values import reply_to_json
+from tests.kvservice.fake_node import Bench
+from tests.kvservice.gateway.test_connection import Wire, small_bench
+
+TEXT = 'aé"€\n'.encode() * 60_000
+BINARY = bytes(range(256)) * 2000
+SMALL = [1, None, 2.5, True, OK, NULL_ARRAY, ErrorReply(RequestError("no")), b"", [], {}]
+LARGE = {
+    "text": TEXT,
+    "binary": BINARY,
+    "cut character": TEXT + b"\xe2",
+    "mixed": [*SMALL, TEXT, *SMALL, [[BINARY, SMALL]], TEXT],
+    "many": [b"%d" % number for number in range(50_000)],
+    "map": {b"a": TEXT, BINARY: {b"b": [TEXT]}},
+    **{kind.__name__: kind([b"a", TEXT, BINARY, 1.5]) for kind in (SetReply, PairsReply, MapReply, PushReply)},
+}
+ONLY_RESP = {"verbatim": Verbatim(TEXT), "several": Several([TEXT, [TEXT]]), "encoded": Encoded(b"+OK\r\n" * 99_999)}
+
+
+@pytest.mark.parametrize("kind", LARGE | ONLY_RESP)
+def test_the_slices_of_a_reply_are_its_resp(kind):
+    replies = [OK, (LARGE | ONLY_RESP)[kind], 7]
+    unsent = Unsent()
+    unsent.add_replies(replies, 2)
+    unsent.add_push(TEXT)
+    unsent.add_replies(replies, 3)
+    slices = [*iter(unsent.next_slice, b"")]
+    is_equal = b"".join(slices) == encode_resp2(replies) + TEXT + encode_resp3(replies)
+    assert is_equal
+    assert max(map(len, slices)) <= SLICE_BYTES
+    assert (unsent.size_bytes, unsent.pushed_bytes, unsent.memory_bytes) == (0, 0, 0)
+    assert (size_of(replies), memory_of(replies)) == (measured_in_python(replies), measured_in_python(replies, set()))
+
+
+@pytest.mark.parametrize("kind", LARGE)
+def test_the_slices_of_a_reply_are_its_json(kind):
+    slices = [*_sliced(LARGE[kind])]
+    is_equal = json.loads(b"".join(slices)) == json.loads(msgspec.json.encode(reply_to_json(LARGE[kind])))
+    assert is_equal
+    assert max(map(len, slices)) <= 2 * SLICE_BYTES
+
+
+class Loop:
+    """The event loop of a bench, as a connection needs it."""
+
+    def __init__(self, bench):
+        self.call_soon = bench.soon.append
+        self.time = lambda: 0.0
+
+
+def connected(bench, request=b""):
+    loop, wire = Loop(bench), Wire()
+    connection = Connection(bench.service, Limits(), loop, Outbox(loop.call_soon))
+    connection.connection_made(wire)
+    connection.data_received(request)
+    settle(bench)
+    return connection, wire
+
+
+def settle(bench):
+    bench.turn()
+    while bench.node.queued:
+        bench.commit()
+        bench.turn()
+
+
+def no_memory(*_arguments):
+    raise MemoryError
+
+
+@pytest.mark.parametrize("place", ["encoding", "slicing", "writing"])
+def test_a_reply_that_fails_closes_its_connection_and_the_entry_is_applied(monkeypatch, place):
+    bench = Bench()
+    writer = bench.peer()
+    bench.run(writer, f"SET old {'v' * (10 if place == 'encoding' else 2 * SLICE_BYTES)}")
+    connection, wire = connected(bench)
+    if place == "writing":
+        wire.write = no_memory
+    else:
+        monkeypatch.setattr(connection_module if place == "encoding" else unsent_module, "encode_resp2", no_memory)
+    connection.data_received(b"GETDEL old\r\nINCR count\r\n")
+    assert bench.run(writer, "INCR count") == [2]
+    assert connection.is_closed
+    assert bench.service.this_node.buffers.held_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("request_bytes", "module", "encoder"),
+    [
+        (b"SUBSCRIBE k\r\n", publications, "encode_command"),
+        (b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n", tracking, "encode_resp3"),
+    ],
+)
+def test_a_client_that_would_miss_a_push_is_closed(monkeypatch, request_bytes, module, encoder):
+    bench = Bench()
+    connection, _wire = connected(bench, request_bytes)
+    monkeypatch.setattr(module, encoder, no_memory)
+    assert bench.run(bench.peer(), "SET k v", "PUBLISH k v")[0] == OK
+    assert connection.is_closed
+
+
+def test_a_client_that_is_owed_too_many_invalidations_is_told_to_forget_all(monkeypatch):
+    monkeypatch.setattr(tracking, "OWED_BYTES_MAX", 1000, raising=False)
+    bench = Bench()
+    connection, wire = connected(bench, b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n")
+    wire.sent = b""
+    connection.pending += 1  # as while its command waits for a leader
+    for number in range(100):
+        bench.run(bench.peer(), f"SET key:{number} v")
+    connection.pending -= 1
+    bench.service.runner.settle(connection)
+    bench.turn()
+    assert wire.sent == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
+
+
+def test_replies_that_wait_keep_their_protocol_and_their_place_among_pushes():
+    bench = Bench()
+    connection, wire = connected(bench)
+    connection.pause_writing()
+    connection.data_received(b"GET none\r\n")
+    connection.push(b"+pushed\r\n")
+    connection.data_received(b"HELLO 3\r\n")
+    assert connection.plain_protocol() == 0
+    connection.resume_writing()
+    bench.turn()
+    assert wire.sent.startswith(b"$-1\r\n+pushed\r\n%")
+
+
+def forwarded_call(count):
+    """Return a leader with a budget of 2 MiB, its stream from another node, and a caller there that waits."""
+    bench = small_bench()
+    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    session = RemoteSession(stream, 1)
+    session.waiting.append((count, 7))
+    return bench.service.this_node.buffers, stream, session
+
+
+def passed_on(stream):
+    responses = iter(stream.next_response, None)
+    return [reply for response in responses for answer in response.replies for reply in decode_replies(answer.replies)]
+
+
+def test_replies_that_pile_up_for_a_forwarded_call_are_counted_and_bounded():
+    buffers, stream, session = forwarded_call(11)
+    for _ in range(10):
+        session.deliver([bytes(300_000)])
+    assert 900_000 < buffers.held_bytes < 1_000_000
+    session.deliver([OK])
+    assert [type(reply) for reply in passed_on(stream)] == [bytes] * 3 + [ErrorReply] * 7 + [type(OK)]
+    assert buffers.held_bytes == 0
+
+
+def test_a_reply_that_cannot_be_encoded_for_another_node_is_an_error(monkeypatch):
+    _buffers, stream, session = forwarded_call(1)
+    monkeypatch.setattr(forwarded, "encode_replies", lambda r: no_memory() if r == [b"v"] else encode_replies(r))
+    session.deliver([b"v"])
+    assert [reply.cause.reason for reply in passed_on(stream)] == ["REPLY_TOO_LARGE"]
