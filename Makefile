@@ -89,7 +89,7 @@ client-unit-tests: clients
 	.ci/test_clients
 
 .PHONY: tools
-tools: debian-tools clients image user-tools chart-tools console-tools checker-tools http2-tools s3-tools ## Install and build all that test-all needs
+tools: debian-tools user-tools clients image chart-tools console-tools checker-tools http2-tools s3-tools ## Install and build all that test-all needs
 
 .PHONY: check
 check: lint typecheck proto-check config-check helm-check ## All that needs no running of tests
@@ -149,8 +149,9 @@ helm-check: install ## Are that table and that schema what the generator makes?
 debian-tools: install ## As root, install the programs from Debian that test-all and the benchmarks need
 	@.ci/install_debian_tools
 
+# After user-tools, because two runs of Maven must not download into its cache at once.
 .PHONY: clients
-clients: install ## Build the clients in all languages, into build/clients
+clients: user-tools ## Build the clients in all languages, into build/clients
 	@.ci/build_clients
 
 .PHONY: checker-tools
@@ -178,7 +179,7 @@ s3-tools: install ## Put an S3 server into build/s3-tools, at a pinned version
 	@.ci/install_s3_tools
 
 .PHONY: test-security
-test-security: clients user-tools ## TLS on every port, users and their rights, secrets; with stock clients and ours
+test-security: clients ## TLS on every port, users and their rights, secrets; with stock clients and ours
 	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) $(SECURITY_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-console
@@ -216,7 +217,7 @@ pytest-python: install ## The same without the compiled modules
 	REDAN_COMPILED=no TEST_NO_SKIPS= $(PYTEST) $(SIDE_BY_SIDE) $(PYTEST_ARGS)
 
 .PHONY: test-clients
-test-clients: client-unit-tests user-tools ## The clients in all languages, through the death of a leader; says which tools are missing
+test-clients: client-unit-tests ## The clients in all languages, through the death of a leader; says which tools are missing
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
