@@ -59,6 +59,9 @@ class RangeClient(Client):
             return [DELETE_RANGE, KEYS[0], END, b"0"]
         if kind < 0.7:
             return [DELETE_RANGE, b"{c}", b"{d", b"%d" % self._random.randrange(1, 4)]
+        if kind < 0.8:
+            # Nodes drop such keys at different times, and must remove the same ones all the same.
+            return [b"SET", b"{c}%d" % self._random.randrange(8), b"", b"PX", b"%d" % self._random.randrange(1, 200)]
         return [RANGE, KEYS[0], END, b"10", VALUES, self._random.choice((UP, DOWN))]
 
     def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:

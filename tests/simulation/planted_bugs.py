@@ -76,6 +76,8 @@ PLANTED_BUGS: Final[dict[str, Plant]] = (
 RESTLESS: Final = Conditions(3, ("partition", "kill", "transfer", "pause", "storm", "power cut"), 400_000, 60_000)
 """Leaders change all the time, under many writes."""
 CROWD: Final = RESTLESS._replace(nodes=5)
+LONG_TAILS: Final = Conditions(5, ("partition", "transfer"), 400_000, 1_000_000, check_quorum=False)
+"""Leaders in a minority that go on appending what the few others never get."""
 CUT_OFF: Final = Conditions(3, ("partition", "pause", "reset", "slow link"), 700_000, 20_000)
 """Leaders that do not know yet that they lead no more, under many reads."""
 LEASED: Final = CUT_OFF._replace(faults=("partition", "slow link"), lease=True, readers=6)
@@ -125,12 +127,12 @@ WHERE: Final[dict[str, Conditions]] = {
     "votes for shorter logs": RESTLESS,
     "pre votes count as votes": CROWD,
     "ignores quarantine": WORN,
-    "does not match logs": CROWD,
+    "does not match logs": LONG_TAILS,
     "truncates on any append": RESTLESS,
     "keeps a stale tail": RESTLESS,
     "commits what the leader did not send": RESTLESS,
     "heartbeats commit what is not matched": RESTLESS,
-    "remembers the match of another term": CROWD,
+    "remembers the match of another term": LONG_TAILS._replace(faults=("partition",)),
     "reads without a round": CUT_OFF._replace(check_quorum=False),
     "reads by answers to an earlier round": DELAYED,
     "reads before the no op is committed": FALLING,
@@ -157,7 +159,8 @@ WHERE: Final[dict[str, Conditions]] = {
     "snapshots are not of one moment": BEHIND,
     "snapshots leave out deadlines": BEHIND,
     "followers read their own state": CUT_OFF,
-    "forwards twice": FALLING,
+    # At later levels the log tells what became of a call whose stream broke.
+    "forwards twice": Conditions(3, ("reset",), 400_000, 20_000, first_level=1),
     "answers callers out of order": FALLING,
     "concludes too early that nothing was applied": CUT_OFF._replace(nodes=5, fault_mean_us=400_000),
     "lets later calls overtake": RESTLESS,
@@ -197,13 +200,7 @@ WHERE: Final[dict[str, Conditions]] = {
 
 
 FIRST_SEED: Final = {
-    "does not match logs": 81,
     "revives a forgotten watch": 3,
-    "lease that others do not honour": 5,
-    "reads by answers to an earlier round": 13,
-    "reads before the no op is committed": 7,
-    "remembers the match of another term": 430,
-    "repeats writes of unknown outcome": 25,
 }
 """Where the search for a rare one begins: time saved as long as what the seed means stays the same, and no more."""
 ONLY_WHERE: Final = frozenset(name for name, conditions in WHERE.items() if conditions.lease) | {
