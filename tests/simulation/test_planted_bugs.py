@@ -1,20 +1,19 @@
-"""The simulator finds every bug that is planted; how soon is printed, and written to build/planted_bugs.txt."""
+"""The simulator finds every bug that is planted; `python -m tests.simulation.planted_bugs` prints how soon."""
 
 from __future__ import annotations
 
-from pathlib import Path
+from functools import cache
 
 import pytest
 
-from kvservice.simulation.conditions import ANY
+from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.report import simulate
 from kvservice.simulation.world import World
 from tests.simulation.planted_between_paths import edited
-from tests.simulation.planted_bugs import FIRST_SEED, PLANTED_BUGS, WHERE, catch, line_of, summary
+from tests.simulation.planted_bugs import FIRST_SEED, PLANTED_BUGS, WHERE, catch, line_of
 
 SEEDS_MAX = 60
 SECONDS = 30.0
-REPORT = Path("build/planted_bugs.txt")
 
 
 def seeds_for(name: str) -> range:
@@ -22,20 +21,11 @@ def seeds_for(name: str) -> range:
     return range(first, first + SEEDS_MAX)
 
 
-@pytest.mark.timeout(1200)
-def test_the_simulator_finds_every_planted_bug() -> None:
-    all_caught = [catch(name, seeds_for(name), SECONDS) for name in PLANTED_BUGS if name not in RULES_BROKEN]
-    lines = [*map(line_of, all_caught), summary(all_caught)]
-    REPORT.parent.mkdir(exist_ok=True)
-    REPORT.write_text("\n".join(lines) + "\n", encoding="utf-8")
-    print("\n" + "\n".join(lines))
-    assert len(PLANTED_BUGS) >= 25
-    assert [caught.name for caught in all_caught if caught.failure is None] == []
-    # A planted bug that no longer fits the code ends a run too, by such an error, and shows nothing about the judges.
-    assert [caught.name for caught in all_caught if "AttributeError" in caught.failure.reason] == []
-    for seed, conditions in dict.fromkeys((caught.seed, WHERE.get(caught.name, ANY)) for caught in all_caught):
-        report = simulate(seed, SECONDS, conditions)
-        assert report.failure is None, f"without a bug, seed {seed}, {conditions}: {report.failure.reason}"
+@cache
+def failure_without_a_bug(seed: int, conditions: Conditions) -> str | None:
+    """Run a seed on the code as it is; many bugs are found by the same one."""
+    failure = simulate(seed, SECONDS, conditions).failure
+    return failure and failure.reason
 
 
 RULES_BROKEN = {
@@ -51,14 +41,16 @@ RULES_BROKEN = {
 }
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", RULES_BROKEN)
-def test_a_bug_of_a_release_is_found_by_the_rule_that_it_breaks(name: str) -> None:
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("name", PLANTED_BUGS)
+def test_the_simulator_finds_a_planted_bug(name: str) -> None:
     caught = catch(name, seeds_for(name), SECONDS)
     print(line_of(caught))
     assert caught.failure is not None
-    assert caught.failure.reason.startswith(RULES_BROKEN[name])
-    assert simulate(caught.seed, SECONDS, WHERE[name]).failure is None
+    # A planted bug that no longer fits the code ends a run too, by such an error, and shows nothing about the judges.
+    assert "AttributeError" not in caught.failure.reason
+    assert caught.failure.reason.startswith(RULES_BROKEN.get(name, ""))
+    assert failure_without_a_bug(caught.seed, WHERE.get(name, ANY)) is None
 
 
 def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
@@ -70,4 +62,5 @@ def test_a_bug_is_not_planted_in_code_that_has_changed() -> None:
 
 
 def test_conditions_are_of_bugs_that_there_are() -> None:
-    assert set(WHERE) | set(FIRST_SEED) <= set(PLANTED_BUGS)
+    assert len(PLANTED_BUGS) >= 25
+    assert set(WHERE) | set(FIRST_SEED) | set(RULES_BROKEN) <= set(PLANTED_BUGS)
