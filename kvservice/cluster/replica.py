@@ -140,6 +140,7 @@ class Replica:
         """Return an empty machine to load a snapshot into."""
         machine = Machine(TABLE, self._opening.config.databases, random.Random)
         machine.on_defect = self._service.machine.on_defect
+        machine.overflow.bound_bytes = self._service.machine.overflow.bound_bytes
         return machine
 
     @property
