@@ -127,7 +127,7 @@ class Rights:
     def edited(self, name: bytes) -> User:
         """Return a user to be changed; one that is new may do nothing."""
         rules = self.rules_of(name) or (DEFAULT_RULES if name == DEFAULT else b"")
-        return User.read(self._table, rules)
+        return User.read_stored(self._table, rules)
 
     def find(self, name: bytes) -> User | None:
         """Return a user as it is, or None if there is none of that name."""
@@ -139,6 +139,8 @@ class Rights:
         user = self._known.get(name)
         if user is None:
             user = self._known[name] = self.edited(name)
+            if user.is_damaged:
+                log.warning(Event.USER_RULES_DAMAGED, user=name.decode("utf-8", "replace"))
             if name == DEFAULT and self._config.requirepass:
                 digest = digest_of(self._config.requirepass.encode("utf-8", "surrogateescape"))
                 user.passwords = {digest: None, **user.passwords}
