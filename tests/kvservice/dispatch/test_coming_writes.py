@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from kvservice.forwarding.forwarded import ForwardedStream
 from kvservice.protocol.reply import OK, QUEUED, ErrorReply
-from tests.kvservice.fake_node import Bench, texts
+from redan.raft.v1.raft_pb2 import ForwardCall, ForwardRequest
+from tests.kvservice.fake_node import Bench, resp, texts
 from tests.kvservice.forwarding.fake_cluster import cluster_led_by_n1
 
 MB = 1024 * 1024
@@ -183,3 +185,15 @@ def test_a_defect_in_admission_is_answered(has_waited):
     replies = waiting_for_a_leader(bench, *lines) if has_waited else texts(bench.run(bench.peer(), *lines))
     assert replies == ["ERR internal error in 'set': ZeroDivisionError", None]
     assert defects == ["set"]
+
+
+def test_a_call_of_another_node_is_not_given_back_when_a_part_of_it_was_applied():
+    bench = Bench()
+    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    commands = resp("INCR a", f"SETRANGE k {MB} x", "EVAL return(1) 0")
+    stream.received(ForwardRequest(term=1, calls=[ForwardCall(call_id=1, session_id=1, commands=commands)]))
+    bench.turn()
+    bench.commit()
+    bench.lead("n3", 2)
+    [answer] = stream.next_response().replies
+    assert answer.not_applied == (bench.machine.databases[0].get(b"a") is None)
