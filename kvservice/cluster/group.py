@@ -316,7 +316,12 @@ class Group:
         """Take a checkpoint of a peer's state."""
         if peer in self._members and self.repairs is not None:
             self._peers.hearing.told(peer, digest.covered_index)
-            self._replica.containment.heard(peer, digest)
+            containment = self._replica.containment
+            status = containment.status
+            containment.heard(peer, digest)
+            if containment.status != status:
+                # At once, so that nobody offers leadership to a node that has just stopped serving.
+                self._tell()
             self.repairs.repair.look()
             self._peers.on_report(peer, digest.report)
 

@@ -163,9 +163,11 @@ def test_a_node_that_differs_serves_nobody_and_does_not_lead_until_an_operator_h
         next(watch)
         lock = _wait_for_a_lock(cluster, odd, kv_pb2_grpc.KVServiceStub(channel))
         with channel, odd.connect() as worker, odd.connect() as subscriber:
+            index = odd.status().last_index
             worker.sendall(b"BLPOP jobs 0\r\n")
+            cluster.until(lambda: odd.status().applied_index > index, "the worker to wait")
             subscriber.sendall(b"SUBSCRIBE news\r\n")
-            cluster.until(lambda: odd.client().info()["blocked_clients"] == 1, "the worker to wait")
+            cluster.until(lambda: odd.client().pubsub_numsub("news") == [(b"news", 1)], "the subscriber")
             assert odd.client().incr("key") == 6
             until_contained(cluster, odd)
             assert REFUSAL in reply_of(worker)
