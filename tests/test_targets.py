@@ -61,5 +61,5 @@ def test_the_rest_has_all_others(tmp_path: Path) -> None:
 
 
 def test_the_paths_that_the_plugin_names_exist() -> None:
-    named = [*targets.MAIN_SYSTEM_TESTS, *targets.STARTED_FIRST, *sum(targets.MARKED_PATHS.values(), ())]
+    named = [*targets.MAIN_SYSTEM_TESTS, *sum(targets.MARKED_PATHS.values(), ())]
     assert [path for path in named if not (ROOT / path).exists()] == []

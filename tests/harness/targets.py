@@ -53,9 +53,6 @@ MAIN_SYSTEM_TESTS: Final = (
 )
 """The files of tests/system that `make test` runs."""
 
-STARTED_FIRST: Final = ("tests/simulation/test_planted_bugs.py",)
-"""These take minutes. Started late, they would keep one core busy after the other has finished."""
-
 KERNEL_LIMITS: Final = ("no IPv6 here", "a file system in memory", "this machine lets ")
 """The reasons for a skip that no installation can remove."""
 
@@ -75,7 +72,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if part := config.getoption("part"):
         config.hook.pytest_deselected(items=[item for item in items if part_of(item) != part])
         items[:] = [item for item in items if part_of(item) == part]
-        items.sort(key=lambda item: not item.nodeid.startswith(STARTED_FIRST))
 
 
 def part_of(item: pytest.Item) -> str:
