@@ -65,8 +65,14 @@ run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
-test: install ## Lint, types and the tests that need only Python and redis-server; 10 minutes
+test: check-and-core pytest-basic ## Lint, types and the tests that need only Python and redis-server; 10 minutes
+
+.PHONY: check-and-core
+check-and-core: install
 	$(MAKE) --jobs=$(JOBS) --output-sync check core-coverage
+
+.PHONY: pytest-basic
+pytest-basic: install
 	$(PYTEST) -n $(BASIC_WORKERS) --dist worksteal --part=basic $(WITHOUT_CORE) $(PYTEST_ARGS)
 
 .PHONY: test-all
