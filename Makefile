@@ -18,7 +18,8 @@ REST_WORKERS ?= $(shell echo $$(($(JOBS) * 2)))
 PYTEST = $(BIN)/python -m pytest -rfEs --durations=20
 # The tests of the consensus core run in core-coverage, and in neither part of the suite.
 CORE_TESTS = tests/replication/core \
-	$(addprefix tests/replication/test_,interactions.py membership.py progress.py quorum.py raft.py raft_random.py thesis.py)
+	$(addprefix tests/replication/test_,core_contained.py interactions.py membership.py progress.py quorum.py \
+	raft.py raft_random.py thesis.py)
 WITHOUT_CORE = $(addprefix --ignore=,$(CORE_TESTS))
 SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/web/test_guards.py tests/replication/test_peer_tls.py \
 	tests/kvservice/api/test_users.py tests/kvservice/cli/test_connection.py \
