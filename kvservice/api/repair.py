@@ -69,13 +69,12 @@ class RepairService:
 
     def _repairs(self, context: CallContext) -> Repairs:
         """Return who does the work. Raise Loading, NoPermission."""
-        repairs = self._vitals.repairs() if self._vitals is not None else None
-        if repairs is None:
-            # Users are part of what is being loaded.
-            raise Loading
         with self._edge.session(context) as session:
             if session.forbids is not None:
                 raise NoPermission("this shows or replaces any key, so it needs a user with the rules +@all ~* &*")
+        repairs = self._vitals.repairs() if self._vitals is not None else None
+        if repairs is None:
+            raise Loading
         return repairs
 
 
