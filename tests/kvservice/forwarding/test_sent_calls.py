@@ -63,6 +63,16 @@ def test_reads_around_a_write_see_what_they_would_have_seen(cluster: FakeCluster
     assert peer.taken() == [OK, b"1", b"1", OK, 1, b"1", 2, b"2"]
 
 
+def test_a_read_and_a_write_that_arrived_together_and_became_two_calls_keep_their_order(cluster: FakeCluster) -> None:
+    peer = cluster.benches["n2"].peer()
+    cluster.benches["n2"].send(peer, "SET a text")
+    cluster.settle()
+    sent_and_cut(cluster, peer, "GET a; COPY a b")
+    cluster.elect("n3")
+    cluster.settle()
+    assert peer.taken() == [OK, b"text", 1]
+
+
 def test_commands_of_others_in_the_same_entry_change_the_same_everywhere(cluster: FakeCluster) -> None:
     callers = [cluster.benches[name].peer() for name in ("n1", "n2", "n3", "n2")]
     for number, peer in enumerate(callers):
