@@ -80,16 +80,14 @@ class SentCalls:
             if (call := waiting.get(places[at])) is not None and call.link is not None and not call.is_in_doubt
         ]
 
-    def _sent_before(self, call_id: int, waiting: Waiting) -> list[tuple[int, Waiting]]:
+    def _sent_before(self, waiting: Waiting) -> list[tuple[int, Waiting]]:
         """Return, with their ids, the calls that a caller sent before one and that have no replies yet, in order."""
         session = waiting.call.session
         if session.away == 1:
             return []
         items = [item for item in self._forwarder.waiting.items() if item[1].call.session is session]
-        # Commands that arrived together may have become several calls: their ids tell the order then.
-        place = waiting.since_ns, call_id
         return sorted(
-            (item for item in items if item[1].replies is None and (item[1].since_ns, item[0]) < place), key=arrival
+            (item for item in items if item[1].replies is None and item[1].since_ns < waiting.since_ns), key=arrival
         )
 
     def _replay_with(self, sent: list[Sent], payload: bytes) -> list[tuple[int, Waiting]]:
@@ -108,7 +106,7 @@ class SentCalls:
                 db = machine.replay(payload[done:start], db)
                 done = start
             # What the same caller sent before is not answered either. Reads see what they would have seen there.
-            for earlier_id, earlier in self._sent_before(call_id, waiting):
+            for earlier_id, earlier in self._sent_before(waiting):
                 call = earlier.call
                 earlier.replies = _unknown(earlier) if call.has_writes or call.has_scripts else self._run(call)
                 answered.append((earlier_id, earlier))

@@ -371,6 +371,8 @@ class Service:
         rows: list[Command] = []
         group: list[Args] = []
         for position, args in enumerate(commands):
+            # Calls that are sent again are put in order by their arrival, so no two of one caller may share a time.
+            arrived_ns += 1
             transaction, watch = session.transaction, session.watch
             row, args = self._admit(session, args)
             growth = self._admitter.growth_of(session.db, row, args)
@@ -412,7 +414,7 @@ class Service:
                 if rest := commands[position + 1 :]:
                     session.backlog.appendleft(rest)
                 return
-        self.dispatch(session, rows, group, arrived_ns)
+        self.dispatch(session, rows, group, arrived_ns + 1)
 
     def _begins_call(self, session: Session, row: Command, args: Args, growth: Growth) -> bool:
         """Tell whether a command may have to wait, here or at the leader; those before it go ahead without it."""

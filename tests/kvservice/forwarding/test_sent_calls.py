@@ -67,8 +67,17 @@ def test_a_read_and_a_write_that_arrived_together_and_became_two_calls_keep_thei
     peer = cluster.benches["n2"].peer()
     cluster.benches["n2"].send(peer, "SET a text")
     cluster.settle()
-    sent_and_cut(cluster, peer, "GET a; COPY a b")
-    cluster.elect("n3")
+    cluster.benches["n2"].send(peer, "GET a", "COPY a b")
+    link = link_from(cluster, "n2")
+    link.send()
+    link.arrive()
+    # The leader takes the write when the read is answered; the follower sees its entry before either answer.
+    cluster.turn()
+    cluster.end_rounds()
+    cluster.turn()
+    cluster.commit()
+    cluster.learn("n2")
+    assert cluster.benches["n2"].machine.databases[0].get(b"b") == b"text"
     cluster.settle()
     assert peer.taken() == [OK, b"text", 1]
 
