@@ -1,0 +1,125 @@
+"""Users are stored as text. Rules whose text would mean something else are refused, and old ones do no harm."""
+
+import random
+
+import pytest
+import redis
+
+from kvservice.errors import RequestError
+from kvservice.node_commands.acl_file import BadUserFile, read_users
+from kvservice.node_commands.acl_rules import BadRule, User, joined
+from kvservice.node_commands.registry import TABLE
+from tests.harness.server_plane import Caller
+from tests.released.programs import TODAY, released_node
+from tests.security.doors import until
+
+HEAD = b"on nopass sanitize-payload "
+
+
+@pytest.mark.parametrize(
+    "rules",
+    [
+        [b"(+get ~a))"],
+        [b"(+get &a))"],
+        [b"(~a)", b"(~b) +select|0))"],
+        [b"+select|0 +@all ~*"],
+        [b"+select|0 +get"],
+        [b"+select|0\nuser\tother\ton\tnopass\t+@all"],
+        [b"%RW~*", b"~a"],
+        [b"%R~*", b"%W~*", b"~a"],
+    ],
+)
+def test_a_rule_that_would_not_be_read_back_is_refused_and_nothing_is_stored(rules):
+    caller = Caller()
+    reply = caller.answer([b"ACL", b"SETUSER", b"v", *rules])
+    assert reply.text.startswith(b"ERR Error in ACL SETUSER")
+    assert caller.service.asked == []
+
+
+def state_of(user):
+    selectors = [{**vars(selector), "_table": None} for selector in user.selectors]
+    return user.flags, user.passwords, selectors
+
+
+def test_every_user_that_is_taken_is_read_back_the_same_from_the_log_and_from_a_file(tmp_path):
+    parts = [b"(", b")", b"~", b"%R~", b"%W~", b"&", b"*", b"a", b" ", b"\n", b"+get", b"-get", b"+select|", b"+@all"]
+    chance, taken = random.Random(1), {}
+    for number in range(6000):
+        rules = [b"".join(chance.choices(parts, k=chance.randint(1, 4))) for _ in range(chance.randint(1, 2))]
+        user = User(TABLE)
+        try:
+            user.follow(joined([b"(%b)" % rule if chance.random() < 0.3 else rule for rule in rules]))
+            text = taken[b"%d" % number] = user.stored_text()
+        except (RequestError, BadRule):
+            continue
+        assert state_of(User.read_stored(TABLE, text)) == state_of(user), rules
+    assert len(taken) > 300
+    path = tmp_path / "users.acl"
+    path.write_bytes(b"".join(b"user %b %b\n" % each for each in taken.items()))
+    assert read_users(TABLE, path) == taken
+
+
+@pytest.mark.parametrize(
+    ("stored", "kept"),
+    [
+        (b"~k resetchannels -@all +set (~a) resetchannels -@all +get)", b"~k resetchannels -@all +set"),
+        (b"resetchannels -@all +select|0 +@all ~*", b"resetchannels -@all +select|0"),
+        (b"~* &* +@all +select|0 (x -flushall", b"~* &* +@all +select|0 -flushall"),
+        (b"~* &* +@all +select|0 x -flushal", b"~* &* -@all"),
+        (b"resetchannels -@all +get +select|0\nuser other on ~* +@all", b"resetchannels -@all +get"),
+        (b"~* ~a resetchannels -@all +get", b"~* resetchannels -@all +get"),
+    ],
+)
+def test_of_damaged_rules_only_what_is_certain_is_kept(stored, kept):
+    user = User.read_stored(TABLE, HEAD + stored)
+    assert (user.text(), user.is_damaged) == (HEAD + kept, True)
+
+
+@pytest.mark.parametrize(
+    ("rules", "starts"),
+    [
+        (HEAD + b"resetchannels -@all (~a) resetchannels -@all +get)", True),
+        (HEAD + b"resetchannels -@all +select|0 x", True),
+        (b"on nopass (+get ~a))", True),
+        (HEAD + b"~* &* +@all -flushal", False),
+        (HEAD + b"~* &* +@all (~a +get) -flushal", False),
+        (HEAD + b"resetchannels -@all +select|0 x >password", False),
+    ],
+)
+def test_only_a_start_takes_damaged_rules_from_a_file_and_it_takes_no_typing_error(tmp_path, rules, starts):
+    path = tmp_path / "users.acl"
+    path.write_bytes(b"user v %b\n" % rules)
+    with pytest.raises(BadUserFile):
+        read_users(TABLE, path)
+    if starts:
+        assert User.read_stored(TABLE, read_users(TABLE, path, takes_damaged=True)[b"v"]).is_damaged
+    else:
+        with pytest.raises(BadUserFile):
+            read_users(TABLE, path, takes_damaged=True)
+
+
+@pytest.mark.slow
+def test_a_node_of_the_last_release_with_damaged_rules_starts_and_can_be_repaired(tmp_path):
+    path = tmp_path / "users.acl"
+    path.write_text("")
+    with released_node("b11048f", tmp_path, "--aclfile", str(path)) as node, node.client() as client:
+        client.execute_command("ACL SETUSER", "v", "on", ">word", "~k", "+set", "(+get ~a))")
+        client.execute_command("ACL SAVE")
+        client.execute_command("ACL SETUSER", "w", "on", ">word", "+select|0 +@all ~*")
+        copy = node.data_dir / "USERS"
+        until(lambda: copy.exists() and b"+select|0" in copy.read_bytes())
+        with pytest.raises(redis.RedisError):
+            client.execute_command("ACL SETUSER", "default", "(+get ~a))")
+    TODAY.is_run_by(node)
+    with node, node.client() as client:
+        assert client.acl_dryrun("v", "SET", "k", "1") == b"OK"
+        assert client.acl_dryrun("v", "GET", "a") != b"OK"
+        assert client.acl_dryrun("w", "GET", "a") != b"OK"
+        until(lambda: {line.get("user") for line in node.events()} >= {"default", "v", "w"})
+        client.execute_command("ACL SETUSER", "v", "(+get ~a)")
+        client.execute_command("ACL SETUSER", "default", "clearselectors")
+        assert client.acl_dryrun("v", "GET", "a") == b"OK"
+        client.execute_command("ACL SAVE")
+        listed = client.acl_list()
+        client.execute_command("ACL LOAD")
+        assert client.acl_list() == listed
