@@ -53,7 +53,7 @@ class Event(StrEnum):
     ACCEPT_FAILED = "accept_failed", "No open file is left for a client. It waits until one is."
     BUFFERS_FULL = (
         "buffers_full",
-        "Unfinished commands and unread replies of all clients took too much memory. The client with most was closed, "
+        "Unfinished commands and unread replies of all clients took too much memory. One that held much was closed, "
         "or its gRPC calls were ended.",
     )
     CLIENT_TOO_SLOW = (
