@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.commands.levels import RAISE
+from kvservice.commands.levels import raising
 from kvservice.dispatch.service import Service
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Reply
@@ -55,7 +55,7 @@ class Levels:
         readable = min([self._own, *map(self._said_by, node.raft.peers)])
         if node.is_leader and not self._is_asked and readable > reached:
             self._is_asked = True
-            self._service.ask(0, [[RAISE, b"%d" % readable]], self._answered)
+            self._service.ask(0, [raising(readable)], self._answered)
 
     def _answered(self, _replies: list[Reply]) -> None:
         # Refused, it is tried again at the next look.

@@ -241,7 +241,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
         Figure("rejected_connections", lambda r: r.stats.rejected_connections,
                "redan_connections_rejected_total", "Connections refused at maxclients or by protected mode."),
         Figure("client_output_buffer_limit_disconnections", lambda r: r.stats.subscribers_closed,
-               "redan_subscribers_closed_total", "Subscribers closed because they left too much unread."),
+               "redan_subscribers_closed_total", "Clients closed because they left too much unread."),
         Figure("sync_full", lambda r: r.stats.peers.snapshots_sent),
         *_always(0, "sync_partial_ok sync_partial_err"),
         Figure("expired_keys", lambda r: r.stats.expired_keys,

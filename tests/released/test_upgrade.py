@@ -10,6 +10,7 @@ import redis
 from persistence.snapshot_format import FORMAT_VERSION
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.cluster_processes import ClusterProcesses, Writer, missing
+from tests.harness.process import NodeProcess
 from tests.released.programs import TODAY, Program, released_program
 from tests.released.releases import LEVELS, RELEASES, label, level_of
 
@@ -66,3 +67,15 @@ def check_old_program_is_refused(cluster: ClusterProcesses, old: Program, level:
     node.launch()
     refusal = f"it reads feature level {level}, and the cluster has reached {NEWEST_LEVEL}; start n3 with"
     cluster.until(lambda: refusal in node.log_path.read_text(), "the old program to say why it is refused")
+
+
+@pytest.mark.parametrize("commit", ["7aa5e95", "b11048f"])
+def test_an_old_program_does_not_replay_a_log_of_a_newer_level(commit, tmp_path):
+    node = NodeProcess(tmp_path).start()
+    node.kill()
+    released_program(commit).is_run_by(node)
+    try:
+        with pytest.raises(RuntimeError, match=r"the node ended with 1(.|\n)*REDAN\.NEEDS\.NEWER\.VERSION"):
+            node.start()
+    finally:
+        node.kill()

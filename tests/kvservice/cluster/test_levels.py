@@ -15,7 +15,7 @@ from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from replication.peer_greeting import GreetingRefused, NodeIdentity
 from tests.kvservice.fake_node import Bench, resp
 
-RAISED = resp(f"REDAN.NEEDS.NEWER.VERSION {NEWEST_LEVEL}")
+RAISED = resp(f"REDAN.NEEDS.NEWER.VERSION.{NEWEST_LEVEL} {NEWEST_LEVEL}")
 
 
 class Setting:

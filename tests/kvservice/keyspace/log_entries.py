@@ -10,6 +10,7 @@ from contextlib import suppress
 from itertools import cycle
 from random import Random
 
+from kvservice.commands.levels import raising
 from kvservice.commands.transactions import composed
 from kvservice.commands.txn import VERSION
 from kvservice.errors import RequestError
@@ -20,7 +21,6 @@ from kvservice.keyspace.versions import VersionTable
 from kvservice.node_commands.registry import TABLE
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
-from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
 
 LOGGED = {
@@ -220,7 +220,8 @@ class Entries:
             "redan.give.back": lambda: [b"REDAN.GIVE.BACK", encode_replies([[b"l1", b"back"]]), *words("BLPOP l1 0")],
             "redan.hear": lambda: [b"REDAN.HEAR", pick(LIVES), self._unique(), pick([b"cn", b"pn*", b"sn"]), b"1"],
             "redan.hear.not": lambda: [b"REDAN.HEAR.NOT", LIVES[1]],
-            "redan.needs.newer.version": lambda: [b"REDAN.NEEDS.NEWER.VERSION", b"%d" % NEWEST_LEVEL],
+            "redan.needs.newer.version": lambda: raising(2),
+            "redan.needs.newer.version.3": lambda: raising(3),
             "redan.import.keys": lambda: [b"REDAN.IMPORT.KEYS", *limits, b"\x00\x01a\x02hi"],
             "redan.import.piece": lambda: [b"REDAN.IMPORT.PIECE", b"13", *limits[1:], b"\x01\x02l2\x01\x01e"],
             "redan.import.release": lambda: words("REDAN.IMPORT.RELEASE 0"),
