@@ -103,6 +103,10 @@ class ClientSession(Session):
         if not self.is_closed:
             self.client.pushed(self, encoded)
 
+    def reply_failed(self, error: Exception) -> None:
+        """End the run: a real node would close the connection, and so hide a defect or a rule that a reply broke."""
+        raise error
+
     def close(self, after_replies: bool = True) -> None:
         """End the session."""
         if not self.is_closed:

@@ -16,8 +16,8 @@ from typing import Final
 from kvservice.simulation.clock import VirtualClock
 from kvservice.snapshots.scheduler import Parameters, Result
 
-WORK_SECONDS: Final = 0.001
-"""Added with every look at the clock, which otherwise stands still within an event, so that slices of work end."""
+WORK_SECONDS: Final = (0.001, 0.001, 0.001, 0.025)
+"""One is added with every look at the clock, which stands still within an event. The last ends a slice of work."""
 WAIT_SECONDS_MAX: Final = 0.01
 """Every wait takes up to so much longer than was asked for, so that other events fall into it."""
 
@@ -40,7 +40,7 @@ class SimulatedScheduler:
 
     def now(self) -> float:
         """Return the seconds of a steady clock."""
-        self._worked_seconds += WORK_SECONDS
+        self._worked_seconds += self._random.choice(WORK_SECONDS)
         return self._clock.now_us / 1_000_000 + self._worked_seconds
 
     async def sleep(self, seconds: float) -> None:

@@ -82,10 +82,12 @@ CUT_OFF: Final = Conditions(3, ("partition", "pause", "reset", "slow link"), 700
 """Leaders that do not know yet that they lead no more, under many reads."""
 LEASED: Final = CUT_OFF._replace(faults=("partition", "slow link"), lease=True, readers=6)
 """Leaders that serve reads by the clock, while others may be elected."""
-DELAYED: Final = Conditions(3, ("storm", "slow link", "partition"), 400_000, 20_000, check_quorum=False)
+DELAYED: Final = Conditions(3, ("slow link",), 400_000, 50_000, check_quorum=False, readers=2)
 """Leaders that are answered late, when others lead already."""
 FALLING: Final = Conditions(3, ("kill", "slow disk", "slow link"), 400_000, 20_000)
 """Leaders that end just after they have acknowledged something."""
+HANDED_OVER: Final = Conditions(3, ("transfer", "transfer", "slow disk"), 400_000, 50_000, readers=2)
+"""Leaders that are asked before they know what is committed."""
 COMING_AND_GOING: Final = Conditions(5, ("members", "transfer", "partition"), 400_000, 200_000)
 BEHIND: Final = Conditions(3, ("snapshot", "partition", "kill", "slow link", "pause"), 400_000, 100_000)
 """Followers that need snapshots."""
@@ -135,14 +137,14 @@ WHERE: Final[dict[str, Conditions]] = {
     "remembers the match of another term": LONG_TAILS._replace(faults=("partition",)),
     "reads without a round": CUT_OFF._replace(check_quorum=False),
     "reads by answers to an earlier round": DELAYED,
-    "reads before the no op is committed": FALLING,
+    "reads before the no op is committed": HANDED_OVER,
     "reads ahead before all is applied": FALLING._replace(readers=3),
     "lease longer than an election": LEASED,
     "lease that no clock ends": LEASED._replace(faults=("pause", "slow link", "partition")),
     "forgets a leader that has a lease": LEASED._replace(faults=("reset",)),
     "lease that others do not honour": LEASED._replace(faults=("partition", "slow link", "transfer"), patient=("n2",)),
     "lease outlives a hand over": LEASED._replace(faults=("transfer", "slow link")),
-    "begins without a no op": FALLING,
+    "begins without a no op": HANDED_OVER,
     "skips fsync": FORGETFUL,
     "does not persist the vote": FORGETFUL,
     "does not persist the term": FORGETFUL,
@@ -160,7 +162,7 @@ WHERE: Final[dict[str, Conditions]] = {
     "snapshots leave out deadlines": BEHIND,
     "followers read their own state": CUT_OFF,
     # At later levels the log tells what became of a call whose stream broke.
-    "forwards twice": Conditions(3, ("reset",), 400_000, 20_000, first_level=1),
+    "forwards twice": Conditions(3, ("reset", "transfer", "slow link"), 400_000, 50_000, first_level=1),
     "answers callers out of order": FALLING,
     "concludes too early that nothing was applied": CUT_OFF._replace(nodes=5, fault_mean_us=400_000),
     "lets later calls overtake": RESTLESS,
@@ -200,7 +202,7 @@ WHERE: Final[dict[str, Conditions]] = {
 
 
 FIRST_SEED: Final = {
-    "revives a forgotten watch": 3,
+    "revives a forgotten watch": 8,
 }
 """Where the search for a rare one begins: time saved as long as what the seed means stays the same, and no more."""
 ONLY_WHERE: Final = frozenset(name for name, conditions in WHERE.items() if conditions.lease) | {
