@@ -27,6 +27,7 @@ from msgspec import Struct
 
 from kvservice.commands.inside import Several
 from kvservice.commands.scripts import FailedAfterWrites, Job, Work
+from kvservice.commands.transactions import UNWATCH
 from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.interpreter import Interpreter
@@ -182,7 +183,7 @@ class ScriptRuns:
             try:
                 trial.catch_up()
                 if place.name in self._stopped:
-                    place.replies.append(self._stopped[place.name])
+                    self._refuse(place)
                 elif place.row.take_apart is not None:
                     self._open(place, place.row.take_apart)
                 elif not place.row.is_script:
@@ -200,6 +201,13 @@ class ScriptRuns:
                 self._misfit = Misfit(place.name[0], InternalError.of(place.row, error))
             self._at += 1
         self._finish(batch)
+
+    def _refuse(self, place: Place) -> None:
+        """Answer a command that does not run again. Its watch ends all the same, as with any EXEC."""
+        place.replies.append(self._stopped[place.name])
+        if place.row.inside is not None and place.row.group == "transactions" and place.args[1]:
+            unwatch = [UNWATCH, place.args[1]]
+            self._trial.run(place.name[0], place.db, self._machine.table.row_for(unwatch), unwatch)
 
     def _answer(self, place: Place, reply: Reply) -> None:
         """Give a command its reply, and count the size of that; hot."""

@@ -8,6 +8,7 @@ from kvservice.commands.once import wrapped
 from kvservice.forwarding.forwarded import ForwardedStream
 from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.scripts import script_digest
+from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from redan.raft.v1 import raft_pb2
@@ -409,3 +410,12 @@ def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkey
         run_one_entry(bench)
         bench.fire_timers()
     assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError", 2]
+
+
+def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.run(peer, "WATCH k")
+    *_, refusal = texts(bench.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n", "EXEC"))
+    assert "writes more than 16 MiB" in str(refusal)
+    assert len(bench.machine.tables.of(WatchTable)) == 0
