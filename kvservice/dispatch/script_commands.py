@@ -16,10 +16,9 @@ from msgspec import Struct
 from kvservice.commands.keys import database_of
 from kvservice.commands.scripts import Work
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.script_trial import Trial, size_of
+from kvservice.dispatch.script_trial import Trial, TrialHost, size_of
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.context import Context
-from kvservice.keyspace.database import Database
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command, CommandTable
@@ -33,7 +32,7 @@ MAY: Final = b"REDAN.MAY"
 """What ``redis.acl_check_cmd`` asks with."""
 
 
-class Host(Protocol):
+class Host(TrialHost, Protocol):
     """The node, as its scripts need it (dispatch/script_host)."""
 
     @property
@@ -42,6 +41,9 @@ class Host(Protocol):
 
     def first_part(self, call: Call, count: int) -> Call:
         """Return the first commands of a call as a call of their own. The others run once these are answered."""
+
+    def reserve(self, added_bytes: int) -> None:
+        """Count memory that the entry which is about to be proposed will add, until that is applied."""
 
     def check_flags(self, work: Work) -> None:
         """Raise RedanError if a script or function may not run here and now, by what it says of itself."""
@@ -57,9 +59,6 @@ class Host(Protocol):
 
     def show(self, db: int, row: Command, args: Args) -> None:
         """Show a command that a script has called to those who watch the node."""
-
-    def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
-        """Run a command of the server plane, for a script that has selected a database of the fork."""
 
 
 class Script(Struct):
@@ -85,7 +84,7 @@ class ScriptCommands:
         self._host = host
 
     def call(self, step: int, command: list[bytes]) -> Reply:
-        """Run a command that a script calls; hot."""
+        """Run a command that a script calls; hot. Raise NoRoom."""
         script, trial = self.scripts[step], self._trial
         # The other process may forget its keys behind any command, also a refused one, and ask for them again.
         trial.catch_up()

@@ -15,6 +15,7 @@ from kvservice.commands.lookup import raw_of
 from kvservice.commands.scripts import Work
 from kvservice.dispatch.admission import CARRIED_BYTES_MAX, QUEUED_BYTES_MAX, too_long
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.coming_writes import LARGE_BYTES, Growth
 from kvservice.dispatch.copies import ASKED, HERE, Question
 from kvservice.dispatch.script_commands import NOT_ALLOWED
 from kvservice.dispatch.script_parts import CallInParts
@@ -208,6 +209,16 @@ class ScriptHost:
         if row.deny_oom and not allows_oom and config.maxmemory and not service.make_room([args], 0):
             return OutOfMemory()
         return None
+
+    def refusal_of_growth(self, added_bytes: int, largest_bytes: int) -> RedanError | None:
+        """Return why the writes of one entry may not add so much memory, by the rule for transactions."""
+        return self._service.coming.refusal(Growth({}, added_bytes, largest_bytes, 0))
+
+    def reserve(self, added_bytes: int) -> None:
+        """Count memory that the entry which is about to be proposed will add, until that is applied."""
+        if added_bytes >= LARGE_BYTES:
+            # It is counted with the open batch, which is proposed right behind that entry.
+            self._service.coming.reserve(added_bytes)
 
     def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
         """Run a command of the server plane for a script, which has selected a database of the fork."""

@@ -8,8 +8,8 @@ States: nothing runs → ``run`` → … → ``ended`` is told, with ``batch.don
 
 What is killed, or ends its process, has changed nothing: its place takes the error, and all calls run once more.
 
-Writes and replies are bounded. The batch ends in front of the command with which they pass a bound, and that command
-runs again in the next batch. Only a command that is too much by itself is refused.
+Writes, the memory that they add, and replies are bounded. The batch ends in front of the command with which they pass a
+bound, and that command runs again in the next batch. Only a command that is too much by itself is refused.
 
 Guarantees: ``ended`` is called once for each ``run``, unless ``drop`` comes first.
 Leaves to the caller: that the log is applied to its end and gets no entry meanwhile (dispatch/router).
@@ -32,7 +32,7 @@ from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.interpreter import Interpreter
 from kvservice.dispatch.script_commands import Host, Script, ScriptCommands
-from kvservice.dispatch.script_trial import Trial, size_of
+from kvservice.dispatch.script_trial import NoRoom, Trial, size_of
 from kvservice.errors import RedanError, RequestError, ScriptStopped
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.defects import InternalError
@@ -114,7 +114,7 @@ class ScriptRuns:
         self._written_bytes_max = WRITTEN_BYTES_MAX
         self._replies_bytes_left = 0
         self._misfit: Misfit | None = None
-        """The first command whose reply found no room, or which met a defect."""
+        """The first command whose reply or value found no room, or which met a defect."""
         self._stopped: dict[tuple[int, ...], ErrorReply] = {}
         """Scripts that were ended from outside, by name of their place: they do not run again."""
         self._commands: ScriptCommands | None = None
@@ -156,7 +156,7 @@ class ScriptRuns:
 
     def _begin(self, batch: Batch) -> None:
         """Run the commands from the first on."""
-        self._trial = Trial(self._machine, batch.stamp_ms, self.host.run_server_command)
+        self._trial = Trial(self._machine, batch.stamp_ms, self.host)
         self._at = 0
         done: list[list[Reply]] = [[] for _ in batch.calls]
         batch.done = done
@@ -194,6 +194,8 @@ class ScriptRuns:
             except RedanError as error:
                 self._stats.failed(place.row, error)
                 place.replies.append(ErrorReply(error))
+            except NoRoom as no_room:
+                self._misfit = Misfit(place.name[0], no_room.refusal)
             except Exception as error:
                 # The batch has to end all the same, for every write of the cluster waits behind it.
                 self._kill()
@@ -329,7 +331,12 @@ class ScriptRuns:
         """Run a command that a script calls."""
         if self._commands is None:
             return ErrorReply(ScriptStopped())
-        reply = self._commands.call(step, command)
+        try:
+            reply = self._commands.call(step, command)
+        except NoRoom as no_room:
+            self._misfit = Misfit(self._commands.scripts[step].number, no_room.refusal)
+            self._finish_early()
+            return ErrorReply(ScriptStopped())
         self._bound_writes()
         return reply
 
@@ -343,9 +350,13 @@ class ScriptRuns:
     def _bound_writes(self) -> None:
         """End the scripts if they have written far more than an entry takes."""
         if self._trial.written_bytes > self._written_bytes_max + EXCESS_BYTES_MAX:
-            assert self._batch is not None, "scripts run"
-            self._kill()
-            self._finish(self._batch)
+            self._finish_early()
+
+    def _finish_early(self) -> None:
+        """End the scripts that run, because one of them does not fit into the batch."""
+        assert self._batch is not None, "scripts run"
+        self._kill()
+        self._finish(self._batch)
 
     def _worked(self, batch: Batch, scripts: list[Script], replies: Sequence[Any]) -> None:
         """Take what the other process answers, and go on; hot."""
@@ -401,6 +412,7 @@ class ScriptRuns:
                 return
             trial.drop_from(count)
         trial.fill(batch)
+        self.host.reserve(trial.added_bytes)
         for _number, db, key in trial.misses:
             self._machine.news.on_miss(db, key)
         self._batch = None

@@ -10,20 +10,23 @@ Leaves to the caller: whether a command may run; a bound on ``written_bytes``.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import chain, groupby
 from operator import itemgetter
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from kvservice.dispatch.batch import COMMAND_BYTES, Batch
+from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.fork import ForkedTables, clock_at
 from kvservice.keyspace.machine import Machine
+from kvservice.keyspace.values import cost_of
 from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, Command, SizeOf
 
 Write = tuple[int, int, Command, Args]
 """Position in the batch of the client's command that it comes from; database, row and command."""
@@ -37,14 +40,29 @@ def size_of(commands: Sequence[Args]) -> int:
     return sum(map(len, chain.from_iterable(commands))) + COMMAND_BYTES * sum(map(len, commands))
 
 
+class NoRoom(Exception):  # noqa: N818 - not an error yet: the command may fit into a later batch
+    """With a command, the writes of a batch would add more memory than the node has for them. It has not run."""
+
+    def __init__(self, refusal: RedanError) -> None:
+        self.refusal = refusal
+
+
+class TrialHost(Protocol):
+    """The node, as a trial needs it (dispatch/script_host)."""
+
+    def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
+        """Run a command of the server plane, for a script that has selected a database of the fork."""
+
+    def refusal_of_growth(self, added_bytes: int, largest_bytes: int) -> RedanError | None:
+        """Return why the writes of one entry may not add so much memory, of which one adds ``largest_bytes``."""
+
+
 class Trial:
     """One fork, and what has happened on it."""
 
-    def __init__(
-        self, machine: Machine, stamp_ms: int, run_server_command: Callable[[Database, Command, Args], Reply]
-    ) -> None:
+    def __init__(self, machine: Machine, stamp_ms: int, host: TrialHost) -> None:
         self._machine = machine
-        self._run_server_command = run_server_command
+        self._host = host
         self._stamp_ms = stamp_ms
         self._context: Context | None = None
         self._tables: ForkedTables
@@ -52,6 +70,8 @@ class Trial:
         """Databases of the fork that were asked for before it was made."""
         self.writes: list[Write] = []
         self.written_bytes = 0
+        self.added_bytes = self._largest_bytes = 0
+        """Memory that writes like SETRANGE and COPY have added, and the most that one of them has."""
         self._tried = 0
         """How many of the writes have run on the fork."""
         self.misses: list[tuple[int, int, bytes]] = []
@@ -90,11 +110,13 @@ class Trial:
         cast("ForkedTables", self.context.tables).take_copy(WatchTable)
 
     def run(self, number: int, db: int, row: Command, args: Args) -> Reply:
-        """Run a command for the one at a position of the batch; hot. Requires ``catch_up``."""
+        """Run a command for the one at a position of the batch; hot. Requires ``catch_up``. Raise NoRoom."""
         if not row.is_data:
-            return self._run_server_command(self.database(db), row, args)
+            return self._host.run_server_command(self.database(db), row, args)
         context = self.context
         context.db = context.databases[db]
+        if row.sizes_after is not None and row.deny_oom:
+            self._count_growth(context.db, row.sizes_after, args)
         self._tables.is_writing = row.is_write
         reply = self._machine.try_on(context, row, args)
         self._tables.is_writing = False
@@ -111,6 +133,25 @@ class Trial:
             self.misses += [(number, db, key) for key in self._missed[: MISSES_MAX - len(self.misses)]]
         self._missed.clear()
         return reply
+
+    def _count_growth(
+        self, database: Database, sizes_after: Callable[[Args, SizeOf], dict[bytes, int]], args: Args
+    ) -> None:
+        """Count what a write is about to add: the fork has to hold it, and then every node. Raise NoRoom."""
+
+        def size_at(key: bytes) -> int:
+            value = database.get(key)
+            return 0 if value is None else cost_of(value)
+
+        added_bytes = 0
+        # A command with wrong arguments fails when it runs, and adds nothing.
+        with suppress(RequestError):
+            added_bytes = sum([size - size_at(key) for key, size in sizes_after(args, size_at).items()])
+        if added_bytes > 0:
+            self.added_bytes += added_bytes
+            self._largest_bytes = max(self._largest_bytes, added_bytes)
+            if (refusal := self._host.refusal_of_growth(self.added_bytes, self._largest_bytes)) is not None:
+                raise NoRoom(refusal)
 
     def log(self, number: int, db: int, row: Command, args: Args) -> None:
         """Take a write that has had its effect on the fork. Requires ``catch_up``."""

@@ -36,7 +36,11 @@ def fill_entry(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def
     return call("INCR", keys[0])
 
 
-BODIES = {b"up": count_up, b"twice": count_twice, b"read": read, b"fill": fill_entry}
+def extend(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
+    return call("SETRANGE", keys[0], "9000000", "x")
+
+
+BODIES = {b"extend": extend, b"up": count_up, b"twice": count_twice, b"read": read, b"fill": fill_entry}
 
 
 class ScriptBench(Bench):
@@ -419,3 +423,16 @@ def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:
     *_, refusal = texts(bench.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n", "EXEC"))
     assert "writes more than 16 MiB" in str(refusal)
     assert len(bench.machine.tables.of(WatchTable)) == 0
+
+
+def test_what_a_script_adds_counts_for_maxmemory_before_its_entry_is_applied() -> None:
+    bench = ScriptBench(maxmemory=8 << 20)
+    writer = bench.peer()
+    bench.send(bench.peer(), "EVAL extend 1 a")
+    bench.turn()
+    bench.lua.work()
+    bench.send(writer, "SETRANGE b 9000000 x")
+    for _ in range(2):
+        run_one_entry(bench)
+        bench.fire_timers()
+    assert str(texts(writer.taken())).startswith("['OOM")
