@@ -420,7 +420,8 @@ def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:
     bench = ScriptBench()
     peer = bench.peer()
     bench.run(peer, "WATCH k")
-    *_, refusal = texts(bench.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n", "EXEC"))
+    bench.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n")
+    [refusal] = texts(bench.run(peer, "EXEC"))
     assert "writes more than 16 MiB" in str(refusal)
     assert len(bench.machine.tables.of(WatchTable)) == 0
 
@@ -435,4 +436,5 @@ def test_what_a_script_adds_counts_for_maxmemory_before_its_entry_is_applied() -
     for _ in range(2):
         run_one_entry(bench)
         bench.fire_timers()
-    assert str(texts(writer.taken())).startswith("['OOM")
+    [refusal] = texts(writer.taken())
+    assert str(refusal).startswith("OOM")

@@ -57,9 +57,12 @@ def keys_of(machine: Machine) -> dict[bytes, object]:
     return {key: (content_of(value), db.deadline_of(key)) for key, value in db.items()}
 
 
-async def test_scripts_answer_and_log_the_same_as_if_the_node_ran_each_command(bench: ProcessBench) -> None:
+async def test_scripts_answer_and_log_the_same_as_if_the_node_ran_each_command(
+    bench: ProcessBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     chance = random.Random(1)
     twin = Bench()
+    monkeypatch.setattr(twin.service.router.scripts.runs.host, "looks_at_each", lambda: True)
     for _ in range(60):
         tasks = [any_task(chance) for _ in range(chance.randrange(1, 6))]
         commands = [[b"EVAL", task.source, b"2", *task.keys, *task.arguments] for task in tasks]
