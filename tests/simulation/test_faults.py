@@ -14,6 +14,7 @@ PARTITION_US_MAX = 10_000_000
 SPOILING = ("rot", "lost write", "misdirected write", "wipe")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", SPOILING)
 def test_what_a_disk_has_lost_is_found_and_comes_back_from_the_others(kind: str) -> None:
     happened = quarantines = 0

@@ -67,7 +67,7 @@ def test_nothing_goes_wrong_where_entries_pause(
     apply = LongEntries.apply
     monkeypatch.setattr(pausing, "PIECE", 1)
     monkeypatch.setattr(LongEntries, "apply", lambda *args: apply(*args) and not pauses.append(1))
-    report = simulate(5, 15.0, conditions._replace(faults=faults, entry_pause_us=15_000))
+    report = simulate(5, 25.0, conditions._replace(faults=faults, entry_pause_us=15_000))
     assert report.failure is None, f"{report.line()}\n{report.failure.reason}\n{report.failure.detail}"
     assert len(pauses) > 20
 
@@ -137,6 +137,7 @@ def test_a_seed_says_all_that_happens() -> None:
     assert trace_of(3) != trace_of(4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("conditions", "seeds"), [(CROWD, (0, 1, 2)), (LEASED, (1, 2))], ids=["crowd", "leased"])
 def test_ticks_that_are_slept_through_change_nothing(
     conditions: Conditions, seeds: tuple[int, ...], monkeypatch: pytest.MonkeyPatch

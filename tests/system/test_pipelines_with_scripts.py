@@ -16,11 +16,13 @@ from tests.harness.resp2 import bulk_of, parts_of
 
 SCRIPT = "EVAL 'return 1' 0"
 OK = b"+OK\r\n"
+OPTIONS = ("--fsync", "os", "--election-timeout-ms", "2000")
+"""On a busy machine, heartbeats wait behind an entry of 16 MiB for longer than the default timeout."""
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    with ClusterProcesses(tmp_path_factory.mktemp("cluster"), 3, "--fsync", "os") as running:
+    with ClusterProcesses(tmp_path_factory.mktemp("cluster"), 3, *OPTIONS) as running:
         yield running
 
 
