@@ -138,7 +138,7 @@ WHERE: Final[dict[str, Conditions]] = {
     "reads without a round": CUT_OFF._replace(check_quorum=False),
     "reads by answers to an earlier round": DELAYED,
     "reads before the no op is committed": HANDED_OVER,
-    "reads ahead before all is applied": FALLING._replace(readers=3),
+    "reads ahead before all is applied": HANDED_OVER._replace(readers=3),
     "lease longer than an election": LEASED,
     "lease that no clock ends": LEASED._replace(faults=("pause", "slow link", "partition")),
     "forgets a leader that has a lease": LEASED._replace(faults=("reset",)),
