@@ -72,6 +72,7 @@ def outcome(oracle, ours, call, chance):
         ("SET k a", "BITFIELD k SET u8 0 97", "BITFIELD k SET u8 0 98"),
         ("SET k a", "BITFIELD k OVERFLOW FAIL INCRBY u8 0 255", "BITFIELD k INCRBY u8 0 255"),
         ("SET k a", "BITFIELD k" + " INCRBY u8 0 0" * 40, "BITFIELD k" + " INCRBY u8 0 1" * 40),
+        ("SET k a", "BITFIELD k OVERFLOW FAIL SET u4 0 99", "BITFIELD k OVERFLOW FAIL SET u4 8 99"),
         ("XADD k 5-5 f v", "XSETID k 5-5", "XSETID k 6-6"),
     ],
     ids=lambda line: line[:24],
