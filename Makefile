@@ -66,7 +66,7 @@ run: program ## Serve on the default ports, with the data in ./data
 	@{ $(BIN)/python .ci/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
-test: check-and-core pytest-basic ## Lint, types and the tests that need only Python and redis-server; 15 minutes
+test: check-and-core pytest-basic ## Lint, types and the tests that need only Python and redis-server; 10 minutes
 
 .PHONY: check-and-core
 check-and-core: install
