@@ -11,8 +11,10 @@ Reference: gRPC core, grpc_types.h (channel arguments).
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
-from typing import Final, NamedTuple
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, NamedTuple, cast
 
 import grpc
 
@@ -22,6 +24,8 @@ from replication.peer_secret import ClusterSecret, Proof, unproven
 MEBIBYTE: Final = 1024 * 1024
 METADATA_BYTES_MAX: Final = 16 * 1024
 """Of a call to the server; gRPC's default."""
+SETTLE_SECONDS: Final = 0.02
+"""What handshakes that have just begun get before their certificates are replaced; they need microseconds."""
 
 
 class PeerOptions(NamedTuple):
@@ -145,23 +149,47 @@ class Dialer:
 
 
 def server_credentials(tls: PeerTls) -> grpc.ServerCredentials:
-    """Return credentials that ask every client for a certificate. Blocks on files; raise OSError if one is no use.
+    """Return credentials for one address that ask every client for a certificate.
 
-    The files are read again at each handshake, in gRPC's threads; files that cannot be read then leave the last ones
-    in force.
+    Blocks on files; raise OSError if one is no use. They are read again at each handshake.
     """
     check_pems(tls)
-    last = _certificate_configuration(tls)
-
-    def newest() -> grpc.ServerCertificateConfiguration:
-        nonlocal last
-        with suppress(OSError):
-            last = _certificate_configuration(tls)
-        return last
-
-    return grpc.dynamic_ssl_server_credentials(last, newest, require_client_authentication=True)
+    return reloading_credentials(partial(read_pems, tls), requires_certificate=True)
 
 
-def _certificate_configuration(tls: PeerTls) -> grpc.ServerCertificateConfiguration:
-    key, certificate, authority = read_pems(tls)
-    return grpc.ssl_server_certificate_configuration([(key, certificate)], authority)
+def reloading_credentials(
+    pems: Callable[[], tuple[bytes, bytes, bytes]], *, requires_certificate: bool
+) -> grpc.ServerCredentials:
+    """Return credentials with the key, certificate and authority that ``pems`` gives at each handshake.
+
+    gRPC's threads call it; an OSError there leaves the last ones in force. They serve one address of one server: gRPC
+    refuses a second one when it is told that nothing has changed.
+
+    When gRPC 1.85 is given certificates, it frees its TLS context, though another thread may be starting a handshake
+    with it (ssl_security_connector.cc, add_handshakers, uses it outside the lock), and the process crashes. So it gets
+    them only when they differ, and after a pause, during which its lock keeps further handshakes from starting.
+    """
+    given = pems()
+
+    def configuration() -> grpc.ServerCertificateConfiguration:
+        key, certificate, authority = given
+        return grpc.ssl_server_certificate_configuration(
+            [(key, certificate)], authority if requires_certificate else None
+        )
+
+    def newer() -> grpc.ServerCertificateConfiguration | None:
+        nonlocal given
+        try:
+            found = pems()
+        except OSError:
+            return None
+        if found == given:
+            return None
+        given = found
+        time.sleep(SETTLE_SECONDS)
+        return configuration()
+
+    # None says that nothing has changed, which the types of the library do not know.
+    return grpc.dynamic_ssl_server_credentials(
+        configuration(), cast(Any, newer), require_client_authentication=requires_certificate
+    )

@@ -39,8 +39,8 @@ def open_port(add: Callable[[str], int], addresses: Sequence[str], port: int = 0
     return port
 
 
-def _add_secure_port(server: grpc.aio.Server, credentials: grpc.ServerCredentials, address: str) -> int:
-    return server.add_secure_port(address, credentials)
+def _add_secure_port(server: grpc.aio.Server, unused: list[grpc.ServerCredentials], address: str) -> int:
+    return server.add_secure_port(address, unused.pop())
 
 
 class PeerServer:
@@ -60,12 +60,13 @@ class PeerServer:
 
         ``addresses`` are those behind ``address``, if that is a name or has several.
         """
-        options = self._options
-        credentials = await asyncio.to_thread(server_credentials, self._tls) if self._tls is not None else None
+        options, tls = self._options, self._tls
+        addresses = addresses or [self.address]
+        credentials = None if tls is None else [await asyncio.to_thread(server_credentials, tls) for _ in addresses]
         server = grpc.aio.server(options=server_arguments(options), maximum_concurrent_rpcs=options.rpcs_max)
         server.add_generic_rpc_handlers((self._servicer.handler(),))
         add = server.add_insecure_port if credentials is None else partial(_add_secure_port, server, credentials)
-        port = open_port(add, addresses or [self.address])
+        port = open_port(add, addresses)
         await server.start()
         self._server = server
         self.address = f"{self.address.rpartition(':')[0]}:{port}"

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from functools import cache, partial
+from functools import cache
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -137,7 +137,7 @@ class ApiServer:
         if config.grpc_tls_addr is not None and tls is not None:
 
             def opener(server: grpc.aio.Server) -> Callable[[str], int]:
-                return partial(server.add_secure_port, server_credentials=tls.credentials())
+                return lambda address: server.add_secure_port(address, tls.credentials())
 
             if isinstance(front := self._servers[0], FrontServer):
                 listeners = await bound("grpc_tls_addr", config.grpc_tls_addr)

@@ -16,10 +16,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 from time import monotonic
-from typing import TYPE_CHECKING, Any, Final, Literal, cast, get_args
+from typing import TYPE_CHECKING, Final, Literal, get_args
 
 import grpc
 
+from replication.peer_channel import reloading_credentials
 from replication.peer_pems import PeerTls, read_pems
 
 if TYPE_CHECKING:
@@ -69,26 +70,9 @@ class ClientTls:
         return self._auth == "yes"
 
     def credentials(self) -> grpc.ServerCredentials:
-        """Return the same for one server of grpc.aio, which can require a certificate or ask for none."""
-        given = self._pems
-
-        def newer() -> grpc.ServerCertificateConfiguration | None:
-            # A thread of gRPC calls this, so it only takes what the event loop has loaded.
-            nonlocal given
-            if given is self._pems:
-                return None
-            given = self._pems
-            return self._for_grpc(*given)
-
-        # None says that nothing has changed, which the types of the library do not know.
-        return grpc.dynamic_ssl_server_credentials(
-            self._for_grpc(*given), cast(Any, newer), require_client_authentication=self.requires_certificate
-        )
-
-    def _for_grpc(self, key: bytes, certificate: bytes, authority: bytes) -> grpc.ServerCertificateConfiguration:
-        return grpc.ssl_server_certificate_configuration(
-            [(key, certificate)], root_certificates=authority if self.requires_certificate else None
-        )
+        """Return the same for one address of a server of grpc.aio, which can require a certificate or ask for none."""
+        # A thread of gRPC asks, so it only takes what the event loop has loaded.
+        return reloading_credentials(lambda: self._pems, requires_certificate=self.requires_certificate)
 
     def _load(self) -> None:
         """Use the files as they are now. Raise OSError, and change nothing, if they cannot be used."""

@@ -5,6 +5,7 @@ Certificates are made by the openssl program when the tests run.
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from pathlib import Path
 
@@ -13,11 +14,11 @@ import pytest
 
 from redan.raft.v1 import raft_pb2
 from replication.core.messages import Heartbeat
-from replication.peer_channel import server_credentials
+from replication.peer_channel import Dialer, server_credentials
 from replication.peer_pems import PeerTls, PemUnusable
 from replication.peer_server import PeerServer
 from tests.harness.certificates import OPENSSL, authority, certificate
-from tests.harness.peer_nodes import QUICK, PeerNode, until
+from tests.harness.peer_nodes import QUICK, WAIT_SECONDS, PeerNode, until
 
 pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
 
@@ -113,6 +114,34 @@ async def test_certificates_are_replaced_by_replacing_their_files(tmp_path: Path
         # The server goes on with the certificates that it read last.
         response = await n2.peers.introduce(n1.address, raft_pb2.IntroduceRequest(), 5)
         assert response.name == "n1"
+
+
+def test_grpc_is_given_certificates_only_when_they_have_changed(
+    tmp_path: Path, pems: dict[str, PeerTls], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each time it gets some, gRPC frees what a handshake in another thread may be using."""
+    fetchers = []
+    monkeypatch.setattr(grpc, "dynamic_ssl_server_credentials", lambda _first, fetch, **_: fetchers.append(fetch))
+    tls = pems["n1"]._replace(authority=Path(shutil.copy(pems["n1"].authority, tmp_path)))
+    server_credentials(tls)
+    [fetch] = fetchers
+    assert fetch() is None
+    shutil.copyfile(pems["stranger"].authority, tls.authority)
+    assert fetch() is not None
+    assert fetch() is None
+    tls.authority.unlink()
+    assert fetch() is None
+
+
+async def test_a_server_listens_on_several_addresses(tmp_path: Path, pems: dict[str, PeerTls]) -> None:
+    async with PeerNode("n1", tmp_path / "1") as n1:
+        server = PeerServer("127.0.0.1:0", n1.servicer, QUICK, pems["n1"])
+        await server.start(["127.0.0.2:0", "127.0.0.1:0"])
+        try:
+            async with await Dialer(QUICK, pems["n2"]).channel(server.address) as channel:
+                await asyncio.wait_for(channel.channel_ready(), WAIT_SECONDS)
+        finally:
+            await server.stop()
 
 
 async def test_a_server_with_unreadable_certificates_does_not_start(tmp_path: Path, pems: dict[str, PeerTls]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import random
 import shutil
+import socket
 import ssl
 import subprocess
 import threading
@@ -84,6 +85,17 @@ def test_every_port_serves_callers_by_the_certificates_that_they_show(tmp_path, 
 def test_callers_of_every_port_refuse_a_node_with_a_bad_certificate(tmp_path, files, name):
     with NodeProcess(tmp_path, *tls_options(vars(files)[name], "no")) as node:
         assert [port for port in TLS_PORTS if is_served(node, port, files.ours)] == []
+
+
+@pytest.mark.parametrize("front", ["yes", "no"])
+def test_grpc_listens_with_tls_on_several_addresses(tmp_path, files, front):
+    several = ("--grpc-tls-addr", "127.0.0.1:0,127.0.0.2:0", "--grpc-front", front)
+    with NodeProcess(tmp_path, *tls_options(files.node, "no"), *several) as node:
+        _, port = node.addresses["grpc_tls"]
+        for host in ("127.0.0.1", "127.0.0.2"):
+            context = ssl.create_default_context(cafile=files.ours)
+            with socket.create_connection((host, port), TIMEOUT_S) as plain:
+                context.wrap_socket(plain, server_hostname="127.0.0.1").close()
 
 
 def test_probes_need_no_certificate_and_all_else_does(node, files):
