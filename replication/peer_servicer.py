@@ -168,9 +168,7 @@ class PeerServicer:
     # -- Exchange ------------------------------------------------------------------------------------------------------
 
     async def _exchange(self, _requests: object, context: RawContext) -> None:
-        await self._require_proof(context)
-        attached = await self._require_attached(context)
-        raw = await _first_request(context)
+        attached, raw = await self._begin_stream(context)
         introduction = await self._accepted(context, _parsed(raft_pb2.ExchangeRequest, raw))
         sender, incarnation = introduction.name, introduction.incarnation
         task = asyncio.current_task()
@@ -231,9 +229,8 @@ class PeerServicer:
     # -- TransferSnapshot and Forward ----------------------------------------------------------------------------------
 
     async def _transfer_snapshot(self, _requests: object, context: RawContext) -> None:
-        await self._require_proof(context)
-        attached = await self._require_attached(context)
-        request = _parsed(raft_pb2.TransferSnapshotRequest, await _first_request(context))
+        attached, raw = await self._begin_stream(context)
+        request = _parsed(raft_pb2.TransferSnapshotRequest, raw)
         header = request.header if request is not None else raft_pb2.SnapshotHeader()
         await self._accepted(context, header)
         try:
@@ -250,9 +247,8 @@ class PeerServicer:
             raise
 
     async def _forward(self, _requests: object, context: RawContext) -> None:
-        await self._require_proof(context)
-        attached = await self._require_attached(context)
-        request = _parsed(raft_pb2.ForwardRequest, await _first_request(context))
+        attached, raw = await self._begin_stream(context)
+        request = _parsed(raft_pb2.ForwardRequest, raw)
         introduction = await self._accepted(context, request)
         greeting = raft_pb2.ForwardResponse(greeting=self._identity.greeting(introduction.name))
         await context.write(greeting.SerializeToString())
@@ -322,6 +318,14 @@ class PeerServicer:
         await context.abort(grpc.StatusCode.UNAUTHENTICATED, f"{self._identity.name} refuses {name}: {error}")
 
     # -- what all streams begin with -----------------------------------------------------------------------------------
+
+    async def _begin_stream(self, context: RawContext) -> tuple[Attached, bytes]:
+        """Return what serves a stream, and its first request; end the call if it has no proof or comes too early."""
+        # A refusal waits for the first request, as that of a unary call does. If it came while the caller was still
+        # writing, grpc.aio would report "Internal error from Core" there in place of the reason.
+        raw = await _first_request(context)
+        await self._require_proof(context)
+        return await self._require_attached(context), raw
 
     async def _require_attached(self, context: RawContext) -> Attached:
         if self._attached is None or self._is_stopping:

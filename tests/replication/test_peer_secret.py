@@ -28,7 +28,7 @@ from replication.peer_secret import (
     Unproven,
     named_by,
 )
-from replication.peers import FORWARD, PeerEvent
+from replication.peers import FORWARD, ForwardCall, PeerEvent
 from replication.snapshot_stream import TRANSFER_SNAPSHOT, TransferFailed
 from tests.harness.peer_nodes import PeerNode, until
 from tests.harness.snapshots import MEMBERS, write_snapshot
@@ -109,6 +109,20 @@ async def test_a_node_with_another_secret_is_refused_by_name_on_every_plane_and_
         assert not n2.listener.snapshots
 
 
+async def test_a_caller_that_is_slow_to_greet_still_learns_why_it_is_refused(tmp_path, monkeypatch):
+    write = ForwardCall.write
+
+    async def write_late(call, request):
+        await asyncio.sleep(0.2)
+        await write(call, request)
+
+    monkeypatch.setattr(ForwardCall, "write", write_late)
+    async with PeerNode("n1", tmp_path / "1", secret=OTHER) as n1, PeerNode("n2", tmp_path / "2", secret=SECRET) as n2:
+        n1.knows(n2)
+        with pytest.raises(LinkBroken, match=f"UNAUTHENTICATED: .*{NO_MATCH}"):
+            await n1.peers.open_forward("n2")
+
+
 async def test_a_node_that_does_not_prove_itself_is_not_talked_to(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -148,11 +162,12 @@ async def test_no_call_is_answered_without_a_proof_or_with_one_that_was_used(tmp
     async with PeerNode("n1", tmp_path / "1", secret=SECRET) as n1, grpc.aio.insecure_channel(n1.address) as channel:
 
         async def refusal(metadata: tuple[tuple[str, str | bytes], ...]) -> str:
-            # Nothing is written into a stream: gRPC loses the status if a write meets the refusal.
             if method in (INTRODUCE, JOIN):
                 answer = channel.unary_unary(method)(b"", metadata=metadata, timeout=30)
             else:
-                answer = channel.stream_stream(method)(metadata=metadata, timeout=30).read()
+                stream = channel.stream_stream(method)(metadata=metadata, timeout=30)
+                await stream.write(b"")
+                answer = stream.read()
             with pytest.raises(grpc.aio.AioRpcError) as caught:
                 await answer
             assert caught.value.code() is grpc.StatusCode.UNAUTHENTICATED
