@@ -26,7 +26,7 @@ from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.service import Service
 from kvservice.errors import Loading
 from kvservice.http.health import NodeHealth
-from kvservice.node_commands.figures import redan_version
+from kvservice.node_commands.figures import REDAN_VERSION
 from kvservice.node_commands.starting import StartingNode
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 from kvservice.vitals.answers import ClusterState
@@ -83,7 +83,7 @@ class ClusterService:
             header=self._header(),
             cluster_id=self._members.cluster_id,
             node=seen.config.name,
-            version=redan_version(),
+            version=REDAN_VERSION,
             uptime=Duration(seconds=int(time() - seen.started_s)),
             role=cluster_pb2.ROLE_LEARNER if self._members.is_learner else ROLES[raft.role],
             term=node.term,

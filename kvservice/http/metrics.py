@@ -19,7 +19,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from kvservice.node_commands.figures import FIGURES, Family, redan_version
+from kvservice.node_commands.figures import FIGURES, REDAN_VERSION, Family
 from kvservice.node_commands.reading import Reading, Value
 from kvservice.node_commands.this_node import ThisNode
 from kvservice.observability.latency_buckets import BUCKET_ENDS_US, BUCKETS
@@ -63,7 +63,7 @@ class NodeMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield every family."""
-        labels = {"version": redan_version(), "python": platform.python_version(), "node": self._node.config.name}
+        labels = {"version": REDAN_VERSION, "python": platform.python_version(), "node": self._node.config.name}
         build = GaugeMetricFamily("redan_build_info", "Version of the program; always 1.", labels=list(labels))
         build.add_metric(list(labels.values()), 1)
         yield build

@@ -15,7 +15,6 @@ import platform
 import resource
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from itertools import chain
 from typing import Final, NamedTuple
@@ -63,13 +62,16 @@ def _sized(field: str, read: Callable[[Reading], int], metric: str = "", text: s
     return [Figure(field, read, metric, text), Figure(f"{field}_human", lambda reading: human_size(read(reading)))]
 
 
-@cache
-def redan_version() -> str:
+def _installed_version() -> str:
     """Return the version of the installed program, "unknown" where it runs without being installed."""
     try:
         return version("redan")
     except PackageNotFoundError:
         return "unknown"
+
+
+REDAN_VERSION: Final = _installed_version()
+"""Read once, at import: looking it up reads files, which the event loop must not wait for."""
 
 
 def _processor(name: str, who: int) -> list[Figure]:
@@ -83,7 +85,7 @@ def _processor(name: str, who: int) -> list[Figure]:
 FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
     "Server": [
         Figure("redis_version", lambda _: REDIS_VERSION),
-        Figure("redan_version", lambda _: redan_version()),
+        Figure("redan_version", lambda _: REDAN_VERSION),
         *_always("00000000", "redis_git_sha1"),
         *_always(0, "redis_git_dirty redis_build_id"),
         Figure("redis_mode", lambda r: "cluster" if is_clustered(r.node) else "standalone"),

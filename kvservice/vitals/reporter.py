@@ -19,7 +19,7 @@ from typing import Final
 
 from kvservice.cluster.members import Members
 from kvservice.http.health import NodeHealth
-from kvservice.node_commands.figures import redan_version
+from kvservice.node_commands.figures import REDAN_VERSION
 from kvservice.node_commands.this_node import ThisNode
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.loop_lag import LoopLag
@@ -86,7 +86,7 @@ class Reporter:
         names = self._members.configuration.members
         not_ready = list(self._health.reasons_not_ready())
         return Report(
-            version=redan_version(),
+            version=REDAN_VERSION,
             started_s=node.started_s,
             role=group.role,
             term=node.consensus.term,
