@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from random import Random
 
 from tests.checkers.cluster import Cluster, StuckError, wait_for
@@ -31,6 +32,11 @@ class Checker:
 
     def start(self) -> None:
         raise NotImplementedError
+
+    @contextmanager
+    def during_long_fault(self) -> Iterator[None]:
+        """Surround a fault that lasts as long as its work takes, which is minutes on a busy machine."""
+        yield
 
     def stop(self) -> None:
         self.stopping.set()

@@ -6,6 +6,7 @@ import shutil
 import signal
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
 import grpc
@@ -119,8 +120,13 @@ class Injector:
         others = self.cluster.others(node)
         snapshots = node.count_events("snapshot_received")
         self.cluster.proxy.cut(self._both_ways(node, others))
-        for _ in range(BALLAST_COUNT):
+
+        def write_ballast(_number: int) -> None:
             wait_for(lambda: not isinstance(others[0].call(*BALLAST), ErrorReply), "the majority to take a write")
+
+        # Several at once, because each waits for its turn behind the writes of the checker's clients.
+        with ThreadPoolExecutor(4) as writers:
+            list(writers.map(write_ballast, range(BALLAST_COUNT)))
         # The log is cut behind the older of two snapshots.
         for other in others * 2:
             other.call(*BALLAST)
@@ -196,3 +202,6 @@ FAULTS: dict[str, Fault] = {
     "clock": lambda inject: inject.skew_clocks(),
     **LINK_FAULTS,
 }
+
+LONG_FAULTS = ("fall-behind",)
+"""These last until their work is done, and not for a fixed time."""

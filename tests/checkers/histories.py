@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 
 from tests.checkers.checker import Checker
 from tests.checkers.cluster import wait_for
@@ -55,6 +58,17 @@ class Histories(Checker):
             else:
                 self.count(result["workload"], result["operations"])
                 self.report.notes.append(f"{result['workload']}: {result['text']}")
+
+    @contextmanager
+    def during_long_fault(self) -> Iterator[None]:
+        self._tell_clients(b"a long fault begins\n")
+        yield
+        self._tell_clients(b"it has ended\n")
+
+    def _tell_clients(self, line: bytes) -> None:
+        # If they have failed, `stop` reports why.
+        with suppress(BrokenPipeError):
+            os.write(self._process.stdin.fileno(), line)
 
     def stop(self) -> None:
         self._process.stdin.close()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from pathlib import Path
 from random import Random
 
@@ -13,7 +13,7 @@ from tests.checkers.checker import Checker
 from tests.checkers.cluster import PATIENCE_S, Cluster, StuckError
 from tests.checkers.coordination import Coordination
 from tests.checkers.equality import Equality
-from tests.checkers.faults import FAULTS, LINK_FAULTS, Injector
+from tests.checkers.faults import FAULTS, LINK_FAULTS, LONG_FAULTS, Injector
 from tests.checkers.histories import Histories, LateReads
 from tests.checkers.plan import DEFECT_IN_LOG, Plan, Report
 from tests.checkers.redis_comparison import RedisComparison
@@ -51,7 +51,7 @@ def run(plan: Plan, parent: Path = BUILD / "checkers") -> Report:
 
 def _check(cluster: Cluster, checker: Checker, report: Report) -> None:
     checker.start()
-    _inject_faults(cluster, report)
+    _inject_faults(cluster, checker, report)
     checker.stop()
     checker.judge()
     report.require_effort(checker.OPERATIONS_PER_SECOND_MIN)
@@ -59,7 +59,7 @@ def _check(cluster: Cluster, checker: Checker, report: Report) -> None:
     report.digests = cluster.digests(cluster.nodes)
 
 
-def _inject_faults(cluster: Cluster, report: Report) -> None:
+def _inject_faults(cluster: Cluster, checker: Checker, report: Report) -> None:
     """Go through the faults of the plan in random order, again and again, with a pause before each."""
     plan = report.plan
     random = Random(plan.seed)
@@ -87,7 +87,8 @@ def _inject_faults(cluster: Cluster, report: Report) -> None:
             for _ in range(attempts):
                 print(f"{time.strftime('%T', time.gmtime())} {time.monotonic() - began:.1f} s: {fault}", file=log)
                 injector.victim = "all"
-                took_effect = FAULTS[fault](injector)
+                with checker.during_long_fault() if fault in LONG_FAULTS else nullcontext():
+                    took_effect = FAULTS[fault](injector)
                 print(f"    of {injector.victim}, until {time.monotonic() - began:.1f} s", file=log)
                 cluster.wait_until_all_serve()
                 if took_effect:

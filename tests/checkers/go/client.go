@@ -8,7 +8,7 @@ import (
 
 const (
 	dialTimeout = 2 * time.Second
-	// Much longer than any fault lasts, so a command that gets no reply in this time was forgotten.
+	// A command that gets no reply in this time, not counting that of long faults, was forgotten.
 	replyTimeout = 60 * time.Second
 	// A client pauses for up to this long between two exchanges, which leaves the nodes some processor time.
 	usualPause = 20 * time.Millisecond
@@ -133,9 +133,10 @@ func (c *client) receiveWithin(patience time.Duration) (reply, bool) {
 // receiveAll returns the replies to all unanswered commands.
 func (c *client) receiveAll() (replies []reply) {
 	for len(c.sentAt) > 0 {
+		faultsBefore := longFaultEdges.Load()
 		if next, came := c.receiveWithin(replyTimeout); came {
 			replies = append(replies, next)
-		} else {
+		} else if faultsBefore%2 == 0 && longFaultEdges.Load() == faultsBefore {
 			violation("no reply", "node at %s, command sent at %v", respAddresses[c.node], c.sentAt[0])
 			c.disconnect()
 		}

@@ -7,11 +7,11 @@
 package main
 
 import (
+	"bufio"
 	"crypto/tls"
 	"crypto/x509"
 	"flag"
 	"hash/fnv"
-	"io"
 	"log"
 	"math/rand"
 	"os"
@@ -35,6 +35,9 @@ var (
 var (
 	stopping atomic.Bool
 	began    = time.Now()
+	// How often a long fault has begun or ended, each told by a line on standard input; odd while one lasts. A client
+	// that waits for a key at a node which is cut off gets no reply until the node is back.
+	longFaultEdges atomic.Int64
 )
 
 // now returns the time since the start, by the monotonic clock.
@@ -89,7 +92,9 @@ func readFlags(arguments []string) {
 
 func runWorkloads() {
 	go func() {
-		io.Copy(io.Discard, os.Stdin)
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			longFaultEdges.Add(1)
+		}
 		stopping.Store(true)
 	}()
 	var running sync.WaitGroup
