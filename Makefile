@@ -89,7 +89,7 @@ pytest-rest: tools
 
 .PHONY: fallback-sample
 fallback-sample: install
-	REDAN_COMPILED=no TEST_NO_SKIPS= $(BIN)/python -m pytest $(FALLBACK_SAMPLE)
+	REDAN_COMPILED=no TEST_NO_SKIPS= $(BIN)/python -m pytest $(SIDE_BY_SIDE) $(FALLBACK_SAMPLE)
 
 .PHONY: client-unit-tests
 client-unit-tests: clients
@@ -229,6 +229,7 @@ test-clients: client-unit-tests ## The clients in all languages, through the dea
 
 .PHONY: nightly
 nightly: test-all ## Also all tests without compiled modules, long simulations and checkers; hours; RUNS=1000 MINUTES=60
+	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
 	$(MAKE) pytest-python
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
 	$(BIN)/python -m tests.simulation.planted_bugs

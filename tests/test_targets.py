@@ -25,6 +25,7 @@ def test_skipped_inside(): pytest.skip("no tool")
 def test_kernel(): pytest.skip("no IPv6 here")
 """,
     "tests/helm/test_chart.py": "def test_in_folder(): pass",
+    "clients/tests/test_installing.py": "def test_at_night(): pass",
     "tests/system/test_cluster.py": "def test_main(): pass",
     "tests/system/test_other.py": "def test_other(): pass",
 }
@@ -42,7 +43,7 @@ def outcomes(folder: Path, part: str, no_skips: str) -> dict[str, str]:
         "TEST_NO_SKIPS": no_skips,
     }
     ended = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
-    return dict(re.findall(r"^tests/\S+::test_(\w+) ([A-Z]+)", ended.stdout, re.MULTILINE))
+    return dict(re.findall(r"^\S*tests/\S+::test_(\w+) ([A-Z]+)", ended.stdout, re.MULTILINE))
 
 
 @pytest.mark.parametrize(("no_skips", "by_marker", "inside"), [("", "SKIPPED", "SKIPPED"), ("1", "ERROR", "FAILED")])
@@ -58,6 +59,10 @@ def test_the_basic_part_has_the_tests_without_needs(no_skips: str, by_marker: st
 
 def test_the_rest_has_all_others(tmp_path: Path) -> None:
     assert outcomes(tmp_path, "rest", "1") == dict.fromkeys(("marked", "in_folder", "other"), "PASSED")
+
+
+def test_a_nightly_test_is_in_no_other_part_whatever_it_needs(tmp_path: Path) -> None:
+    assert outcomes(tmp_path, "nightly", "1") == {"at_night": "PASSED"}
 
 
 def test_the_paths_that_the_plugin_names_exist() -> None:

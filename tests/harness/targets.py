@@ -1,7 +1,8 @@
-"""A pytest plugin that sorts the tests into `make test` and `make test-all`, by what they need.
+"""A pytest plugin that sorts the tests into `make test`, `make test-all` and `make nightly`.
 
-Guarantees: a test with none of the markers in ``BEYOND_MAKE_TEST`` is in ``--part=basic`` and every other one in
-``--part=rest``, so each test is in exactly one part. With TEST_NO_SKIPS=1, a test that would be skipped fails.
+Guarantees: each test is in exactly one part. One with the marker ``nightly`` is in ``--part=nightly``, one with a
+marker of ``BEYOND_MAKE_TEST`` in ``--part=rest``, and every other one in ``--part=basic``. With TEST_NO_SKIPS=1, a test
+that would be skipped fails.
 Leaves to the caller: marking single tests. Whole folders and files get their markers here.
 """
 
@@ -16,6 +17,11 @@ import pytest
 BEYOND_MAKE_TEST: Final = ("slow", "tools", "root", "checkers")
 
 MARKED_PATHS: Final = {
+    "nightly": (
+        "clients/tests/test_installing.py",
+        "tests/bench/test_backup_bench.py",
+        "tests/bench/test_bench_scripts.py",
+    ),
     "tools": (
         "clients/tests/",
         "tests/helm/",
@@ -60,7 +66,7 @@ Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--part", choices=("basic", "rest"), help="the tests of `make test`, or all others")
+    parser.addoption("--part", choices=("basic", "rest", "nightly"), help="the tests that one target of make adds")
 
 
 @pytest.hookimpl(tryfirst=True)  # Before `-m` looks at the markers.
@@ -75,6 +81,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def part_of(item: pytest.Item) -> str:
+    if item.get_closest_marker("nightly"):
+        return "nightly"
     return "rest" if any(marker.name in BEYOND_MAKE_TEST for marker in item.iter_markers()) else "basic"
 
 

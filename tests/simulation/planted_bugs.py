@@ -203,6 +203,9 @@ WHERE: Final[dict[str, Conditions]] = {
 
 FIRST_SEED: Final = {
     "revives a forgotten watch": 8,
+    "forgets a leader that has a lease": 5,
+    "lease outlives a hand over": 5,
+    "lease that others do not honour": 2,
 }
 """Where the search for a rare one begins: time saved as long as what the seed means stays the same, and no more."""
 ONLY_WHERE: Final = frozenset(name for name, conditions in WHERE.items() if conditions.lease) | {

@@ -179,6 +179,7 @@ def test_make_run_serves_without_a_compiler_and_faster_once_there_is_one(newcome
         assert [line for line in lines if line.startswith("install:")] == []
 
 
+@pytest.mark.nightly
 def test_pip_installs_a_clone_and_the_client_comes_and_goes_beside_it(newcomer: Newcomer) -> None:
     programs = newcomer.home / "environment" / "bin"
     pip = (str(programs / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check")
