@@ -21,8 +21,8 @@ CORE_TESTS = tests/replication/core \
 	$(addprefix tests/replication/test_,core_contained.py interactions.py membership.py progress.py quorum.py \
 	raft.py raft_random.py thesis.py)
 WITHOUT_CORE = $(addprefix --ignore=,$(CORE_TESTS))
-SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/web/test_guards.py tests/replication/test_peer_tls.py \
-	tests/kvservice/api/test_users.py tests/kvservice/cli/test_connection.py \
+SECURITY_TESTS = tests/security clients/tests/test_tls.py tests/kvservice/http/api/test_guards.py tests/replication/test_peer_tls.py \
+	tests/kvservice/grpc/test_users.py tests/kvservice/cli/test_connection.py \
 	$(patsubst %,tests/system/test_%.py,cluster_secret cluster_tls passwords protected_mode tls_addresses)
 # So many failovers of clusters of real processes, and kills of a node alone, the nightly run goes through.
 FAILOVERS ?= 200
@@ -191,7 +191,7 @@ test-security: clients ## TLS on every port, users and their rights, secrets; wi
 
 .PHONY: test-console
 test-console: console-tools ## The HTTP API, and the console in headless Chromium; screenshots go to build/console
-	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/web $(PYTEST_ARGS)
+	$(BIN)/python -m pytest -rs $(SIDE_BY_SIDE) tests/kvservice/http/api $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
 test-ecosystem: debian-tools user-tools ## Packages that users' programs are made of, through the death of a leader

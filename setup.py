@@ -18,31 +18,31 @@ except ImportError:
 
 # Each has a twin in Python that gives the same answers; persistence/compiled.py chooses.
 MODULES = (
-    "kvservice.api.changes_compiled",
-    "kvservice.api.front",
-    "kvservice.commands.collections_compiled",
-    "kvservice.commands.lzf_compiled",
-    "kvservice.commands.rdb_compiled",
+    "kvservice.grpc.changes_compiled",
+    "kvservice.grpc.front",
+    "kvservice.commands.base.collections_compiled",
+    "kvservice.rdb.lzf_compiled",
+    "kvservice.rdb.compiled",
     "kvservice.gateway.front",
-    "kvservice.keyspace.answers_compiled",
+    "kvservice.state_machine.digest_compiled",
     "kvservice.keyspace.database_compiled",
-    "kvservice.keyspace.history_compiled",
-    "kvservice.keyspace.plain",
-    "kvservice.keyspace.row_table",
+    "kvservice.state_machine.tables.history_compiled",
+    "kvservice.state_machine.plain",
+    "kvservice.state_machine.row_table",
     "kvservice.protocol.bulk_strings",
     "kvservice.structures.entries_compiled",
     "kvservice.structures.packed",
-    "kvservice.types.geo.grid_compiled",
-    "kvservice.types.hyperloglog.registers_compiled",
-    "kvservice.types.streams.adding_compiled",
-    "kvservice.types.streams.groups_compiled",
-    "kvservice.types.strings.bits_compiled",
-    "kvservice.types.usual_compiled",
+    "kvservice.commands.geo.grid_compiled",
+    "kvservice.commands.hyperloglog.registers_compiled",
+    "kvservice.commands.streams.adding_compiled",
+    "kvservice.commands.streams.groups_compiled",
+    "kvservice.commands.strings.bits_compiled",
+    "kvservice.commands.fast_cases_compiled",
     "persistence.durable",
 )
 
 # What a module is linked with. Without its headers (libnghttp2-dev) the module is left out.
-LIBRARIES = {"kvservice.api.front": ["nghttp2"]}
+LIBRARIES = {"kvservice.grpc.front": ["nghttp2"]}
 
 # Memory that is read as numbers and as texts is never taken for two. Fractions are rounded at each step, as in Python.
 FLAGS = ["-O2", "-g0", "-fno-plt", "-fno-strict-aliasing", "-ffp-contract=off"]

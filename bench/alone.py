@@ -25,7 +25,7 @@ from bench.grpc_rates import empty_server
 from bench.load import run_load
 from bench.report import ROOT, SCRATCH, median, significant
 from bench.servers import Redis, free_port
-from kvservice.api.grpc_poller import prefer_poller
+from kvservice.grpc.grpc_poller import prefer_poller
 
 NOT_REDAN: Final = ("bare", "redis", "empty")
 """Sides that stand in for nobody: three bare nodes, redis-server, and the empty gRPC server."""

@@ -22,7 +22,7 @@ import grpc
 import hiredis
 import uvloop
 
-from kvservice.api.server import SERVERS
+from kvservice.grpc.server import SERVERS
 from kvservice.protocol.encoding import encode_commands
 from redan.kv.v1 import kv_pb2
 

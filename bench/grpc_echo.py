@@ -1,7 +1,7 @@
 """An empty server of grpc.aio: what a unary call costs before anybody does anything. ``bench.grpc_rates`` starts it.
 
 Usage: python -m bench.grpc_echo PORT. It answers Get and Set with no bytes at all, without even decoding the request.
-As in a node, several servers share the port (kvservice/api/server).
+As in a node, several servers share the port (kvservice/grpc/server).
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import sys
 import grpc
 import uvloop
 
-from kvservice.api.server import SERVERS
+from kvservice.grpc.server import SERVERS
 
 
 async def answer(_request: bytes, _context: grpc.aio.ServicerContext[bytes, bytes]) -> bytes:

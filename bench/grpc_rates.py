@@ -20,7 +20,7 @@ from bench.comparison import Figures
 from bench.report import ROOT
 from bench.servers import Durability, Redan, cpu_seconds, free_port
 from bench.throughput import MODES
-from kvservice.api.grpc_poller import prefer_poller
+from kvservice.grpc.grpc_poller import prefer_poller
 
 KINDS: Final = (
     "unary-get",

@@ -18,7 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import Route
 
-from kvservice.api.session import ApiSession
+from kvservice.grpc.session import ApiSession
 from kvservice.observability.logs import configure
 from kvservice.process.server import Server
 from kvservice.settings.sources import load_config

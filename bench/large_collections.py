@@ -16,14 +16,14 @@ from time import thread_time
 from typing import Any, Final
 
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.kinds import content_of
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.reaper import reap_slice
-from kvservice.node_commands.registry import TABLE
+from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.keyspace.value_types import content_of
+from kvservice.node.commands.registry import TABLE
 from kvservice.process import gc_policy
 from kvservice.process.server import REAP_KEYS
 from kvservice.protocol.reply import ErrorReply
 from kvservice.snapshots.taking import SLICE_KEYS
+from kvservice.state_machine.machine import Machine
 from kvservice.structures import Collection, Hash, List, Set, SortedSet
 
 HOLD_MS_MAX: Final = 10.0

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from kvservice.commands.containers import REFUSED
-from kvservice.node_commands.registry import TABLE
+from kvservice.commands.base.containers import REFUSED
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import NO_KEYS, Command, CommandTable
 
 PAGE: Final = Path(__file__).resolve().parent / "commands.md"

@@ -25,8 +25,8 @@ from google.protobuf.descriptor_pb2 import (
 from grpc_tools import protoc  # type: ignore[import-untyped]
 
 import kvservice
-from kvservice.api.status import code_of, outcome_of
 from kvservice.errors import RedanError
+from kvservice.grpc.status import code_of, outcome_of
 from redan.kv.v1 import kv_pb2
 
 ROOT: Final = Path(__file__).resolve().parents[1]

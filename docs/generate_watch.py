@@ -14,14 +14,14 @@ from typing import Final
 
 import yaml
 
-from kvservice.node_commands.figures import metrics
+from kvservice.health.alarms import KINDS
+from kvservice.node.info_fields import metrics
 from kvservice.observability.logs import LEVELS, Event
-from kvservice.vitals.alarms import KINDS
 
 PAGE: Final = Path(__file__).resolve().parent / "watch.md"
 SOURCE: Final = PAGE.parents[1] / "kvservice"
 ALERTS: Final = PAGE.parents[1] / "helm" / "redan" / "files" / "alerts.yaml"
-METRICS: Final = ("http/metrics.py", "api/metrics.py", "vitals/metrics.py")
+METRICS: Final = ("node/metrics.py", "grpc/metrics.py", "health/metrics.py")
 COUNTER: Final = "CounterMetricFamily"
 """What makes a counter; Prometheus sees its name with _total."""
 ANY_LEVEL: Final = "any"

@@ -9,9 +9,9 @@ import gc
 import os
 import sys
 
-from kvservice.api.grpc_poller import prefer_system_names
 from kvservice.cli.early_signals import heed_early_signals, unblock_signals
 from kvservice.cli.standard_streams import open_missing_streams
+from kvservice.grpc.grpc_poller import prefer_system_names
 
 
 def main() -> int:

@@ -6,8 +6,9 @@ version that can. A cluster uses it once every member has said in its greeting t
 Levels:
 
     1   keys, members, answers to request ids
-    2   transactions, scripts, and what else is kept beside keys (kvservice/keyspace/state_tables); which calls an entry
-        has of other nodes (kvservice/protocol/marks)
+    2   transactions, scripts, and what else is kept beside keys (kvservice/state_machine/tables/registry); which calls
+    an entry
+        has of other nodes (kvservice/protocol/origins)
     3   corrections of what entries do and answer; entries from before the level was reached replay as they did then
 """
 

@@ -12,8 +12,8 @@ import pytest
 from docs import generate_grpc, generate_watch
 from docs.generate_commands import PAGE, page
 from kvservice.errors import RequestError
-from kvservice.node_commands.figures import metrics
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
+from kvservice.node.info_fields import metrics
 from kvservice.observability.logs import Event
 from kvservice.protocol.table import Command, CommandTable
 from kvservice.settings.config import SETTINGS

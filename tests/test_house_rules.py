@@ -29,8 +29,14 @@ IMPURE = {"asyncio", "time", "random", "os", "socket", "grpc", "threading", "sec
 IMPURE_IN_C = ("libc.time", "cpython.time", "cpython.datetime", "posix.")
 # The commands about the server itself (INFO, CLIENT, DEBUG …) are answered by the node and not by the replicated state:
 # they say so by importing the door to the node. All other commands must be pure.
-SERVER_PLANE = "kvservice.node_commands.ports"
-PURE_FOLDERS = ("replication/core", "kvservice/types", "kvservice/commands", "kvservice/keyspace")
+SERVER_PLANE = "kvservice.node.ports"
+PURE_FOLDERS = (
+    "replication/core",
+    "kvservice/rdb",
+    "kvservice/state_machine",
+    "kvservice/commands",
+    "kvservice/keyspace",
+)
 SHARED_NAMES = {
     "google.protobuf": "protobuf",
     "google.rpc": "googleapis-common-protos",
@@ -44,21 +50,20 @@ ROOMS = (
     "cli",
     "migration",
     "process",
-    "web",
-    "api",
+    "http",
+    "grpc",
     "backup",
     "simulation",
-    "vitals",
+    "health",
     "cluster",
-    "forwarding",
     "gateway",
     "snapshots",
-    "http",
     "dispatch",
     "scripting",
-    "node_commands",
-    "types",
+    "node",
     "commands",
+    "rdb",
+    "state_machine",
     "keyspace",
     "structures",
     "observability",
@@ -182,7 +187,7 @@ def test_persistence_knows_no_event_loop() -> None:
 def test_gateway_and_api_never_import_each_other() -> None:
     wrong = [
         f"{named(path)} imports {module}"
-        for folder, other in (("kvservice/gateway", "kvservice.api"), ("kvservice/api", "kvservice.gateway"))
+        for folder, other in (("kvservice/gateway", "kvservice.grpc"), ("kvservice/grpc", "kvservice.gateway"))
         for path in source_files(folder)
         for module in outline_of(path).imports
         if module.startswith(other)

@@ -16,7 +16,7 @@ from typing import Final
 import pytest
 
 from clients.tests.soaks import LANGUAGES, STEP, skip_without
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import ROOT
 

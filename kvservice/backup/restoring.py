@@ -5,7 +5,7 @@ restart. Three things differ from the old cluster:
 
 - The snapshot's header and the charter name only the new node, and the cluster has a new identity.
 - Entries that changed the members become empty entries.
-- One more entry, in a new term, forgets the old cluster's clients (commands/backups).
+- One more entry, in a new term, forgets the old cluster's clients (commands/internal/backups).
 
 Guarantees: the directory holds exactly the moment that was asked for, or no node starts on it. An older snapshot and
 more log stand in for a damaged snapshot. The target is only read.
@@ -27,8 +27,8 @@ from kvservice.backup.catalog import Catalog, LogFile, Moment, Snapshot, Span
 from kvservice.backup.errors import DamageError, UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.store import open_private
-from kvservice.cluster import charter as charters
-from kvservice.commands.backups import RESTORED
+from kvservice.cluster import meta as charters
+from kvservice.commands.internal.backups import RESTORED
 from kvservice.protocol.encoding import encode_command
 from persistence.data_dir import SALT_BYTES, Meta, write_meta
 from persistence.disk import RealDisk

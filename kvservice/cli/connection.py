@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NoReturn
 
 import typer
 
-from kvservice.api.grpc_poller import keep_quiet
 from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_FAILURE, EXIT_USAGE
+from kvservice.grpc.grpc_poller import keep_quiet
 from kvservice.settings.values import parse_reachable_address
 from kvservice.settings.written_text import SECRET_FILE_BYTES_MAX, bare, read_written
 

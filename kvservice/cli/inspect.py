@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from kvservice.commands.users import USER, USERS
+from kvservice.commands.internal.users import USER, USERS
 from kvservice.protocol.encoding import decode_commands
 from kvservice.settings.printable import printable_json
 

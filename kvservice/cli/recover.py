@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 
 from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
-from kvservice.cluster import charter as charters
-from kvservice.cluster.charter import Charter
+from kvservice.cluster import meta as charters
+from kvservice.cluster.meta import Charter
 from kvservice.settings.printable import printable
 from persistence.data_dir import SALT_BYTES, DataDir, read_meta
 from persistence.disk import RealDisk

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvservice.cli.redis_conf_syntax import Directive, RedisConf
-from kvservice.node_commands.config_names import FIXED, OLD_NAMES, TUNING
+from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.redis_names import REDIS_SETTINGS
 from kvservice.settings.sources import ConfigError, Given, Loaded, load_sources

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvservice.protocol.walker import split_inline
+from kvservice.protocol.strict_parser import split_inline
 from kvservice.settings.sources import ConfigError
 from kvservice.settings.written_text import BYTE_ORDER_MARK, CONFIG_FILE_BYTES_MAX, read_lines
 

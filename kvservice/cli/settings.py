@@ -11,8 +11,8 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from kvservice.api.grpc_poller import keep_quiet, prefer_poller
 from kvservice.cli.complaint import complain
+from kvservice.grpc.grpc_poller import keep_quiet, prefer_poller
 
 EXIT_CLEAN: Final = 0
 EXIT_FAILURE: Final = 1

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvservice.cluster.charter import decode as decode_charter
+from kvservice.cluster.meta import decode as decode_charter
 from persistence.data_dir import read_meta
 from persistence.disk import Disk, RealDisk
 from persistence.errors import Damaged, DataDirIncompatible

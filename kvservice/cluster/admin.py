@@ -5,7 +5,7 @@ when its entry is applied here, so when a majority has it, and when a majority o
 
 Guarantees: a call that raises NotAppliedError changed nothing; OutcomeUnknownError says that it may have. A removal
 after which no majority would answer is refused unless forced.
-Leaves to the caller: finding the leader (``NotTheLeader`` says where), and decoding (kvservice/api/cluster).
+Leaves to the caller: finding the leader (``NotTheLeader`` says where), and decoding (kvservice/grpc/cluster).
 Reference: Raft thesis, chapter 4; section 4.2.1 for catching up before the vote.
 """
 

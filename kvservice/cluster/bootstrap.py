@@ -35,7 +35,7 @@ from typing import Final, NamedTuple, Protocol
 
 import grpc
 
-from kvservice.cluster.charter import Charter
+from kvservice.cluster.meta import Charter
 from kvservice.observability.logs import Event, Log
 from redan.raft.v1 import raft_pb2
 from replication.core import membership

@@ -24,9 +24,9 @@ from msgspec import DecodeError, Struct, msgpack
 from kvservice.cluster.errors import RepairRefused
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.dispatch.service import Service
-from kvservice.keyspace.image import SnapshotWalk
-from kvservice.keyspace.key_digests import BUCKETS, KeyDigest, KeyDigests
-from kvservice.keyspace.state_tables import FORMS, StateTable
+from kvservice.state_machine.key_digests import BUCKETS, KeyDigest, KeyDigests
+from kvservice.state_machine.snapshot import SnapshotWalk
+from kvservice.state_machine.tables.registry import FORMS, StateTable
 from replication.core.messages import Entry
 from replication.node import Node
 

@@ -25,13 +25,13 @@ from msgspec.structs import replace
 from kvservice.cluster.errors import Diverged
 from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.cluster.standing import Standing, last_equal_index, standing_of
-from kvservice.commands.waiting import UNWAIT_NODE
+from kvservice.commands.internal.blocked_clients import UNWAIT_NODE
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.inner_caller import InnerCaller
 from kvservice.dispatch.service import Service
 from kvservice.errors import Loading, RedanError, ShuttingDown
-from kvservice.keyspace.waits import NEVER_MS, WaitTable
 from kvservice.observability.logs import Event, Log
+from kvservice.state_machine.tables.blocked_clients import NEVER_MS, WaitTable
 from persistence.errors import StorageError
 from replication.errors import ReplicationError
 from replication.node import Node

@@ -22,7 +22,7 @@ from kvservice.cluster.admin import furthest_voter
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.comparison import Comparison
 from kvservice.cluster.copies import refuse_copy
-from kvservice.cluster.levels import Levels
+from kvservice.cluster.feature_level import Levels
 from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, charter_of, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
@@ -32,9 +32,9 @@ from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_transfers import RepairTransfers
 from kvservice.cluster.replica import Replica
 from kvservice.cluster.ticks import Ticks
+from kvservice.dispatch.forwarding.streams import dial, serve_forward
 from kvservice.dispatch.service import Service
 from kvservice.errors import RedanError, RequestError
-from kvservice.forwarding.streams import dial, serve_forward
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.snapshots.reload import Reload
@@ -304,7 +304,7 @@ class Group:
         self._tell()
 
     def _tell(self) -> None:
-        # Without a checkpoint too: it is all that nodes which follow hear of each other (kvservice/cluster/hearing).
+        # Without a checkpoint too: it is all that nodes which follow hear of each other (kvservice/cluster/liveness).
         self._peers.peers.send_digest(self._replica.containment.digest()._replace(report=self._report))
 
     async def _ask_whether_removed(self) -> None:

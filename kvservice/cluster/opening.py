@@ -24,17 +24,17 @@ from pathlib import Path
 from time import time_ns
 from typing import Final, NamedTuple
 
-from kvservice.cluster import charter as charters
+from kvservice.cluster import meta as charters
 from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, join
-from kvservice.cluster.charter import Charter
+from kvservice.cluster.meta import Charter
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.keyspace.machine import Machine
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.settings.config import Config
 from kvservice.settings.values import format_size
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
+from kvservice.state_machine.machine import Machine
 from persistence.data_dir import SALT_BYTES, DataDir, set_aside
 from persistence.disk import Disk
 from persistence.errors import Damaged

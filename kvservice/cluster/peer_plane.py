@@ -20,10 +20,10 @@ import grpc
 from kvservice.cluster.addresses import ClientPorts, can_be_dialed, own_addresses
 from kvservice.cluster.admin import Administration
 from kvservice.cluster.bootstrap import ASK_SECONDS, Newcomer, answer_of
-from kvservice.cluster.charter import Charter
 from kvservice.cluster.errors import NotTheLeader
-from kvservice.cluster.hearing import Hearing
+from kvservice.cluster.liveness import Hearing
 from kvservice.cluster.members import Addresses, Members
+from kvservice.cluster.meta import Charter
 from kvservice.errors import RedanError, RequestError
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
@@ -91,7 +91,7 @@ class PeerPlane:
         self.on_useless_snapshot: Callable[[Path | None, str], None] = lambda _path, _reason: None
         """Told which snapshot is damaged and how, or with None that there is none for a peer that needs one."""
         self.own_report: Callable[[], bytes] = bytes
-        """Returns what this node tells the others about its health, once a second (kvservice/vitals)."""
+        """Returns what this node tells the others about its health, once a second (kvservice/health)."""
         self.on_report: Callable[[str, bytes], None] = lambda _member, _report: None
         options = PeerOptions(snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second)
         tls = peer_tls(config)

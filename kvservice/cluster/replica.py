@@ -17,18 +17,18 @@ from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Final, Protocol
 
-from kvservice.cluster import charter as charters
-from kvservice.cluster.charter import Charter
+from kvservice.cluster import meta as charters
 from kvservice.cluster.containment import Containment
+from kvservice.cluster.meta import Charter
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.dispatch.service import Service
 from kvservice.errors import Loading, RedanError
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.reload import Twin
+from kvservice.state_machine.machine import Machine
 from persistence.errors import StorageError
 from persistence.snapshot import snapshot_path
 from replication.core.membership import Configuration

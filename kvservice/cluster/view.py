@@ -7,12 +7,12 @@ Leaves to the caller: the forms of Redis (kvservice/commands).
 from __future__ import annotations
 
 from kvservice.cluster.errors import Removed
-from kvservice.cluster.hearing import Hearing
+from kvservice.cluster.liveness import Hearing
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.service import Service
-from kvservice.node_commands.ports import MemberView, PeerView, Sighting
-from kvservice.node_commands.starting import StartingNode
+from kvservice.node.ports import MemberView, PeerView, Sighting
+from kvservice.node.starting import StartingNode
 
 
 class GroupView:

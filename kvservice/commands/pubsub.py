@@ -9,7 +9,7 @@ In the log, from nodes alone::
     REDAN.HEAR.NOT <start of a node> …                       it is gone, and its clients are
 
 Guarantees: the reply of PUBLISH is the number of subscriptions of the whole cluster that the message reaches.
-Leaves to the caller: telling this node's own subscribers (``Context.publish``, dispatch/publications).
+Leaves to the caller: telling this node's own subscribers (``Context.publish``, dispatch/clients/pubsub).
 Reference: the Redis command pages of the pubsub group.
 """
 
@@ -18,13 +18,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from kvservice.commands.containers import container, server_row
-from kvservice.commands.glob import matcher
+from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.glob import matcher
 from kvservice.errors import RequestError
-from kvservice.keyspace.context import Context
-from kvservice.keyspace.subscriptions import CHANNEL, SHARD, Subscriptions
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, Command, Handler, KeySpec, Plane, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD, Subscriptions
 
 HEAR: Final = b"REDAN.HEAR"
 HEAR_NOT: Final = b"REDAN.HEAR.NOT"

@@ -11,14 +11,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.commands.lookup import raw_of
+from kvservice.commands.base.lookup import raw_of
 from kvservice.errors import NewerVersionNeeded, NoAuthentication, RedanError, RequestError
 from kvservice.keyspace.database import StampNeeded
-from kvservice.keyspace.machine import Machine
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
+from kvservice.state_machine.machine import Machine
 
 CARRIED_BYTES_MAX: Final = CLUSTER_VALUE_BYTES_MAX + 1024 * 1024
 """Longest command in a cluster: the longest value, with room for its key and options."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvservice.commands.transactions import Whole
+from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.admission import (
     ANSWERED,
     QUEUED_BYTES_MAX,
@@ -20,13 +20,13 @@ from kvservice.dispatch.admission import (
     too_long,
 )
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.coming_writes import NO_GROWTH, Growth, bytes_of
-from kvservice.dispatch.transactions import discarded
+from kvservice.dispatch.clients.multi import discarded
+from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
 from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError
-from kvservice.keyspace.defects import InternalError
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command, leaf, unknown_command
+from kvservice.state_machine.defects import InternalError
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service

@@ -16,7 +16,7 @@ from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import Database
 from kvservice.protocol.encoding import decode_commands
-from kvservice.protocol.marks import ANSWER_BYTES_MAX, Places, marked
+from kvservice.protocol.origins import ANSWER_BYTES_MAX, Places, marked
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import Session
@@ -211,7 +211,7 @@ class Batch:
         self.ahead: Found | None = None
         """What reads found while their round was under way; None if they have not run."""
         self.done: list[list[Reply]] | None = None
-        """The replies of each call that ran on a fork (dispatch/script_runs): the payload is what they wrote."""
+        """The replies of each call that ran on a fork (dispatch/scripts/runs): the payload is what they wrote."""
         self.written: list[tuple[int, list[Command], list[Args]]] = []
         """What they wrote: database, rows and commands."""
         self.stamp_ms = 0

@@ -1,7 +1,7 @@
 """Whether the states of other members are the same as ours: what comparing digests of checkpoints gave, for each peer.
 
-Every node tells the others its newest checkpoint about once a second (kvservice/keyspace/digest). One that is ahead of
-us waits here until our own state has come so far.
+Every node tells the others its newest checkpoint about once a second (kvservice/state_machine/digest). One that is
+ahead of us waits here until our own state has come so far.
 
 Guarantees: what was found stays until a later checkpoint of the same peer says otherwise, which happens when its state,
 or ours, was replaced by a snapshot: the digest is a chain, so two nodes that differed once never agree by themselves.
@@ -17,8 +17,8 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from kvservice.errors import RedanError
-from kvservice.keyspace.digest import StateDigests
 from kvservice.observability.logs import Event, Log
+from kvservice.state_machine.digest import StateDigests
 
 AHEAD_MAX: Final = 16
 """Checkpoints of one peer that wait for us; of a node that lags further behind only newer ones are compared."""

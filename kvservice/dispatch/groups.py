@@ -12,13 +12,13 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.batch import Group
-from kvservice.dispatch.long_entries import LongEntries
-from kvservice.dispatch.long_replies import LongReplies, encode_ahead
-from kvservice.keyspace.machine import Machine
+from kvservice.dispatch.slicing.long_entries import LongEntries
+from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
+from kvservice.state_machine.machine import Machine
 
 NAMES: Final = (b"GET", b"SET", b"MGET", b"PING")
 """What runs without a call of the command's own function."""

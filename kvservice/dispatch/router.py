@@ -31,14 +31,14 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.dispatch.batch import Batch, Call, Group, lost
-from kvservice.dispatch.blocked import let_wait
-from kvservice.dispatch.forwarder import RETURNED_SECONDS, Forwarder
+from kvservice.dispatch.clients.blocked import let_wait
+from kvservice.dispatch.forwarding.forwarder import RETURNED_SECONDS, Forwarder
 from kvservice.dispatch.read_window import ReadWindow
 from kvservice.dispatch.runner import Runner
-from kvservice.dispatch.script_runs import ScriptRuns
-from kvservice.dispatch.script_turns import ScriptTurns
+from kvservice.dispatch.scripts.runs import ScriptRuns
+from kvservice.dispatch.scripts.scheduler import ScriptTurns
 from kvservice.errors import CommitTimeout, DeadlinePassed, LeadershipLost, NoLeader, RedanError, ShuttingDown
-from kvservice.node_commands.starting import StartingNode
+from kvservice.node.starting import StartingNode
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import NO_LANE, Session

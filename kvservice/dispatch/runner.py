@@ -15,16 +15,16 @@ from time import perf_counter_ns, time_ns
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, Found, shared_out
 from kvservice.dispatch.groups import GroupRunner
-from kvservice.dispatch.long_entries import LongEntries
-from kvservice.dispatch.long_reads import LongReads
-from kvservice.dispatch.long_replies import LongReplies, encode_ahead
+from kvservice.dispatch.slicing.long_entries import LongEntries
+from kvservice.dispatch.slicing.long_reads import LongReads
+from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
 from kvservice.errors import OutcomeUnknownError
-from kvservice.keyspace.machine import Machine
 from kvservice.observability.stats import Stats
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import NO_LANE, Session
 from kvservice.protocol.table import Args, Command
+from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration, encode
 from replication.core.messages import Entry, EntryKind, InstallSnapshot
 from replication.errors import ReplicationError
@@ -78,7 +78,7 @@ class Runner:
         self.on_configuration: list[Callable[[Configuration], None]] = []
         self.on_restore: Callable[[InstallSnapshot], None] = _unexpected
         self.apply_other: Callable[[Entry], None] = self.replay
-        """Does the rest for an entry that this node did not propose (dispatch/sent_calls)."""
+        """Does the rest for an entry that this node did not propose (dispatch/forwarding/outcomes)."""
         self.on_write_answered: Callable[[Call | None], None] = lambda _call: None
         """Told when a write that another node proposed is answered here, perhaps from this node's own state: a
         forwarded call, or with None a wait that has ended (cluster/containment)."""

@@ -1,4 +1,4 @@
-"""What a command of the server plane gets: who asks, and of what node (node_commands/ports)."""
+"""What a command of the server plane gets: who asks, and of what node (node/ports)."""
 
 from __future__ import annotations
 

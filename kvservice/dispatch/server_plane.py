@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, cast
 
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import RedanError
-from kvservice.keyspace.defects import InternalError
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command
+from kvservice.state_machine.defects import InternalError
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service

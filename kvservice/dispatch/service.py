@@ -7,7 +7,7 @@ asked, once nothing of its caller is pending. Replies leave through ``Session.de
 
 Guarantees: one write path; no task, future or lock for a command.
 Leaves to the caller: parsing and encoding (gateway, api), assembling (process/server). What others see of the node is
-    node_commands/this_node.
+    node/this_node.
 Reference: Raft thesis, section 6.4 (linearizable reads; one voter needs no round).
 """
 
@@ -20,39 +20,39 @@ from time import monotonic, perf_counter_ns
 from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYTES_MAX
 from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.batch import COMMAND_BYTES, Call, Group
-from kvservice.dispatch.blocked import Blocked
-from kvservice.dispatch.coming_writes import LARGE_BYTES, NO_GROWTH, ComingWrites, Growth
-from kvservice.dispatch.copies import Answer, IsEnough, Wait
-from kvservice.dispatch.dataset_walks import DatasetWalks
+from kvservice.dispatch.clients.blocked import Blocked
+from kvservice.dispatch.clients.lock_calls import LockCalls
+from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.multi import MixedTransaction, Transactions
+from kvservice.dispatch.clients.pubsub import Publications
+from kvservice.dispatch.clients.tracking import Tracking
+from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, Wait
+from kvservice.dispatch.clients.watch import Watching
 from kvservice.dispatch.divergence import Divergence
-from kvservice.dispatch.forwarder import Forwarder
-from kvservice.dispatch.gone_nodes import EarlierStart
-from kvservice.dispatch.holds import Holds
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.forwarding.outcomes import SentCalls
 from kvservice.dispatch.inner_caller import InnerCaller
-from kvservice.dispatch.lease_ends import LeaseEnds
-from kvservice.dispatch.lock_calls import LockCalls
-from kvservice.dispatch.monitors import Monitors
-from kvservice.dispatch.publications import Publications
+from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, ComingWrites, Growth
+from kvservice.dispatch.leader.dead_nodes import EarlierStart
+from kvservice.dispatch.leader.expired_leases import LeaseEnds
+from kvservice.dispatch.pauses import Holds
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.runner import Runner
-from kvservice.dispatch.script_host import ScriptHost
-from kvservice.dispatch.sent_calls import SentCalls
+from kvservice.dispatch.scripts.host import ScriptHost
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.dispatch.server_plane import ServerPlane
-from kvservice.dispatch.speculator import Speculator
-from kvservice.dispatch.tracking import Tracking
-from kvservice.dispatch.transactions import MixedTransaction, Transactions
-from kvservice.dispatch.watching import Watching
+from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
+from kvservice.dispatch.slicing.speculator import Speculator
 from kvservice.errors import Loading, RedanError, ShuttingDown, Unblocked
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.starting import StartingNode
-from kvservice.node_commands.this_node import ThisNode
+from kvservice.node.starting import StartingNode
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, Command, CommandTable, are_alike
 from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
 from replication.feature_level import OLDEST_LEVEL
 from replication.node import Node
 
@@ -214,7 +214,7 @@ class Service:
     def wait_for_copies(
         self, session: Session, args: Args, timeout_ms: int, answer: Answer, is_enough: IsEnough
     ) -> Pending:
-        """Wait until other members have the caller's writes; see dispatch/copies."""
+        """Wait until other members have the caller's writes; see dispatch/clients/wait_replicas."""
         return Wait(self, session, args, timeout_ms, answer, is_enough).pending
 
     def run_transaction(self, call: ServerCall) -> Pending:

@@ -3,7 +3,7 @@
 States: open → closing (an answer is still on its way out; input is ignored) → closed.
 
 Guarantees: replies leave in the order of the commands. They are encoded only as fast as the client reads, and wait as
-values until then (gateway/unsent); all that waits counts in the node's budget (node_commands/client_buffers). A client
+values until then (gateway/unsent); all that waits counts in the node's budget (node/client_buffers). A client
 with more than ``WRITE_BUFFER_BYTES`` unread is not read from. One with more than ``output_buffer_bytes_max`` unread is
 closed when it stops reading. If a reply cannot be encoded or sent, the connection is closed and nothing is raised.
 Leaves to the caller: which commands exist and what they do (service), accepting connections (gateway/listener).
@@ -21,9 +21,9 @@ from typing import Final, cast
 
 from kvservice.dispatch.service import Service
 from kvservice.errors import RequestError
+from kvservice.gateway.lingering_close import part
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
-from kvservice.gateway.parting import part
 from kvservice.gateway.unsent import Unsent
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
@@ -478,7 +478,7 @@ class Connection(Session, asyncio.Protocol):
         self._end_if_answered()
 
     def _keep_socket(self) -> None:
-        """Let the connection outlive its transport (gateway/parting)."""
+        """Let the connection outlive its transport (gateway/lingering_close)."""
         connected = self._transport.get_extra_info("socket") if self._transport is not None else None
         if connected is not None:
             with suppress(OSError):  # no file is left

@@ -13,7 +13,7 @@ Ways of a client's commands, as one chunk has them:
     writes among them  gathered for the log, with the reads between them
     anything else      to the Connection: from the first other command on, or whole if a write stands before that
 
-A command of a limited user is plain only if its keys have the user's prefixes (node_commands/acl_prefixes).
+A command of a limited user is plain only if its keys have the user's prefixes (node/acl/prefixes).
 
 Guarantees: the replies of a client leave in the order of its commands, whichever way these went; no client has more
 than a slice of a turn; a client that does not read is not read from.
@@ -28,8 +28,8 @@ from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memmove
 
 from kvservice.keyspace.database_compiled cimport has_prefix
-from kvservice.keyspace.plain cimport Plain
-from kvservice.keyspace.row_table cimport (
+from kvservice.state_machine.plain cimport Plain
+from kvservice.state_machine.row_table cimport (
     CUT,
     GET,
     OTHER,

@@ -15,14 +15,14 @@ from weakref import WeakKeyDictionary
 
 from kvservice.dispatch.service import Service
 from kvservice.gateway.connection import Connection
-from kvservice.node_commands.acl_prefixes import NO_KEY, Prefixes, prefixes_by_row
-from kvservice.node_commands.acl_rules import User
+from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_by_row
+from kvservice.node.acl.rules import User
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.session import Session
 from persistence.compiled import load
 
 _front: Final[Any] = load("kvservice.gateway.front")
-_row_table: Final[Any] = load("kvservice.keyspace.row_table")
+_row_table: Final[Any] = load("kvservice.state_machine.row_table")
 
 TURNS_NS_MAX: Final = 1_000_000
 """So long the front looks for more clients before others of the event loop have their turn."""

@@ -16,8 +16,8 @@ from typing import Final, cast
 from kvservice.dispatch.service import Service
 from kvservice.gateway import gate
 from kvservice.gateway.connection import Connection
+from kvservice.gateway.lingering_close import part
 from kvservice.gateway.outbox import Outbox
-from kvservice.gateway.parting import part
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
 from kvservice.security.handshakes import Handshakes, secured

@@ -8,7 +8,8 @@ Guarantees: an address that cannot be bound raises OSError before anything is se
     /readyz    200 while clients should be sent here, else 503; in both cases a JSON body with the reasons against
     /metrics   Prometheus's text format 0.0.4, which every scraper takes, whatever it asks for
     Where clients have to show a certificate, a TLS caller without one gets the three probes and 403 for all else.
-Leaves to the caller: what readiness means (http/health), all other paths with their passwords (kvservice/web), and when
+Leaves to the caller: what readiness means (node/health), all other paths with their passwords (kvservice/http/api), and
+when
     to stop.
 """
 
@@ -30,7 +31,7 @@ from starlette.routing import BaseRoute, Mount, Route
 from starlette.types import ASGIApp
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from kvservice.http.health import NodeHealth
+from kvservice.node.health import NodeHealth
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
 from kvservice.security.handshakes import Handshakes

@@ -5,7 +5,7 @@ A command that changes a key says so where it does, behind the change::
     if ctx.on_event is not None:
         ctx.on_event(HASH, b"hset", key)
 
-Nobody listens most of the time, and then this costs one look. Who listens is in keyspace/news.
+Nobody listens most of the time, and then this costs one look. Who listens is in state_machine/tables/notifications.
 
 Reference: the Redis page "Keyspace notifications"; names, order and conditions of the events are those of Redis 7.2.
 """

@@ -8,8 +8,8 @@ heaps that lie between two bounds; each heap is sorted and becomes a block; and 
 up for. That takes half the time of adding the keys one by one.
 
 Guarantees: an order that is whole has each key that is stored, once.
-Leaves to the caller: dropping it when nobody has used it for long (dispatch/key_orders), and freeing it in slices
-(keyspace/reaper).
+Leaves to the caller: dropping it when nobody has used it for long (dispatch/slicing/key_orders), and freeing it in
+slices (keyspace/lazy_free).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Who may want to know what commands do to the keys of a database. While nobody does, it costs them one look.
 
-Leaves to the caller: taking away who listens no more (keyspace/machine, keyspace/serving).
+Leaves to the caller: taking away who listens no more (state_machine/machine, state_machine/ready_keys).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class SlotSaver(Protocol):
-    """A running snapshot (keyspace/image)."""
+    """A running snapshot (state_machine/snapshot)."""
 
     def save_before(self, slot: int) -> None:
         """Save a slot's image now unless it is saved already."""
@@ -28,7 +28,7 @@ class Interest(NamedTuple):
 
 
 class KeyWatches(SlotSaver, Protocol):
-    """Those who watch keys (keyspace/watches, dispatch/tracking). Their ``save_before`` does nothing."""
+    """Those who watch keys (tables/watched_keys, clients/tracking). Their ``save_before`` does nothing."""
 
     interest: Interest
     """Whoever replaces it lets the machine join its watchers anew."""
@@ -47,7 +47,7 @@ class KeyWatches(SlotSaver, Protocol):
 
 
 class KeyWaits(Protocol):
-    """Those who wait for keys to be filled (keyspace/waits)."""
+    """Those who wait for keys to be filled (state_machine/tables/blocked_clients)."""
 
     def filled(self, index: int, key: bytes) -> None:
         """Learn that a key of the database ``index`` came to be, or holds another value than before."""
@@ -109,7 +109,7 @@ class Watchers:
 
 
 class KeyNews(Protocol):
-    """Those who listen to what happens to keys (keyspace/news)."""
+    """Those who listen to what happens to keys (state_machine/tables/notifications)."""
 
     def changing(self, db: Database, key: bytes) -> None:
         """Learn that a key is about to change, or has changed in place."""

@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from sys import getsizeof
 from typing import Final
 
-from kvservice.keyspace.crowded import BYTES_PER_KEY
 from kvservice.keyspace.database import EMPTY_SLOT, NO_DEADLINES, NO_VALUES, Database
+from kvservice.keyspace.large_slots import BYTES_PER_KEY
 from kvservice.keyspace.slots import SHARDS, SLOTS_PER_SHARD
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
 

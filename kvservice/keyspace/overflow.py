@@ -1,7 +1,8 @@
 """Lets a node apply and load more long strings than it has memory for, if they are mostly padding.
 
 Guarantees: nothing happens below the bound, and the state is the same with or without it (keyspace/sparse_string).
-Leaves to the caller: setting the bound (dispatch/coming_writes), and naming the keys that were written or loaded.
+Leaves to the caller: setting the bound (dispatch/leader/admitted_writes), and naming the keys that were written or
+loaded.
 """
 
 from __future__ import annotations

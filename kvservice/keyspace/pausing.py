@@ -7,7 +7,8 @@ slice: the work keeps its stack in a greenlet until the next one. Everywhere els
         added += stored.put_all(members, 0)
 
 Guarantees: a pause changes no result. Work of one piece never pauses. There is no second thread.
-Leaves to the caller: that nobody sees or changes what is half done (dispatch/long_entries, dispatch/speculator).
+Leaves to the caller: that nobody sees or changes what is half done (dispatch/slicing/long_entries,
+dispatch/slicing/speculator).
 """
 
 from __future__ import annotations

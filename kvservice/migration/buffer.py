@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from kvservice.commands.rdb_file import Skip
-from kvservice.commands.rdb_strings import BadPayload, CutShort
 from kvservice.migration.errors import TruncatedError
+from kvservice.rdb.file import Skip
+from kvservice.rdb.strings import BadPayload, CutShort
 
 READ_BYTES: Final = 1024 * 1024
 RECORD_BYTES_MAX: Final = 513 * 1024 * 1024

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kvservice.commands.rdb_strings import BadPayload, CutShort
 from kvservice.migration.buffer import Buffer, line_at
 from kvservice.migration.errors import MigrationError, TruncatedError
+from kvservice.rdb.strings import BadPayload, CutShort
 
 IGNORED: Final = frozenset({b"PING", b"REPLCONF", b"PUBLISH", b"SPUBLISH"})
 """These change no data."""

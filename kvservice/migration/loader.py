@@ -16,13 +16,13 @@ from typing import Any, Final
 from uuid import uuid4
 
 from kvservice import errors
-from kvservice.commands.rdb_file import keys_in
-from kvservice.commands.shebang import library_name
+from kvservice.commands.scripting.shebang import library_name
 from kvservice.keyspace.slots import SLOTS
 from kvservice.migration.command_reader import Write
 from kvservice.migration.rdb_reader import BATCH_BYTES, BATCH_KEYS, Keys, Library, Part, Piece, Refusal
 from kvservice.migration.rewriting import rewritten
 from kvservice.migration.target import Target
+from kvservice.rdb.file import keys_in
 from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
 
@@ -191,7 +191,7 @@ def _reason_of(error: RedanError) -> str:
 
 
 def release_deadlines(target: Target) -> None:
-    """Give every key with a held deadline its real one (commands/importing). Raise RedanError."""
+    """Give every key with a held deadline its real one (commands/internal/importing). Raise RedanError."""
     for database, keys in enumerate(target.key_counts()):
         slot = 0
         while keys and slot < SLOTS:

@@ -3,7 +3,7 @@
 Values are not decoded here. A piece of a large collection is a record of the same type with a smaller count.
 Guarantees: every key is yielded, as data or as a refusal. Damage raises MigrationError, at the latest after the last
 key. Memory does not depend on the size of the file or of a collection; the groups of a stream are read at once.
-Reference: commands/rdb_file; rdb.h of Redis 7.4 and of Valkey 9.
+Reference: rdb/file; rdb.h of Redis 7.4 and of Valkey 9.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kvservice.commands import rdb_file as rdb
-from kvservice.commands.dump import crc64
-from kvservice.commands.rdb_file import Skip, counted, fixed, sequence, skip_length, skip_string
-from kvservice.commands.rdb_strings import BadPayload, byte_at, encoded_length, length_at, string_at
+from kvservice.commands.generic.dump import crc64
 from kvservice.migration.buffer import Buffer
 from kvservice.migration.errors import MigrationError
+from kvservice.rdb import file as rdb
+from kvservice.rdb.file import Skip, counted, fixed, sequence, skip_length, skip_string
+from kvservice.rdb.strings import BadPayload, byte_at, encoded_length, length_at, string_at
 
 BATCH_BYTES: Final = 256 * 1024
 """Counted without compression: so many compressed bytes can hold ten million elements of a list."""

@@ -1,4 +1,4 @@
-"""The chunks of a snapshot (keyspace/image) as an RDB file of version 10, which Redis 7.0 and later load.
+"""The chunks of a snapshot (state_machine/snapshot) as an RDB file of version 10, which Redis 7.0 and later load.
 
 A snapshot is ordered by slot, so the file may select a database many times. Redis accepts that.
 Guarantees: the file has the libraries, and the keys that were live at the snapshot's time. Memory is one chunk plus the
@@ -9,18 +9,18 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvservice.commands import rdb_file as rdb
-from kvservice.commands.dump import VERSION_WRITTEN, crc64
-from kvservice.commands.importing import released
-from kvservice.commands.rdb_collections import body_pieces
-from kvservice.commands.rdb_strings import encoded_length, encoded_strings
-from kvservice.commands.rdb_values import STRING
-from kvservice.keyspace.cluster_settings import ClusterSettings
-from kvservice.keyspace.image import parts_and_records_of
-from kvservice.keyspace.kinds import KINDS_BY_CODE
-from kvservice.keyspace.libraries import Libraries
-from kvservice.keyspace.state_tables import FORMS
+from kvservice.commands.generic.dump import VERSION_WRITTEN, crc64
+from kvservice.commands.internal.importing import released
+from kvservice.keyspace.value_types import KINDS_BY_CODE
 from kvservice.keyspace.values import STRING_TYPES, text_of
+from kvservice.rdb import file as rdb
+from kvservice.rdb.collections import body_pieces
+from kvservice.rdb.strings import encoded_length, encoded_strings
+from kvservice.rdb.values import STRING
+from kvservice.state_machine.snapshot import parts_and_records_of
+from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.registry import FORMS
 
 _LIMITS: Final = ClusterSettings().thresholds
 

@@ -17,13 +17,13 @@ from math import inf
 from time import monotonic, sleep
 from typing import Final
 
-from kvservice.commands.rdb_file import fixed
 from kvservice.migration.command_reader import CommandReader
 from kvservice.migration.display import Display
 from kvservice.migration.errors import MigrationError, TruncatedError
 from kvservice.migration.loader import Loader
 from kvservice.migration.rdb_reader import RdbReader
 from kvservice.migration.source import Link, Source
+from kvservice.rdb.file import fixed
 
 SILENCE_SECONDS_MAX: Final = 60.0
 """Redis's repl-timeout. A primary sends a PING every 10 seconds."""

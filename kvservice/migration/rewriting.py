@@ -1,8 +1,8 @@
 """Commands as Redis logs and replicates them, rewritten for replay on Redan.
 
-Every deadline becomes absolute and held (commands/importing). Redis passes a command on only if it changed something,
-so conditions on the old deadline or value are dropped. Redis 6 replicates relative times; they count from their arrival
-here, as on its own replicas.
+Every deadline becomes absolute and held (commands/internal/importing). Redis passes a command on only if it changed
+something, so conditions on the old deadline or value are dropped. Redis 6 replicates relative times; they count from
+their arrival here, as on its own replicas.
 Guarantees: a malformed command stays as it is, so the cluster refuses it with its usual error.
 """
 
@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.commands.dump import FOOTER_BYTES, payload_of
-from kvservice.commands.importing import held
+from kvservice.commands.generic.dump import FOOTER_BYTES, payload_of
+from kvservice.commands.internal.importing import held
 
 TIMES: Final = {
     **dict.fromkeys((b"EX", b"EXPIRE", b"SETEX"), (1000, True)),

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from kvservice.commands.rdb_strings import BadPayload
 from kvservice.migration.buffer import Buffer, line_at
 from kvservice.migration.command_reader import bulk_at
 from kvservice.migration.errors import MigrationError, TruncatedError
 from kvservice.protocol.encoding import encode_command
+from kvservice.rdb.strings import BadPayload
 
 IS_TLS: Final = {"redis": False, "valkey": False, "rediss": True, "valkeys": True}
 DEFAULT_PORT: Final = 6379

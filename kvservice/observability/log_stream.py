@@ -3,7 +3,7 @@
 Guarantees: whoever writes goes on at once, also when nobody reads the log, its disk is full or its reader has gone.
     A thread passes the text on, in its order. Lines that find no room, or that the system refuses, are dropped and
     counted, and the log says how many as soon as it flows again. The process ends even if the rest cannot be written.
-Leaves to the caller: what native code writes to the descriptor itself (api/grpc_poller keeps gRPC's core quiet).
+Leaves to the caller: what native code writes to the descriptor itself (grpc/grpc_poller keeps gRPC's core quiet).
 """
 
 from __future__ import annotations

@@ -20,10 +20,10 @@ from kvservice.observability.logs import Event, Log
 
 CORE: Final = (
     "replication.",
-    "kvservice.dispatch.long_entries",
+    "kvservice.dispatch.slicing.long_entries",
     "kvservice.dispatch.router",
-    "kvservice.dispatch.forwarder",
-    "kvservice.dispatch.script_turns",
+    "kvservice.dispatch.forwarding.forwarder",
+    "kvservice.dispatch.scripts.scheduler",
 )
 """Modules whose calls must not be cut short."""
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from time import perf_counter_ns, time
 from typing import Final
 
-from kvservice.dispatch.lapsing import Lapsing
+from kvservice.dispatch.leader.expired_keys import Lapsing
 from kvservice.dispatch.service import Service
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.expiry import expire_slice

@@ -5,17 +5,17 @@ Guarantees: both answer from the start, also while the node loads: probes and me
 
 from __future__ import annotations
 
-from kvservice.api.metrics import CallMetrics
-from kvservice.api.server import ApiServer
 from kvservice.cluster.members import Members
 from kvservice.dispatch.service import Service
+from kvservice.grpc.metrics import CallMetrics
+from kvservice.grpc.server import ApiServer
+from kvservice.health.monitor import Vitals
 from kvservice.http.admin import AdminPlane
-from kvservice.http.health import NodeHealth
-from kvservice.http.metrics import add_log_metrics, node_registry
+from kvservice.http.api.application import WebApplication
+from kvservice.node.health import NodeHealth
+from kvservice.node.metrics import add_log_metrics, node_registry
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.settings.values import HostPort
-from kvservice.vitals.monitor import Vitals
-from kvservice.web.application import WebApplication
 
 
 class Planes:

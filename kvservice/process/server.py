@@ -31,14 +31,15 @@ from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.opening import open_directory
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.view import GroupView
-from kvservice.dispatch.memory_limit import MemoryLimit
+from kvservice.dispatch.leader.maxmemory import MemoryLimit
 from kvservice.dispatch.service import Service
 from kvservice.gateway.listener import Listener
+from kvservice.health.metrics import VitalsMetrics
+from kvservice.health.monitor import Vitals
 from kvservice.keyspace.database import TooFewDatabases
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.reaper import LongValues, has_waste, reap_slice
-from kvservice.node_commands.acl_file import BadUserFile
-from kvservice.node_commands.registry import TABLE
+from kvservice.keyspace.lazy_free import LongValues, has_waste, reap_slice
+from kvservice.node.acl.file import BadUserFile
+from kvservice.node.commands.registry import TABLE
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
@@ -53,8 +54,7 @@ from kvservice.process.value_limit import ValueLimit
 from kvservice.protocol.table import Command
 from kvservice.security.client_tls import client_tls
 from kvservice.settings.config import Config
-from kvservice.vitals.metrics import VitalsMetrics
-from kvservice.vitals.monitor import Vitals
+from kvservice.state_machine.machine import Machine
 from persistence.compiled import twin
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, Disk, RealDisk

@@ -23,13 +23,13 @@ import aiofiles
 import aiofiles.os
 import msgspec
 
-from kvservice.commands.users import ALWAYS, IF_NEW, USERS
+from kvservice.commands.internal.users import ALWAYS, IF_NEW, USERS
 from kvservice.dispatch.service import Service
 from kvservice.errors import CommitTimeout, RedanError, RequestError
-from kvservice.keyspace.users import Rules, UserTable, fingerprint
-from kvservice.node_commands.acl_file import BadUserFile, file_text, read_users, readable
+from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
+from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 
 KEPT_NAME: Final = "USERS"
 LOOK_SECONDS: Final = 1.0

@@ -3,7 +3,7 @@
 Guarantees: with these bounds a connection holds at most one unfinished command: ``query_buffer_bytes_max`` of arguments
 (each counted with ``ARGUMENT_OVERHEAD_BYTES``) plus one header line of ``INLINE_BYTES_MAX``.
 Leaves to the caller: the key-size limit (service), ``maxclients``, idle time and output buffers (connection), and the
-bound of all connections together (node_commands/client_buffers).
+bound of all connections together (node/client_buffers).
 Reference: redis/src/networking.c and server.h (PROTO_INLINE_MAX_SIZE, proto-max-bulk-len, client-query-buffer-limit).
 """
 

@@ -4,7 +4,7 @@ A read of a large collection returns a ``LongReply`` at once. Its pieces come fr
 be asked for while later commands run.
 
 Guarantees: each piece takes about a millisecond at most. ``whole`` returns the reply that the pieces stand for.
-Leaves to the caller: asking for the pieces, and freeing the copies (dispatch/long_replies).
+Leaves to the caller: asking for the pieces, and freeing the copies (dispatch/slicing/long_replies).
 """
 
 from __future__ import annotations

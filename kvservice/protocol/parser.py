@@ -43,9 +43,9 @@ from kvservice.protocol.limits import (
     MULTIBULK_LENGTH_MAX,
     Limits,
 )
+from kvservice.protocol.strict_parser import ProtocolError, Walker
 from kvservice.protocol.table import Args
 from kvservice.protocol.uniform import read_uniform
-from kvservice.protocol.walker import ProtocolError, Walker
 
 _MULTIBULK: Final = ord("*")
 _LINE_FEED: Final = ord("\n")

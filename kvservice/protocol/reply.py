@@ -5,7 +5,7 @@ A reply is one of ``bytes`` (bulk string), ``int``, ``float`` (RESP3 double), ``
 and another node answer with a ``LongReply`` (protocol/long_reply).
 
 Guarantees: a reply never aliases a mutable value of the keyspace, so that it may be encoded after later commands ran.
-Leaves to the caller: encoding (protocol/encoding, api/convert).
+Leaves to the caller: encoding (protocol/encoding, grpc/convert).
 Reference: RESP3 specification.
 """
 

@@ -25,7 +25,7 @@ NO_LANE: Final = 0
 
 
 class Forbids(Protocol):
-    """The limits of a user (node_commands/rights)."""
+    """The limits of a user (node/acl/users)."""
 
     def __call__(
         self, row: Command, args: Args, *, in_script: bool = False, is_noted: bool = True
@@ -41,7 +41,7 @@ class Session:
     is_tls = False
     """Whether it came by TLS."""
     is_early = False
-    """Whether it came in without a password before the node had caught up (node_commands/rights)."""
+    """Whether it came in without a password before the node had caught up (node/acl/users)."""
     kind = "normal"
     """What CLIENT LIST calls it; ``internal`` is the node itself, ``remote`` a caller of another node."""
     sent_as: tuple[bytes, int] | None = None
@@ -72,7 +72,7 @@ class Session:
         self.is_plain_but_for_rights = True
         """The same without the last: the compiled front looks at rights itself."""
         self.names_heard: dict[bytes, None] = {}
-        """What it subscribes to, each name with the letter of its kind in front (keyspace/subscriptions)."""
+        """What it subscribes to, each name with the letter of its kind in front (tables/subscriptions)."""
         self.shards_heard = 0
         """How many of them are channels of shards."""
         self.tracking: TrackingMode | None = None
@@ -87,10 +87,10 @@ class Session:
         self._is_authenticated = True
         self._transaction: Transaction | None = None
         self.watch = b""
-        """Name by which the cluster knows the keys that it watches (keyspace/watches); empty while there are none."""
+        """Name by which the cluster knows the keys that it watches; empty while there are none."""
         self.keys_watched = 0
         self.is_trusted = False
-        """Whether its commands come from code of a node and may be those that no client may name (commands/once)."""
+        """Whether its commands come from code of a node and may be those that no client may name (REDAN.*)."""
         self.no_evict = False
         self.no_touch = False
         self.reply_mode = "on"
@@ -101,7 +101,7 @@ class Session:
         self.pending = 0
         """Submissions that wait for a commit, for a round of reads, or for the leader."""
         self.away = 0
-        """Those of them that are with the forwarder (kvservice/forwarding)."""
+        """Those of them that are with the forwarder (kvservice/dispatch/forwarding)."""
         self.lane = NO_LANE
         """Where the submissions that wait do so (dispatch/router); means nothing while none waits."""
         self.is_in_doubt = False

@@ -144,7 +144,7 @@ class Command:
     check_growth: GrowthCheck | None = None
     """Where a value can become longer than the longest argument: asked before the command is proposed."""
     sizes_after: Callable[[Args, SizeOf], dict[bytes, int]] | None = None
-    """Where it can add far more memory than its own bytes: returns how large keys will be (commands/growth)."""
+    """Where it can add far more memory than its own bytes: returns how large keys will be (commands/base/growth)."""
     begin: Callable[[Any, Args], Walk | None] | None = None
     """Begins what ``run`` does at once, where that would take long; returns None where it does not."""
     begins_from: int = 0
@@ -157,7 +157,7 @@ class Command:
     take_apart: Callable[[Any, Args], Any] | None = None
     """Of a command that runs others: returns them, in a Context, as ``commands.inside.Several`` and runs none.
 
-    Beside a script each of them runs by itself, because the log gets the effect of each (dispatch/script_runs)."""
+    Beside a script each of them runs by itself, because the log gets the effect of each (dispatch/scripts/runs)."""
     find_level: Callable[[Args], int] | None = None
     """Returns the feature level of what stands inside, if that may be above its own."""
     counts_as: Command | None = None
@@ -167,11 +167,11 @@ class Command:
     access: str = ""
     """``write`` or ``readonly`` where it changes or reads what is beside the keys, and Redis has no flag for that."""
     is_script: bool = False
-    """Whether it runs Lua, on the leader alone: its function returns what is to be done (commands/scripts)."""
+    """Whether it runs Lua, on the leader alone: its function returns what is to be done (scripting/scripts)."""
     blocking: Blocking | None = None
     """How it waits if a client sends it by itself; in a transaction or a script it never does."""
     makes_collection: bool = False
-    """Whether it is a write that may go through all elements of its keys: it runs ahead then (dispatch/speculator)."""
+    """Whether it is a write that may go through all elements of its keys: it runs ahead then (slicing/speculator)."""
     needs_order: bool = False
     """Whether it reads keys in order, and waits for that if the node has to put them there first."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)

@@ -1,7 +1,7 @@
 """What a caller has queued since MULTI.
 
 Guarantees: ``bytes`` is what the arguments take, so that a queue without end is bounded like other input.
-Leaves to the caller: who may queue what (dispatch/transactions).
+Leaves to the caller: who may queue what (dispatch/clients/multi).
 """
 
 from __future__ import annotations

@@ -18,14 +18,14 @@ from traceback import extract_tb
 from typing import Final, cast
 
 from kvservice.errors import RedanError
-from kvservice.keyspace.functions import Library
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import ONE_KEY
 from kvservice.scripting import frames
 from kvservice.scripting.core import ScriptCore
+from kvservice.scripting.key_cache import NearKeys
 from kvservice.scripting.link import Link, end
-from kvservice.scripting.near_keys import NearKeys
 from kvservice.scripting.task import Task
+from kvservice.state_machine.tables.functions import Library
 
 SOCKET: Final = 3
 _SET_PARENT_DEATH_SIGNAL: Final = 1

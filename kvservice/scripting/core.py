@@ -17,13 +17,13 @@ from typing import Any, Final, NoReturn, TypeAlias
 
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, LuaSyntaxError  # type: ignore[import-untyped]
 
-from kvservice.commands.shebang import body_of, library_name
+from kvservice.commands.scripting.shebang import body_of, library_name
 from kvservice.errors import RedanError, RequestError
-from kvservice.keyspace.functions import FunctionDetails, Library
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.scripting.bytecode import TooManyParameters, without_tail_calls
 from kvservice.scripting.task import Task
 from kvservice.scripting.values import EXACT_BELOW, bytes_in_lua, command_of, error_of, from_lua, reply_of_parts, to_lua
+from kvservice.state_machine.tables.functions import FunctionDetails, Library
 
 Call: TypeAlias = Callable[[list[bytes], int], Reply]
 """Runs a command and returns its reply as a client of that protocol version would get it; never raises."""

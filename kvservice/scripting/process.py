@@ -29,14 +29,14 @@ from typing import Final, cast
 
 from kvservice.errors import RedanError, RequestError, ScriptStopped
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.functions import FunctionDetails, Library
 from kvservice.keyspace.pausing import Sliced
-from kvservice.node_commands.registry import FAMILIES
+from kvservice.node.commands.registry import FAMILIES
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.scripting import frames
-from kvservice.scripting.near_keys import states_of
+from kvservice.scripting.key_cache import states_of
 from kvservice.scripting.task import Task
+from kvservice.state_machine.tables.functions import FunctionDetails, Library
 
 Call = Callable[[int, list[bytes], int], Reply]
 """Runs a command of the task at a position of the list, for a protocol version; never raises."""
@@ -56,9 +56,7 @@ _SOCKET: Final = 3
 _RECEIVE_BYTES: Final = 1 << 16
 _KEPT_VARIABLES: Final = ("LD_LIBRARY_PATH",)
 """What Python itself may need to start; everything else in the environment is none of a script's business."""
-_FAMILIES: Final = ",".join(
-    family.__name__ for family in FAMILIES if family.__name__.startswith(("kvservice.types.", "kvservice.commands."))
-)
+_FAMILIES: Final = ",".join(family.__name__ for family in FAMILIES if family.__name__.startswith("kvservice.commands."))
 """The modules of data commands, which can run without a node."""
 _DECLARED_MAX: Final = 1_000
 """Of so many keys the process is told at once, at up to 4 KiB each; it asks for the others."""

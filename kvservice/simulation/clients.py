@@ -19,7 +19,6 @@ from random import Random
 from typing import Final, Protocol
 
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, RequestError
-from kvservice.keyspace.history import Change, Position
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -29,6 +28,7 @@ from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.workloads import chore_on_collections
+from kvservice.state_machine.tables.history import Change, Position
 
 TIMEOUT_US: Final = 8_000_000
 LATENCY_US: Final = 400

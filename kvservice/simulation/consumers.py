@@ -14,14 +14,14 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final, cast
 
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.waits import WaitTable
 from kvservice.protocol.reply import Reply
 from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
 from kvservice.simulation.rules import RuleBroken
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.blocked_clients import WaitTable
 from kvservice.structures import Stream
 from kvservice.structures.streams import parts_of_id
 

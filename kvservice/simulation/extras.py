@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvservice.keyspace.machine import Machine
 from kvservice.simulation.clients import Client, Door
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import ANY, Conditions
@@ -21,6 +20,7 @@ from kvservice.simulation.mixers import mixing_clients
 from kvservice.simulation.queues import judge_queue, queue_clients, working_clients
 from kvservice.simulation.range_clients import range_clients
 from kvservice.simulation.watchers import watching_clients
+from kvservice.state_machine.machine import Machine
 
 SEEDS: Final = 10
 """Of so many seeds that decide everything, those have the following clients that leave these remainders:"""

@@ -16,10 +16,10 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from kvservice.keyspace.history import Change, Position
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.disk import PowerCut, SimulatedDisk
 from kvservice.simulation.rules import DurableLog, RuleBroken
+from kvservice.state_machine.tables.history import Change, Position
 from persistence.errors import Damaged, StorageError
 from replication.core.settings import Settings
 from replication.feature_level import NEWEST_LEVEL

@@ -18,18 +18,18 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import Final
 
-from kvservice.commands import leases, locks
-from kvservice.commands.txn import GROWING, HELD
+from kvservice.commands.internal import leases, locks
+from kvservice.commands.internal.txn import GROWING, HELD
 from kvservice.errors import LeaseNotFound
-from kvservice.keyspace.leases import LeaseTable
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.lock_waits import WAIT
+from kvservice.node.commands.lock_waits import WAIT
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
 from kvservice.simulation.rules import RuleBroken
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.leases import LeaseTable
 
 NAMES: Final = (b"lock 1", b"lock 2")
 TTL_MS: Final = (1_000, 4_000)

@@ -22,7 +22,7 @@ from hashlib import sha1
 from random import Random
 from typing import Final
 
-from kvservice.commands import leases, txn, versions
+from kvservice.commands.internal import leases, txn, versions
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply, Status
 from kvservice.simulation.answers import answer_of

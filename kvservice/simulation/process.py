@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from kvservice.cluster import charter as charters
-from kvservice.cluster.charter import Charter
+from kvservice.cluster import meta as charters
+from kvservice.cluster.meta import Charter
 from kvservice.cluster.opening import Opened, Opening, stored_charter
 from kvservice.cluster.replica import Replica
 from kvservice.simulation.clients import Client, ClientSession

@@ -19,13 +19,13 @@ from random import Random
 from typing import Final, cast
 
 from kvservice.errors import OutcomeUnknownError
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.waits import WaitTable
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.rules import RuleBroken
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.blocked_clients import WaitTable
 from kvservice.structures import List
 
 KEY: Final = b"queue"

@@ -14,7 +14,7 @@ from itertools import chain
 from random import Random
 from typing import Final
 
-from kvservice.commands.key_ranges import DELETE_RANGE, DOWN, RANGE, UP, VALUES
+from kvservice.commands.internal.key_ranges import DELETE_RANGE, DOWN, RANGE, UP, VALUES
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock

@@ -25,8 +25,8 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from kvservice.keyspace.database import NO_VALUES, Database
-from kvservice.keyspace.kinds import kind_of
 from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.value_types import kind_of
 
 if TYPE_CHECKING:
     from replication.core.membership import Configuration

@@ -1,6 +1,6 @@
 """Runs Lua for a simulated process: both shipped ends of the link to the script process, joined in memory.
 
-So scripts run on their own copies of keys (`kvservice.scripting.near_keys`), as in a real node.
+So scripts run on their own copies of keys (`kvservice.scripting.key_cache`), as in a real node.
 
 Guarantees: a list of scripts runs within one event, some time after it was sent.
 Leaves to the caller: scripts that end.
@@ -18,8 +18,8 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.scripting import frames
 from kvservice.scripting.child import Batches, _examine
 from kvservice.scripting.core import ScriptCore
+from kvservice.scripting.key_cache import NearKeys
 from kvservice.scripting.link import Link
-from kvservice.scripting.near_keys import NearKeys
 from kvservice.scripting.process import _FAMILIES, ScriptProcess, Wrote
 
 Frame = tuple[int, bytes]

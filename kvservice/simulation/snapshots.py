@@ -1,7 +1,7 @@
 """The snapshots of a simulated process: taken in slices, sent to peers, received, and the log purged behind them.
 
-Guarantees: files are written and read by the shipped code (`persistence.snapshot`, `kvservice.keyspace.image`); a
-received one is durable before the node hears of it.
+Guarantees: files are written and read by the shipped code (`persistence.snapshot`, `kvservice.state_machine.snapshot`);
+a received one is durable before the node hears of it.
 Leaves to the caller: when to take one.
 """
 
@@ -10,8 +10,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvservice.keyspace.image import SnapshotWalk
 from kvservice.snapshots.taking import meta_of
+from kvservice.state_machine.snapshot import SnapshotWalk
 from persistence.errors import Damaged, DiskFailed, StorageError
 from persistence.snapshot import (
     SnapshotReader,

@@ -5,7 +5,7 @@ longer than PATIENCE_US the stream breaks. It breaks as well when either process
 the end of a connection can be told (see `Network.detach`), else when its patience is over.
 
 Guarantees: nothing arrives on a stream after it has ended on that side.
-Leaves to the caller: what is said on it (`kvservice.forwarding`).
+Leaves to the caller: what is said on it (`kvservice.dispatch.forwarding`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from kvservice.forwarding.forwarded import ForwardedStream
+from kvservice.dispatch.forwarding.forwarded import ForwardedStream
 
 if TYPE_CHECKING:
     from kvservice.simulation.process import Process

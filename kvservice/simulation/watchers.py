@@ -3,7 +3,7 @@
 All who watch find the same change behind a change, with the same place in the log, wherever they look: none is missing
 and none comes twice. Who looks for changes that a node has dropped, or never had, begins anew.
 
-Leaves to the caller: sending changes (kvservice.api.watching has its own tests); that somebody changes keys.
+Leaves to the caller: sending changes (kvservice.grpc.watching has its own tests); that somebody changes keys.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from collections.abc import Callable
 from random import Random
 from typing import Final
 
-from kvservice.commands.news import WATCH
-from kvservice.keyspace.history import Change, Position
+from kvservice.commands.internal.notifications import WATCH
 from kvservice.simulation.clients import Client, ClientSession, Door, Plan
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.rules import RuleBroken
+from kvservice.state_machine.tables.history import Change, Position
 
 READ_MAX: Final = 20
 """So many changes are read at once, so that nodes are left in the middle of things."""

@@ -18,7 +18,6 @@ from contextlib import contextmanager
 from random import Random
 from typing import Final
 
-from kvservice.keyspace.machine import Machine
 from kvservice.observability.logs import Event, diverted
 from kvservice.simulation.clients import Client, Door
 from kvservice.simulation.clock import VirtualClock
@@ -35,6 +34,7 @@ from kvservice.simulation.queues import settle
 from kvservice.simulation.rules import RuleBroken, Rules, digest_of
 from kvservice.simulation.scripters import counts_by_seed, programs
 from kvservice.simulation.workloads import WORKLOADS, types_by_seed
+from kvservice.state_machine.machine import Machine
 from replication.core.membership import Change, ChangeKind, Configuration
 from replication.core.quorum import is_granted
 from replication.core.raft import Role, Settings

@@ -24,12 +24,12 @@ from typing import Final, Protocol
 
 from kvservice.dispatch.runner import Runner
 from kvservice.errors import RequestError
-from kvservice.keyspace.defects import InternalError
-from kvservice.keyspace.machine import Machine
 from kvservice.keyspace.slots import SLOTS
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.snapshots import replay as recovery
+from kvservice.state_machine.defects import InternalError
+from kvservice.state_machine.machine import Machine
 from persistence.disk import Disk
 from persistence.errors import StorageError
 from persistence.snapshot import snapshot_path

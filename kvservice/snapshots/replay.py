@@ -14,12 +14,12 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from kvservice.keyspace.image import ImageDamaged, ImageTooNew
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.reaper import reap_slice
+from kvservice.keyspace.lazy_free import reap_slice
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.snapshot import ImageDamaged, ImageTooNew
 from persistence.disk import Disk
 from persistence.errors import Damaged, DataDirIncompatible
 from persistence.snapshot import SnapshotMeta, SnapshotReader, newest_valid, remove_temporaries

@@ -2,8 +2,8 @@
 
 States: idle → walking (slices of at most SLICE_SECONDS a turn) → writing (the thread finishes the file) → idle.
 
-Guarantees: a snapshot shows the state at one index; commands go on meanwhile (keyspace/image saves a slot before it
-changes). The log is purged only behind the older of the two snapshots kept, so a damaged one costs nothing.
+Guarantees: a snapshot shows the state at one index; commands go on meanwhile (state_machine/snapshot saves a slot
+before it changes). The log is purged only behind the older of the two snapshots kept, so a damaged one costs nothing.
 Leaves to the caller: loading (snapshots/replay).
 Reference: Raft thesis, section 5.1.
 """
@@ -18,11 +18,11 @@ from time import perf_counter, time
 from typing import Final, Protocol
 
 from kvservice.errors import RedanError, RequestError
-from kvservice.keyspace.image import SnapshotWalk
-from kvservice.keyspace.machine import Machine
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending
 from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.snapshot import SnapshotWalk
 from persistence.disk import Disk
 from persistence.errors import StorageError
 from persistence.snapshot import SnapshotFile, SnapshotMeta, SnapshotWriter, purge_snapshots, remove_temporaries

@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """What an entry of a stream takes in a listpack, and what commands answer of many entries.
 
-The twins are in stream_nodes.py and in types/streams/ids.py.
+The twins are in stream_nodes.py and in commands/streams/ids.py.
 
 Guarantees: the same numbers and answers as the twins.
 """

@@ -55,22 +55,22 @@ def reads_join_proposed_entries() -> None:
 
 
 def watch_sees_no_changes() -> None:
-    from kvservice.keyspace.watches import WatchTable
+    from kvservice.state_machine.tables.watched_keys import WatchTable
 
     WatchTable.changed = lambda _table, _database, _key: None
 
 
 def snapshots_lose_deadlines() -> None:
     """All nodes are equal until they are restarted."""
-    from kvservice.keyspace import image
+    from kvservice.state_machine import snapshot as image
 
     image._load_deadlines = lambda _database, _slot, _deadlines: None
 
 
 def coordination_goes_wrong() -> None:
     """Request ids are forgotten, and all comparisons of tokens and versions hold."""
-    from kvservice.commands import txn
-    from kvservice.keyspace.once import OnceTable
+    from kvservice.commands.internal import txn
+    from kvservice.state_machine.tables.request_ids import OnceTable
 
     OnceTable.load = lambda _table, _answer: None
     txn.holds = lambda *_arguments: True

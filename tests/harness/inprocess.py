@@ -8,12 +8,12 @@ from __future__ import annotations
 import random
 
 from kvservice.errors import RedanError, RequestError
-from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Clock, Database
-from kvservice.keyspace.state_tables import FeatureLevel
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandTable, Plane
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.resp2 import encode_reply
 

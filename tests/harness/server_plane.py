@@ -10,19 +10,19 @@ import random
 from collections.abc import Callable
 
 from kvservice.errors import RedanError, RequestError
-from kvservice.keyspace.context import Context
 from kvservice.keyspace.database import Clock, Database
-from kvservice.keyspace.dataset_digest import DatasetDigest, shown
-from kvservice.keyspace.image import SnapshotWalk
-from kvservice.node_commands.ports import MemberView, PeerView, Sighting
-from kvservice.node_commands.registry import TABLE
-from kvservice.node_commands.this_node import ThisNode
+from kvservice.node.commands.registry import TABLE
+from kvservice.node.ports import MemberView, PeerView, Sighting
+from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Status, Verbatim
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, leaf
 from kvservice.protocol.tracking_mode import TrackingMode
 from kvservice.settings.config import Config
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.debug_digest import DatasetDigest, shown
+from kvservice.state_machine.snapshot import SnapshotWalk
 from replication.feature_level import NEWEST_LEVEL
 
 

@@ -26,7 +26,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from tests.harness.resp2 import CRLF, quoted
 from tests.harness.scripts import SCRIPTS, are_there, words_of
 

@@ -31,8 +31,8 @@ MARKED_PATHS: Final = {
         "tests/system/test_documents.py",
         "tests/system/test_operator_tools.py",
         "tests/system/test_packages.py",
-        "tests/web/test_console.py",
-        "tests/web/test_documents.py",
+        "tests/kvservice/http/api/test_console.py",
+        "tests/kvservice/http/api/test_documents.py",
     ),
     "root": (
         "tests/image/",

@@ -6,8 +6,8 @@ Leaves to the caller: nothing.
 
 from __future__ import annotations
 
-from kvservice.keyspace.state_tables import FeatureLevel
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.harness.several_clients import replies_in
 from tests.kvservice.fake_node import Bench, Peer

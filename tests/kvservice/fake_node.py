@@ -12,16 +12,16 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
 
-from kvservice.dispatch.memory_limit import MemoryLimit
+from kvservice.dispatch.leader.maxmemory import MemoryLimit
 from kvservice.dispatch.service import Service
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Encoded, ErrorReply, Reply, Status
 from kvservice.protocol.session import Session
 from kvservice.settings.config import Config
 from kvservice.simulation.scripts import SimulatedInterpreter
+from kvservice.state_machine.machine import Machine
 from replication.core.messages import Entry, EntryKind, HardState
 from replication.errors import NotLeading, ReplicationError, Stopped
 from replication.feature_level import NEWEST_LEVEL

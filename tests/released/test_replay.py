@@ -10,18 +10,18 @@ from random import Random
 
 import pytest
 
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
-from tests.kvservice.keyspace.log_entries import Entries
+from kvservice.state_machine.machine import Machine
+from tests.kvservice.state_machine.log_entries import Entries
 from tests.released.programs import released_program
 
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
 REPLAY = """
 import pickle, random, sys
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.state_machine.machine import Machine
+from kvservice.node.commands.registry import TABLE
 machine = Machine(TABLE, 16, random.Random)
 for index, stamp_ms, payload in pickle.load(sys.stdin.buffer):
     machine.begin_entry(index, 1, stamp_ms, payload)

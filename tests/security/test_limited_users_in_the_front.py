@@ -8,9 +8,9 @@ import random
 import pytest
 
 from kvservice.gateway.gate import is_built
-from kvservice.node_commands.acl_access import denial
-from kvservice.node_commands.acl_rules import User
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.acl.checks import denial
+from kvservice.node.acl.rules import User
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_command
 from tests.harness.local_server import LocalServer
 
@@ -77,9 +77,7 @@ async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalSer
 async def test_what_is_allowed_by_a_prefix_is_not_looked_at_in_python(node: LocalServer, monkeypatch) -> None:
     reader, writer = await logged_in(node, RULES[0])
     looked_at = []
-    monkeypatch.setattr(
-        "kvservice.node_commands.rights.denial", lambda *asked: looked_at.append(asked[3]) or denial(*asked)
-    )
+    monkeypatch.setattr("kvservice.node.acl.users.denial", lambda *asked: looked_at.append(asked[3]) or denial(*asked))
     lines = ["PING", "SET app:1 v", "GET app:1", "MSET app:1 v app:2 v", "MGET app:1 app:2", "HSET app:h f v", "GET k"]
     refusals = []
     for line in lines:

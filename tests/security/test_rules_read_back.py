@@ -6,9 +6,9 @@ import pytest
 import redis
 
 from kvservice.errors import RequestError
-from kvservice.node_commands.acl_file import BadUserFile, read_users
-from kvservice.node_commands.acl_rules import BadRule, User, joined
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.acl.file import BadUserFile, read_users
+from kvservice.node.acl.rules import BadRule, User, joined
+from kvservice.node.commands.registry import TABLE
 from tests.harness.server_plane import Caller
 from tests.released.programs import TODAY, released_node
 from tests.security.doors import until

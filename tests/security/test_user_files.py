@@ -7,8 +7,8 @@ import shutil
 import pytest
 import redis
 
-from kvservice.node_commands.acl_file import BadUserFile, read_users
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.acl.file import BadUserFile, read_users
+from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses, free_ports
 from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess

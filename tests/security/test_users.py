@@ -11,7 +11,7 @@ import grpc
 import httpx
 import pytest
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess

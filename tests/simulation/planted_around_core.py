@@ -12,16 +12,17 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from kvservice.dispatch import forwarder, router
+from kvservice.dispatch import router
 from kvservice.dispatch.batch import Batch
-from kvservice.dispatch.forwarder import Forwarder
+from kvservice.dispatch.forwarding import forwarder
+from kvservice.dispatch.forwarding.forwarded import RemoteSession
+from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.runner import Runner
-from kvservice.forwarding.forwarded import RemoteSession
-from kvservice.keyspace.image import ImageLoader, SnapshotWalk
-from kvservice.keyspace.machine import Machine
 from kvservice.protocol.reply import Reply
 from kvservice.simulation.disk import SimulatedDisk
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.snapshot import ImageLoader, SnapshotWalk
 from persistence import log_writer, recovery
 from persistence.errors import Damaged
 from persistence.log_writer import LogWriter

@@ -15,13 +15,13 @@ from textwrap import dedent
 from unittest.mock import patch
 
 from kvservice.dispatch.admitter import Admitter
-from kvservice.dispatch.blocked import Blocked
-from kvservice.dispatch.memory_limit import MemoryLimit
+from kvservice.dispatch.clients.blocked import Blocked
+from kvservice.dispatch.clients.watch import Watching
+from kvservice.dispatch.leader.maxmemory import MemoryLimit
 from kvservice.dispatch.router import Router
-from kvservice.dispatch.script_runs import ScriptRuns
-from kvservice.dispatch.watching import Watching
-from kvservice.keyspace.machine import Machine
-from kvservice.scripting.near_keys import NearKeys
+from kvservice.dispatch.scripts.runs import ScriptRuns
+from kvservice.scripting.key_cache import NearKeys
+from kvservice.state_machine.machine import Machine
 
 
 def edited(owner: type, method: str, old: str, new: str) -> AbstractContextManager[object]:

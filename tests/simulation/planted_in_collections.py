@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from typing import Any, cast
 from unittest.mock import patch
 
-from kvservice.keyspace.context import Context
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, Handler
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.machine import Machine
 
 Planted = Iterator[None]
 SOME_ENTRIES = 5

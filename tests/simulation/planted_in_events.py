@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvservice.keyspace.history import History
+from kvservice.state_machine.tables.history import History
 
 
 @contextmanager

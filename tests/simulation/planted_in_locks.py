@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvservice.commands import txn
-from kvservice.dispatch.lease_ends import LeaseEnds
-from kvservice.keyspace.context import Context
-from kvservice.keyspace.leases import LeaseTable
+from kvservice.commands.internal import txn
+from kvservice.dispatch.leader.expired_leases import LeaseEnds
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.leases import LeaseTable
 
 
 @contextmanager

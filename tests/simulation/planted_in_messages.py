@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvservice.dispatch.publications import Publications
+from kvservice.dispatch.clients.pubsub import Publications
 
 
 @contextmanager

@@ -11,11 +11,11 @@ from contextlib import contextmanager
 from typing import cast
 from unittest.mock import patch
 
-from kvservice.dispatch.blocked import Blocked
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.waits import LEFT, WaitTable
+from kvservice.dispatch.clients.blocked import Blocked
 from kvservice.protocol.reply import MapReply, Reply
 from kvservice.simulation.consumers import GROUP, KEY
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.blocked_clients import LEFT, WaitTable
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvservice.commands import key_ranges
+from kvservice.commands.internal import key_ranges
 from kvservice.keyspace.database import Database
 
 

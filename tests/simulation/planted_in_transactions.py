@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.watches import WatchTable
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.watched_keys import WatchTable
 from replication.node import Node
 
 Planted = Iterator[None]

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.simulation.rules import DurableLog, RuleBroken, Rules, digest_of
+from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration
 from replication.core.messages import Entry, HardState
 

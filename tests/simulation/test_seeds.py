@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 import replication.node
-from kvservice.cluster.levels import Levels
-from kvservice.commands import key_ranges
-from kvservice.dispatch import key_orders
-from kvservice.dispatch.long_entries import LongEntries
+from kvservice.cluster.feature_level import Levels
+from kvservice.commands.internal import key_ranges
+from kvservice.dispatch.slicing import key_orders
+from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.keyspace import pausing
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.lockers import register_of

@@ -13,7 +13,7 @@ from redan.kv.v1 import kv_pb2
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.resp2 import encode_command
-from tests.kvservice.api.local_node import Client, failure_of
+from tests.kvservice.grpc.local_node import Client, failure_of
 
 PIPELINE = 10_000
 CONNECTIONS = 1_000

@@ -10,7 +10,7 @@ import pytest
 
 from redan.kv.v1 import kv_pb2
 from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
-from tests.kvservice.api.local_node import Client, failure_of
+from tests.kvservice.grpc.local_node import Client, failure_of
 
 PATIENCE = ("--leader-wait-ms", "60000")
 """Without it, nodes themselves would end what waits for a leader."""

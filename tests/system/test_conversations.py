@@ -9,14 +9,14 @@ from random import Random
 
 import pytest
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.oracle import REDIS_SERVER, Connection, Oracle
 from tests.harness.process import NodeProcess
 from tests.harness.scripts import SCRIPTS, SESSIONS, possible, replies_to, steps_of
 from tests.kvservice.commands.comparison import Comparison
 from tests.kvservice.commands.strategies import ARGUMENTS, pool_of, stores
-from tests.kvservice.dispatch.generated_scripts import scripts
+from tests.kvservice.dispatch.scripts.generated_scripts import scripts
 
 CONVERSATIONS = 100
 CALLS = 60

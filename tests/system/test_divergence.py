@@ -20,10 +20,10 @@ import pytest
 import redis
 
 from kvservice.cli.program import run_command
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.taking import meta_of
+from kvservice.state_machine.machine import Machine
 from persistence.disk import RealDisk
 from persistence.snapshot import SnapshotWriter, list_snapshots
 from redan.backup.v1 import backup_pb2, backup_pb2_grpc

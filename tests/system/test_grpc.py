@@ -14,7 +14,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-un
 from redan.cluster.v1 import cluster_pb2
 from redan.kv.v1 import kv_pb2
 from tests.harness.process import NodeProcess
-from tests.kvservice.api.local_node import Client, failure_of
+from tests.kvservice.grpc.local_node import Client, failure_of
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from tests.harness.cluster_processes import ClusterNode, ClusterProcesses
 from tests.harness.oracle import Connection
 from tests.harness.process import TIMEOUT_S
 from tests.harness.resp2 import encode_command
-from tests.kvservice.api.local_node import Client, Failure, failure_of
+from tests.kvservice.grpc.local_node import Client, Failure, failure_of
 
 IMPATIENT = ("--leader-wait-ms", "500", "--outcome-timeout-ms", "1500", "--election-timeout-ms", "3000")
 """Nobody stands for election while a test still asks the paused leader, however slow the machine is."""

@@ -8,7 +8,7 @@ import sys
 from itertools import pairwise
 from pathlib import Path
 
-from kvservice.commands.key_ranges import AT_ONCE_KEYS
+from kvservice.commands.internal.key_ranges import AT_ONCE_KEYS
 from redan_client import Client
 from tests.harness.cluster_processes import ClusterProcesses, Writer
 

@@ -15,13 +15,13 @@ import pytest
 from google.rpc import error_details_pb2, status_pb2  # type: ignore[import-untyped]
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
-from kvservice.api.status import status_of
 from kvservice.cli.program import run_command
 from kvservice.cluster import client
 from kvservice.cluster.errors import NotTheLeader
 from kvservice.cluster.overview import Overview
+from kvservice.grpc.status import status_of
 from redan.cluster.v1 import cluster_pb2
-from tests.kvservice.api.local_node import serving
+from tests.kvservice.grpc.local_node import serving
 
 SERVICE = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"]
 CLOSED = "127.0.0.1:1"

@@ -10,8 +10,8 @@ import pytest
 
 from kvservice.cli.keys import as_json, escaped
 from kvservice.cli.program import run_command
-from tests.kvservice.api.local_node import serving
 from tests.kvservice.cli.terminal import Terminal
+from tests.kvservice.grpc.local_node import serving
 
 CLOSED = "127.0.0.1:1"
 BINARY = b"\x00\xff\n"

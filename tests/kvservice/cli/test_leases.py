@@ -12,10 +12,10 @@ from signal import SIGINT, SIGTERM
 import pytest
 
 from kvservice.cli.program import run_command
-from kvservice.keyspace.leases import LeaseTable
+from kvservice.state_machine.tables.leases import LeaseTable
 from redan.kv.v1 import kv_pb2
 from tests.harness.process import ROOT
-from tests.kvservice.api.local_node import LocalNode, serving, until
+from tests.kvservice.grpc.local_node import LocalNode, serving, until
 
 KEPT_ONCE = ("--once",)
 

@@ -9,8 +9,8 @@ import pytest
 from kvservice.cli import keys
 from kvservice.cli.program import run_command
 from redan.kv.v1 import kv_pb2
-from tests.kvservice.api.local_node import Client, serving
 from tests.kvservice.cli.terminal import Terminal
+from tests.kvservice.grpc.local_node import Client, serving
 
 
 async def store(client: Client, *names: bytes) -> None:
@@ -35,7 +35,7 @@ async def test_a_range_is_listed_in_order(capsys: pytest.CaptureFixture[str]) ->
 async def test_keys_with_a_prefix_are_removed_however_many(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvservice.commands.key_ranges.DELETED_MAX", 10)
+    monkeypatch.setattr("kvservice.commands.internal.key_ranges.DELETED_MAX", 10)
     monkeypatch.setattr(keys, "STEP_KEYS", 10)
     async with serving() as (node, client):
         terminal = Terminal(node.api.address, capsys)

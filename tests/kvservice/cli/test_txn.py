@@ -10,8 +10,8 @@ import pytest
 from kvservice.cli.keys import escaped
 from kvservice.cli.program import run_command
 from kvservice.cli.typed import unescaped, words_of
-from tests.kvservice.api.local_node import serving
 from tests.kvservice.cli.terminal import Terminal
+from tests.kvservice.grpc.local_node import serving
 
 
 async def test_commands_run_as_keys_are_expected(capsys: pytest.CaptureFixture[str]) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from kvservice.cluster import bootstrap as module
 from kvservice.cluster.bootstrap import Answer, BootstrapRefused, Newcomer, bootstrap, decide, join
-from kvservice.cluster.charter import Charter, decode, encode
+from kvservice.cluster.meta import Charter, decode, encode
 from redan.raft.v1 import raft_pb2
 from replication.core import membership
 from replication.core.membership import Configuration

@@ -14,12 +14,12 @@ from kvservice.cluster.errors import Diverged
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_files import RECORD, RepairFiles
 from kvservice.dispatch.service import Service
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.state_tables import FeatureLevel
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.settings.config import Config
 from kvservice.simulation.disk import SimulatedDisk
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.registry import FeatureLevel
 from persistence.data_dir import DataDir
 from persistence.disk import write_file_atomically
 from replication.core.membership import Configuration

@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from kvservice.cluster import peer_plane
-from kvservice.cluster.charter import Charter
 from kvservice.cluster.members import Addresses, Members
+from kvservice.cluster.meta import Charter
 from kvservice.cluster.peer_plane import REFUSED_LINES_MAX, REFUSED_SECONDS, PeerPlane
 from kvservice.settings.config import Config
 from persistence.disk import RealDisk

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from kvservice.cluster.errors import Removed
-from kvservice.cluster.hearing import Hearing
+from kvservice.cluster.liveness import Hearing
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.removal import ASK_TICKS, Removal
 from kvservice.cluster.view import GroupView

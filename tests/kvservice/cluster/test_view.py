@@ -5,11 +5,11 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvservice.cluster.hearing import Hearing
+from kvservice.cluster.liveness import Hearing
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.view import GroupView
-from kvservice.node_commands.ports import Sighting
-from kvservice.node_commands.starting import StartingNode
+from kvservice.node.ports import Sighting
+from kvservice.node.starting import StartingNode
 from replication.core.raft import Settings
 from tests.harness.cluster import Cluster
 

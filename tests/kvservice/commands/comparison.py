@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvservice.commands.dump import restored
-from kvservice.commands.lzf import compress, no_compression
-from kvservice.keyspace.thresholds import Thresholds
+from kvservice.commands.generic.dump import restored
+from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.rdb.lzf import compress, no_compression
 from kvservice.structures import Hash, List, Set, SortedSet, Stream
 from kvservice.structures.streams import entries_among
 from tests.harness.oracle import Conversation

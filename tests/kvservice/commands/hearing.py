@@ -9,10 +9,10 @@ from __future__ import annotations
 import random
 
 from kvservice.errors import RequestError
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
 

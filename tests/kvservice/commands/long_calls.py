@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvservice.commands.long_values import LONG_FROM
+from kvservice.commands.base.sliced_reads import LONG_FROM
 
 SIZE = LONG_FROM + 333
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.commands.containers import REFUSED
-from kvservice.node_commands.registry import TABLE
+from kvservice.commands.base.containers import REFUSED
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import Command
 from tests.harness.server_plane import Caller
 

@@ -7,8 +7,8 @@ import shlex
 
 import pytest
 
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
+from kvservice.state_machine.machine import Machine
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import Plane
 from tests.harness.inprocess import InProcess
 from tests.harness.oracle import Oracle

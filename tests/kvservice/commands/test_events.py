@@ -12,12 +12,12 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.dump import dumped
-from kvservice.commands.news import WATCH
+from kvservice.commands.generic.dump import dumped
+from kvservice.commands.internal.notifications import WATCH
 from kvservice.keyspace import events
+from kvservice.keyspace.encoding_limits import Thresholds
 from kvservice.keyspace.events import letters_of
-from kvservice.keyspace.thresholds import Thresholds
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from tests.harness.oracle import Connection, Oracle
 from tests.harness.process import ROOT
 from tests.harness.resp2 import bulk_of, parts_of

@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from kvservice.errors import RequestError
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp2
+from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.hearing import START_MS, Hearing
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores

@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.dispatch.admission import refusal
 from kvservice.errors import Loading, RedanError
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import unknown_command
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.fake_node import Peer

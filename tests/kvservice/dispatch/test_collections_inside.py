@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from tests.harness.oracle import REDIS_SERVER, Conversation, Oracle
 from tests.harness.resp2 import parts_of
 from tests.kvservice.commands.comparison import Comparison
@@ -18,7 +18,7 @@ from tests.kvservice.commands.list_calls import LISTS
 from tests.kvservice.commands.makers import Call
 from tests.kvservice.commands.sorted_set_calls import SORTED_SETS
 from tests.kvservice.commands.strategies import pool_of, stores
-from tests.kvservice.dispatch.generated_scripts import TELLS_MORE
+from tests.kvservice.dispatch.scripts.generated_scripts import TELLS_MORE
 from tests.kvservice.fake_clients import Clients
 
 CONVERSATIONS = 40 * int(os.environ.get("TEST_CONVERSATIONS", "1"))

@@ -7,9 +7,9 @@ import random
 import pytest
 
 from kvservice.dispatch.divergence import AHEAD_MAX, Agreement, Divergence, PeerDigest
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
+from kvservice.state_machine.machine import Machine
 
 START_MS = 1_700_000_000_000
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.keyspace.machine import plain
+from kvservice.state_machine.machine import plain
 from tests.kvservice.fake_node import Bench
 
 KEYS = ["{t}a:1", "{t}a:2", "{t}b:1", "{t}b"]

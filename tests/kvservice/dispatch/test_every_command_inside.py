@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import QUEUED, Reply
 from kvservice.protocol.table import Command

@@ -7,11 +7,11 @@ from random import Random
 
 import pytest
 
-from kvservice.commands import once
-from kvservice.commands.transactions import composed
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.commands.internal import request_ids as once
+from kvservice.commands.internal.transactions import composed
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply
+from kvservice.state_machine.machine import Machine
 from tests.kvservice.fake_node import Bench
 
 MB = 1024 * 1024
@@ -107,7 +107,7 @@ def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monke
     def exhausted(_value):
         raise MemoryError
 
-    monkeypatch.setattr("kvservice.types.strings.strings.text_of", exhausted)
+    monkeypatch.setattr("kvservice.commands.strings.strings.text_of", exhausted)
     first, read, last = bench.run(bench.peer(), "MULTI", "INCR n", "GET big", "INCR n", "EXEC")[-1]
     assert (first, read.text, last) == (1, b"OOM there is not enough memory for the reply", 2)
 

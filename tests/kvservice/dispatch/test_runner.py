@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.protocol.table import Args
 from replication.core.messages import Entry, EntryKind

@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, Pending
+from kvservice.state_machine.machine import Machine
 from replication.core.messages import EntryKind
 from tests.kvservice.fake_node import START_MS, Bench, resp, texts
 
@@ -17,7 +17,7 @@ from tests.kvservice.fake_node import START_MS, Bench, resp, texts
 def wall_clock(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """A wall clock in ms that a test sets, for reads and holds."""
     now = [START_MS]
-    for module in ("kvservice.dispatch.runner", "kvservice.dispatch.holds", "kvservice.dispatch.memory_limit"):
+    for module in ("kvservice.dispatch.runner", "kvservice.dispatch.pauses", "kvservice.dispatch.leader.maxmemory"):
         monkeypatch.setattr(f"{module}.time_ns", lambda: now[0] * 1_000_000)
     return now
 

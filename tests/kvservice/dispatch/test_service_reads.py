@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK
 from replication.core.messages import EntryKind
 from tests.kvservice.fake_node import START_MS, Bench, Peer, texts

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.commands.options import BAD_BIT_OFFSET, TOO_LONG
+from kvservice.commands.base.arguments import BAD_BIT_OFFSET, TOO_LONG
 from kvservice.errors import Loading
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Pending
 from kvservice.protocol.table import Command, flags
+from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
 

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_command, encode_resp2, encode_resp3
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.protocol.table import unknown_command
+from kvservice.state_machine.machine import Machine
 from replication.core.messages import Entry
 from tests.harness.inprocess import InProcess
 from tests.harness.local_server import LocalServer

@@ -5,15 +5,18 @@ import json
 import msgspec
 import pytest
 
-from kvservice.dispatch import publications, tracking
+from kvservice.dispatch.clients import pubsub as publications
+from kvservice.dispatch.clients import tracking
+from kvservice.dispatch.forwarding import forwarded
+from kvservice.dispatch.forwarding.forwarded import ForwardedStream, RemoteSession
 from kvservice.errors import RequestError
-from kvservice.forwarding import forwarded
-from kvservice.forwarding.forwarded import ForwardedStream, RemoteSession
 from kvservice.gateway import connection as connection_module
 from kvservice.gateway import unsent as unsent_module
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.unsent import Unsent
+from kvservice.http.api.sending import _sliced
+from kvservice.http.api.values import reply_to_json
 from kvservice.protocol.encoding import encode_resp2, encode_resp3
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.reply import (
@@ -30,8 +33,6 @@ from kvservice.protocol.reply import (
 )
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.protocol.reply_size import SLICE_BYTES, measured_in_python, memory_of, size_of
-from kvservice.web.sending import _sliced
-from kvservice.web.values import reply_to_json
 from tests.kvservice.fake_node import Bench
 from tests.kvservice.gateway.test_connection import Wire, small_bench
 

@@ -14,7 +14,7 @@ from kvservice.protocol.encoding import encode_commands, encode_resp2
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import TIMEOUT_S, NodeProcess
-from tests.kvservice.api.http2_frames import (
+from tests.kvservice.grpc.http2_frames import (
     DATA,
     END_HEADERS,
     HEADERS,

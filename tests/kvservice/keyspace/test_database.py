@@ -8,13 +8,13 @@ from binascii import crc32
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.keyspace.crowded import CROWDED_MIN, SPARSE_MAX
 from kvservice.keyspace.database import NO_DEADLINES, NO_VALUES, Database
-from kvservice.keyspace.image import ImageLoader, SnapshotWalk
-from kvservice.keyspace.once import OnceTable
+from kvservice.keyspace.large_slots import CROWDED_MIN, SPARSE_MAX
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.keyspace.state_tables import StateTables
 from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.state_machine.snapshot import ImageLoader, SnapshotWalk
+from kvservice.state_machine.tables.registry import StateTables
+from kvservice.state_machine.tables.request_ids import OnceTable
 from tests.harness.inprocess import InProcess
 
 

@@ -6,14 +6,14 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.key_ranges import DELETE_RANGE, first_live
+from kvservice.commands.internal.key_ranges import DELETE_RANGE, first_live
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.key_order import HEAP_KEYS, KeyOrder, OrderInMaking
+from kvservice.keyspace.lazy_free import has_waste, reap_slice
 from kvservice.keyspace.memory import MemoryMeter
-from kvservice.keyspace.reaper import has_waste, reap_slice
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.table import Args
 from tests.kvservice.commands.strategies import ARGUMENTS, WIPERS, pool_of, stores
@@ -140,7 +140,7 @@ def test_nodes_with_and_without_it_find_the_same_live_keys(seed: int, monkeypatc
     for db in (one, other):
         db.clock.now_ms = db.clock.stamp_ms = START_MS + 25
     expire_slice([one], START_MS + 25, 10_000)
-    monkeypatch.setattr("kvservice.commands.key_ranges.AT_ONCE_KEYS", 1)
+    monkeypatch.setattr("kvservice.commands.internal.key_ranges.AT_ONCE_KEYS", 1)
     one.in_order(1_000_000)
     for count in (1, 3, 100, 10_000):
         first, end = b"%d" % chance.randrange(5_000), chance.choice([None, b"%d" % chance.randrange(5_000)])

@@ -9,19 +9,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvservice.keyspace import reaper
+from kvservice.keyspace import lazy_free as reaper
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.eviction import Evictor
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.image import ImageDamaged, ImageLoader, SnapshotWalk
-from kvservice.keyspace.kept_slot import CHUNK_BYTES
-from kvservice.keyspace.kinds import content_of, kind_of
-from kvservice.keyspace.once import OnceTable
-from kvservice.keyspace.reaper import reap_slice, waiting_keys
-from kvservice.keyspace.same_slots import have_same
+from kvservice.keyspace.lazy_free import reap_slice, waiting_keys
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.keyspace.state_tables import StateTables
-from kvservice.node_commands.memory_commands import key_bytes
+from kvservice.keyspace.value_types import content_of, kind_of
+from kvservice.node.commands.memory import key_bytes
+from kvservice.state_machine.same_slots import have_same
+from kvservice.state_machine.snapshot import ImageDamaged, ImageLoader, SnapshotWalk
+from kvservice.state_machine.snapshot_slot import CHUNK_BYTES
+from kvservice.state_machine.tables.registry import StateTables
+from kvservice.state_machine.tables.request_ids import OnceTable
 from kvservice.structures import LARGE_BYTES, Collection, Hash, List, Set, SortedSet, Stream
 from tests.harness.inprocess import InProcess
 

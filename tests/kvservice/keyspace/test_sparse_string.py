@@ -7,13 +7,14 @@ from random import Random
 import pytest
 
 from kvservice.errors import RequestError
-from kvservice.keyspace import digest, sparse_string
+from kvservice.keyspace import sparse_string
 from kvservice.keyspace.sparse_string import SparseString
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp3
+from kvservice.state_machine import digest
 from tests.kvservice.commands.hearing import Hearing
 from tests.kvservice.commands.strategies import ARGUMENTS, pool_of
-from tests.kvservice.keyspace.snapshot_copies import loaded_from
+from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 LENGTH = 2 * digest.SAMPLE_BYTES
 

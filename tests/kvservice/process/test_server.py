@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from kvservice.keyspace.machine import Machine
 from kvservice.process.server import Server, _crash_point, run
 from kvservice.settings.config import Config
 from kvservice.snapshots import replay as recovery
 from kvservice.snapshots.scheduler import Scheduler
+from kvservice.state_machine.machine import Machine
 from persistence.disk import Disk
 from persistence.snapshot import SnapshotMeta, list_snapshots
 from replication.core.membership import Configuration

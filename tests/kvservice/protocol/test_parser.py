@@ -11,12 +11,12 @@ from kvservice.protocol import parser as parser_module
 from kvservice.protocol.encoding import decode_commands, encode_command, encode_commands
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
+from kvservice.protocol.strict_parser import Walker
 from kvservice.protocol.table import are_alike
 from kvservice.protocol.uniform import read_uniform
-from kvservice.protocol.walker import Walker
 from tests.harness.hostile import COMMANDS, FRAGMENTS, STREAMS, cut
 from tests.harness.work import CountedBuffer, steps_of
-from tests.kvservice.protocol.test_walker import walked
+from tests.kvservice.protocol.test_strict_parser import walked
 
 LIMITS = Limits(bulk_bytes_max=1024)
 GET = encode_command([b"GET", b"key"])

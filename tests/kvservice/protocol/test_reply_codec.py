@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from kvservice import errors
 from kvservice.errors import OutcomeUnknownError, RedanError
-from kvservice.keyspace.defects import InternalError
 from kvservice.protocol import reply as reply_module
 from kvservice.protocol.reply import (
     NULL_ARRAY,
@@ -27,6 +26,7 @@ from kvservice.protocol.reply import (
     Verbatim,
 )
 from kvservice.protocol.reply_codec import RepliesDamaged, decode_replies, encode_replies
+from kvservice.state_machine.defects import InternalError
 from tests.harness.texts import texts
 
 ERRORS = sorted(

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from kvservice.commands.shebang import script_flags
+from kvservice.commands.scripting.shebang import script_flags
 from kvservice.errors import RedanError
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.core import ScriptCore

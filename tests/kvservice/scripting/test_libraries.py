@@ -7,10 +7,10 @@ from typing import Final
 import pytest
 
 from kvservice.errors import RequestError
-from kvservice.keyspace.functions import FunctionDetails, Library
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.core import ScriptCore
 from kvservice.scripting.task import Task
+from kvservice.state_machine.tables.functions import FunctionDetails, Library
 
 NAMED: Final = b"""#!lua name=lib
 local function f(keys, args) return {keys[1], args[1]} end

@@ -15,10 +15,10 @@ from typing import Final
 import pytest
 
 from kvservice.errors import RequestError, ScriptStopped
-from kvservice.keyspace.functions import Library
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.scripting.process import CANNOT_START, ScriptProcess
 from kvservice.scripting.task import Task
+from kvservice.state_machine.tables.functions import Library
 
 KILLED = RequestError("Script killed by user with SCRIPT KILL...")
 FOREVER = b"while true do end"

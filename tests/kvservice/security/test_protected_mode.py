@@ -7,10 +7,10 @@ from typing import Any, cast
 
 import pytest
 
-from kvservice.api.calls import CallContext, Gate
-from kvservice.api.status import outcome_of
-from kvservice.api.unsent import UnsentAnswers
 from kvservice.errors import NoAuthentication
+from kvservice.grpc.calls import CallContext, Gate
+from kvservice.grpc.status import outcome_of
+from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.security.protected_mode import ProtectedMode, denies, is_loopback
 from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2

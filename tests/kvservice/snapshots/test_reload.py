@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from kvservice.errors import RequestError
-from kvservice.keyspace.machine import Machine
-from kvservice.keyspace.reaper import reap_slice
-from kvservice.node_commands.registry import TABLE
+from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.snapshots import reload
 from kvservice.snapshots.reload import Reload
+from kvservice.state_machine.machine import Machine
 from persistence.snapshot import list_snapshots
 from replication.core.messages import Entry, EntryKind
 from tests.kvservice.snapshots.test_taking import SNAPSHOTS, Bench, content

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from kvservice.dispatch.service import Service
-from kvservice.keyspace.image import SnapshotWalk
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
 from kvservice.settings.config import Config
 from kvservice.snapshots import replay as recovery
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.snapshot import SnapshotWalk
 from persistence.errors import Damaged
 from persistence.snapshot import SnapshotMeta, SnapshotWriter, snapshot_path
 from persistence.wal import Wal, WalOptions

@@ -12,14 +12,14 @@ import pytest
 
 from kvservice.dispatch.runner import Runner
 from kvservice.errors import RequestError
-from kvservice.keyspace.machine import Machine
-from kvservice.node_commands.registry import TABLE
+from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.settings.config import Config
 from kvservice.snapshots.replay import free_keys, load_snapshot
 from kvservice.snapshots.taking import Snapshots
+from kvservice.state_machine.machine import Machine
 from persistence.errors import Damaged
 from persistence.snapshot import list_snapshots
 from persistence.wal import Wal, WalOptions

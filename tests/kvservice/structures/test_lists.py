@@ -7,7 +7,7 @@ from types import ModuleType
 
 import pytest
 
-from kvservice.commands.listpack import listpack_of
+from kvservice.rdb.listpack import listpack_of
 from kvservice.structures import twin
 from persistence.compiled import load
 

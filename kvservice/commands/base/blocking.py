@@ -1,0 +1,41 @@
+"""How a command waits: its row, and for how long, as Redis reads it.
+
+Reference: Redis ``timeout.c``, ``getTimeoutFromObjectOrReply``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from kvservice.commands.base.long_double import parse
+from kvservice.errors import RequestError
+from kvservice.keyspace.values import INT64_MAX
+from kvservice.protocol.table import Blocking, Command
+
+TIMEOUT_MS_MAX: Final = INT64_MAX - (1 << 41)
+"""A deadline has to fit into 64 bits for some decades to come."""
+
+
+def timeout_ms_of(seconds: bytes) -> int:
+    """Return the milliseconds of a time in seconds, rounded up; 0 = for ever. Raise RequestError."""
+    try:
+        number = parse(seconds)
+    except ValueError:
+        raise RequestError("timeout is not a float or out of range") from None
+    if number is None:
+        milliseconds = -1 if seconds.startswith(b"-") else TIMEOUT_MS_MAX + 1
+    elif number.exponent >= 0:
+        milliseconds = number.mantissa * 1000 << number.exponent
+    else:
+        milliseconds = -(-number.mantissa * 1000 >> -number.exponent)
+    if milliseconds < 0:
+        raise RequestError("timeout is negative")
+    if milliseconds > TIMEOUT_MS_MAX:
+        raise RequestError("timeout is out of range")
+    return milliseconds
+
+
+def blocking(row: Command, how: Blocking) -> Command:
+    """Return a row whose command waits."""
+    return replace(row, blocking=how)

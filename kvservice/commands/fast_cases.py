@@ -1,0 +1,18 @@
+"""Rows whose usual cases run in compiled code (usual_compiled.pyx). The row's own function does all other cases."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from kvservice.protocol.table import Command
+from persistence.compiled import load
+
+_compiled: Final = load("kvservice.commands.fast_cases_compiled")
+
+
+def with_usual_cases(row: Command) -> Command:
+    """Return the row to be used in the place of one: the same, if nothing of it is compiled."""
+    if _compiled is None or row.name not in _compiled.COMMANDS:
+        return row
+    return replace(row, run=_compiled.COMMANDS[row.name](row.run))

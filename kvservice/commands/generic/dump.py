@@ -1,0 +1,252 @@
+"""DUMP and RESTORE: one value as bytes that Redis reads and writes too.
+
+Layout of a payload: a type byte, the value (rdb/strings, rdb/collections), RDB version (2 bytes),
+CRC-64/Redis of all before it (8 bytes), both little endian. The version written is 10: Redis 7.0 and everything after
+it restores that; versions up to 11 (Redis 7.2) are read.
+
+Guarantees: RESTORE accepts or raises RequestError, whatever the payload; no length it names is believed beyond what the
+payload can hold.
+Cost (one core, a million elements): DUMP takes 0.2 to 1.5 s in steps of a millisecond, and 10 to 100 ms at its end,
+when the payload is put together. RESTORE pauses too, and takes for elements of some 14 bytes: 0.1 s of the processor
+for a list, 0.3 s for a set, 0.4 s for a hash, 0.6 s for a sorted set. Most of that is spent in kvservice/structures.
+Reference: redis/src/cluster.c, createDumpPayload; CRC-64/Redis.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, cast
+
+import anycrc  # type: ignore[import-untyped]
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, check_length, integer
+from kvservice.commands.base.collections import dropped
+from kvservice.commands.base.declare import OF_VALUE, Family
+from kvservice.commands.base.growth import extending
+from kvservice.commands.base.lookup import raw_of
+from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
+from kvservice.commands.generic.keys import dangerous
+from kvservice.errors import BusyKey, RequestError
+from kvservice.keyspace.access import LFU_START
+from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.events import GENERIC
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.rdb.collections import body_pieces, collection_of
+from kvservice.rdb.streams import TYPES as STREAMS
+from kvservice.rdb.strings import LZF, BadPayload, encoded_string, length_at, string_at
+from kvservice.rdb.values import READERS, STRING
+from kvservice.state_machine.context import Context
+from kvservice.structures import Collection
+from replication.feature_level import OLDEST_LEVEL
+
+VERSION_WRITTEN: Final = 10
+VERSION_READ_MAX: Final = 11
+FOOTER_BYTES: Final = 10
+BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
+BAD_FORMAT: Final = "Bad data format"
+
+crc64: Final = anycrc.Model("CRC64-REDIS").calc
+
+
+def dumped(value: Value, limits: Thresholds) -> bytes:
+    """Return the payload of a value."""
+    return at_once(dumping(value, limits))
+
+
+def dumping(value: Value, limits: Thresholds) -> Steps[bytes]:
+    """Make the payload of a value, some elements at a time."""
+    if type(value) in STRING_TYPES:
+        return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
+    payload = Payload()
+    for piece in body_pieces(cast("Collection", value), limits):
+        payload.add(piece)
+        yield
+    return payload.close()
+
+
+def payload_of(body: bytes) -> bytes:
+    """Return a payload, with version and checksum, of what it is to hold."""
+    payload = Payload()
+    payload.add(body)
+    return payload.close()
+
+
+class Payload:
+    """A payload that is put together from pieces."""
+
+    def __init__(self) -> None:
+        self._pieces: list[bytes] = []
+        self._checksum = 0
+
+    def add(self, piece: bytes) -> None:
+        """Put a piece behind the others."""
+        self._pieces.append(piece)
+        self._checksum = int(crc64(piece, self._checksum))
+
+    def close(self) -> bytes:
+        """Return the payload with version and checksum."""
+        self.add(VERSION_WRITTEN.to_bytes(2, "little"))
+        return b"".join((*self._pieces, self._checksum.to_bytes(8, "little")))
+
+
+def body_of_payload(payload: bytes) -> bytes:
+    """Return what a payload holds. Raise RequestError if version or checksum are wrong."""
+    version = int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
+    if len(payload) < FOOTER_BYTES or version > VERSION_READ_MAX:
+        raise RequestError(BAD_CHECKSUM)
+    if int(crc64(memoryview(payload)[:-8])) != int.from_bytes(payload[-8:], "little"):
+        raise RequestError(BAD_CHECKSUM)
+    return payload[:-FOOTER_BYTES]
+
+
+def restored(payload: bytes, limits: Thresholds) -> Value:
+    """Return the value of a payload. Raise RequestError."""
+    body = body_of_payload(payload)
+    try:
+        if body[:1] == bytes((STRING,)):
+            return compact(string_at(body, 1)[0])
+        return collection_of(body, limits)
+    except BadPayload:
+        raise RequestError(BAD_FORMAT) from None
+
+
+def check_restored(args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
+    """Raise RequestError if a compressed payload stands for a string of more than ``bytes_max``.
+
+    What elements of a collection stand for is not looked at: that would take as long as restoring them.
+    """
+    check_length(_length_unpacked(args), 0, bytes_max)
+
+
+def _length_unpacked(args: Args) -> int:
+    """Return the length of the string that a compressed payload stands for; 0 for any other payload."""
+    payload = args[3]
+    if payload[:2] == bytes((STRING, LZF)):
+        # What is no payload is refused when it is restored.
+        with suppress(BadPayload):
+            _, position = length_at(payload, 2)
+            return length_at(payload, position)[0]
+    return 0
+
+
+def dump(ctx: Context, args: Args) -> Reply:
+    """Answer the payload of the value at a key, or null."""
+    value = ctx.db.get(args[1])
+    if value is None:
+        ctx.missed(args[1])
+        return None
+    ctx.expect(len(cast("Collection", value)) if is_long(value) else 0)
+    ctx.hits += 1
+    return dumped(value, ctx.thresholds)
+
+
+def begin_dump(ctx: Context, args: Args) -> LongRead | None:
+    """Begin a DUMP if it is one of a large collection."""
+    value = ctx.db.get(args[1])
+    if value is None or not is_long(value):
+        return None
+    ctx.hits += 1
+    limits = ctx.thresholds
+    return LongRead(with_copy(value, lambda copy: dumping(copy, limits)), args[1:])
+
+
+def level_of(args: Args) -> int:
+    """Return the feature level of what a RESTORE brings."""
+    kind = args[3][:1]
+    return COLLECTIONS_LEVEL if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
+
+
+class RestoreOptions:
+    """The option words of a RESTORE."""
+
+    __slots__ = ("absolute", "counter", "idle_seconds", "replaces")
+
+    def __init__(self, args: Args) -> None:
+        self.replaces = False
+        self.absolute = False
+        self.idle_seconds: int | None = None
+        self.counter: int | None = None
+        position = 4
+        while position < len(args):
+            word = args[position].upper()
+            has_argument = position + 1 < len(args)
+            if word == b"REPLACE":
+                self.replaces = True
+            elif word == b"ABSTTL":
+                self.absolute = True
+            elif word == b"IDLETIME" and has_argument and self.counter is None:
+                position += 1
+                self.idle_seconds = integer(args[position])
+                if self.idle_seconds < 0:
+                    raise RequestError("Invalid IDLETIME value, must be >= 0")
+            elif word == b"FREQ" and has_argument and self.idle_seconds is None:
+                position += 1
+                self.counter = integer(args[position])
+                if not 0 <= self.counter <= 255:
+                    raise RequestError("Invalid FREQ value, must be >= 0 and <= 255")
+            else:
+                raise RequestError(SYNTAX_ERROR)
+            position += 1
+
+
+def restore(ctx: Context, args: Args) -> Reply:
+    """Store the value of a payload at a key."""
+    key, db, now_ms = args[1], ctx.db, ctx.clock.now_ms
+    options = RestoreOptions(args)
+    if not options.replaces and db.get(key) is not None:
+        raise BusyKey
+    ttl_ms = integer(args[2])
+    deadline_ms = ttl_ms if options.absolute or not ttl_ms else ttl_ms + now_ms
+    if ttl_ms < 0 or deadline_ms > INT64_MAX:
+        raise RequestError("Invalid TTL value, must be >= 0")
+    if level_of(args) > ctx.tables.level:
+        # It stands in the log of a version that knew no collections, and answered so.
+        body_of_payload(args[3])
+        raise RequestError(BAD_FORMAT)
+    value = restored(args[3], ctx.thresholds)
+    if deadline_ms and deadline_ms <= now_ms:
+        dropped(ctx, key)
+        return OK
+    db.replace(key, value, deadline_ms or None)
+    _restore_use(ctx, key, options)
+    if ctx.on_event is not None:
+        ctx.on_event(GENERIC, b"restore", key)
+    return OK
+
+
+def _restore_use(ctx: Context, key: bytes, options: RestoreOptions) -> None:
+    # Local to this node and outside the state, as all of keyspace/access.
+    now_ms = ctx.clock.now_ms
+    access = ctx.db.access if options.idle_seconds is None else ctx.db.track_use(now_ms)
+    if access is not None:
+        access.set_idle(key, (options.idle_seconds or 0) * 1000, now_ms)
+        access.set_frequency(key, LFU_START if options.counter is None else options.counter, now_ms)
+
+
+_row = Family("generic", "keyspace").row
+
+_DUMP = _row("dump", dump, 2, "readonly", ONE_KEY, "2.6.0", "Answers a value as bytes that RESTORE takes.", OF_VALUE)
+_RESTORE = extending(
+    _row(
+        "restore",
+        restore,
+        -4,
+        "write denyoom",
+        ONE_KEY,
+        "2.6.0",
+        "Stores a value from the bytes of DUMP.",
+        OF_VALUE,
+        check_growth=check_restored,
+    ),
+    _length_unpacked,
+)
+
+ROWS = [
+    replace(_DUMP, begin=begin_dump, begins_from=2),
+    replace(dangerous(_RESTORE), find_level=level_of),
+]

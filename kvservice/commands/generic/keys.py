@@ -1,0 +1,316 @@
+"""Commands on keys of any type: existence, removal, renaming, copying, and whole databases.
+
+Guarantees: errors are raised before anything changed; a key keeps its deadline when it is renamed, moved or copied.
+Leaves to the caller: freeing what FLUSHDB and FLUSHALL dropped (keyspace/lazy_free); both are asynchronous by nature,
+so ASYNC and SYNC mean the same.
+Reference: the Redis command pages of the generic and server groups. Deadlines are in ``expire``, SCAN and KEYS in
+``scan``, DUMP and RESTORE in ``dump``, OBJECT in ``objects``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, cast
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.declare import OF_KEYS, OF_VALUE, Family
+from kvservice.commands.base.growth import copying, renaming
+from kvservice.commands.generic.many_keys import ManyKeys
+from kvservice.errors import RequestError
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.events import GENERIC, WHOLE
+from kvservice.keyspace.pausing import each, pieces
+from kvservice.keyspace.sampling import draw_key
+from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.values import STRING_TYPES, Value
+from kvservice.protocol.reply import OK, Reply, Status
+from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, TWO_KEYS, Args, Command
+from kvservice.state_machine.context import Context
+from persistence.compiled import load
+
+plain: Final = load("kvservice.state_machine.plain")
+"""The compiled loops over a database; None where Python does it."""
+
+NO_SUCH_KEY: Final = "no such key"
+SAME_OBJECTS: Final = "source and destination objects are the same"
+NO_SUCH_DATABASE: Final = "DB index is out of range"
+INT32_MIN: Final = -(1 << 31)
+INT32_MAX: Final = (1 << 31) - 1
+RANDOM_TRIES_MAX: Final = 100
+"""Expired keys that RANDOMKEY draws before it takes the first live key it finds."""
+STRING: Final = Status(b"string")
+
+
+def delete(ctx: Context, args: Args) -> Reply:
+    """Remove keys and answer how many there were; hot. UNLINK is the same: values are freed by reference counts."""
+    if len(args) == 2 and ctx.on_event is None:
+        return 1 if ctx.db.delete(args[1]) else 0
+    return sum([_delete_some(ctx, keys) for keys in pieces(args[1:])])
+
+
+def _delete_some(ctx: Context, keys: Args) -> int:
+    if ctx.on_event is not None:
+        return _delete_and_tell(ctx, keys, ctx.on_event)
+    # The compiled loop knows no fork.
+    if plain is not None and type(ctx.db) is Database:
+        return cast(int, plain.delete_all(ctx.db, [*keys]))
+    return ctx.db.delete_all(keys)
+
+
+def _delete_and_tell(ctx: Context, keys: Args, on_event: Callable[[bytes, bytes, bytes], None]) -> int:
+    found = 0
+    for key in keys:
+        if ctx.db.delete(key):
+            found += 1
+            on_event(GENERIC, b"del", key)
+    return found
+
+
+def exists(ctx: Context, args: Args) -> Reply:
+    """Answer how many of the keys exist, counting a key as often as it is named."""
+    get = ctx.db.get
+    ctx.expect(len(args))
+    missing = [key for key in each(args[1:]) if get(key) is None]
+    for key in each(missing):
+        ctx.missed(key)
+    found = len(args) - 1 - len(missing)
+    ctx.hits += found
+    return found
+
+
+def type_(ctx: Context, args: Args) -> Reply:
+    """Answer the type of the value at a key."""
+    value = ctx.db.get(args[1])
+    if value is None:
+        if ctx.on_miss is not None:
+            ctx.on_miss(args[1])
+        return Status(b"none")
+    return STRING if type(value) in STRING_TYPES else Status(kind_of(value).type_name)
+
+
+def random_key(ctx: Context, _args: Args) -> Reply:
+    """Answer a random key, or null if there is none."""
+    db = ctx.db
+    for _ in range(RANDOM_TRIES_MAX):
+        drawn = draw_key(db.values, ctx.read_chance.randrange)
+        if drawn is None or db.get(drawn) is not None:
+            return drawn
+    return next((key for key, _value in db.items()), None)
+
+
+def rename(ctx: Context, args: Args) -> Reply:
+    """Give a key another name, replacing what was there."""
+    value = _existing(ctx, args[1])
+    if args[1] != args[2]:
+        _move(ctx.db, args[1], ctx.db, args[2], value)
+        _tell_renamed(ctx, args)
+    return OK
+
+
+def rename_if_absent(ctx: Context, args: Args) -> Reply:
+    """Give a key another name unless that is taken."""
+    value = _existing(ctx, args[1])
+    if args[1] == args[2] or ctx.db.get(args[2]) is not None:
+        return 0
+    _move(ctx.db, args[1], ctx.db, args[2], value)
+    _tell_renamed(ctx, args)
+    return 1
+
+
+def _tell_renamed(ctx: Context, args: Args) -> None:
+    if ctx.on_event is not None:
+        ctx.on_event(GENERIC, b"rename_from", args[1])
+        ctx.on_event(GENERIC, b"rename_to", args[2])
+
+
+def move(ctx: Context, args: Args) -> Reply:
+    """Move a key to another database unless its name is taken there."""
+    target = database_of(ctx, args[2])
+    if target is ctx.db:
+        raise RequestError(SAME_OBJECTS)
+    value = ctx.db.get(args[1])
+    if value is None or target.get(args[1]) is not None:
+        return 0
+    _move(ctx.db, args[1], target, args[1], value)
+    if ctx.on_event is not None:
+        ctx.on_event(GENERIC, b"move_from", args[1])
+        _tell_in(ctx, target, b"move_to", args[1])
+    return 1
+
+
+def _tell_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
+    """Tell what happened to a key of another database than the command's."""
+    if ctx.on_event is not None:
+        own, ctx.db = ctx.db, db
+        ctx.on_event(GENERIC, name, key)
+        ctx.db = own
+
+
+def copy(ctx: Context, args: Args) -> Reply:
+    """Copy a key, perhaps to another database."""
+    target, replaces = _copy_options(ctx, args)
+    source_key, target_key = args[1], args[2]
+    if target is ctx.db and source_key == target_key:
+        raise RequestError(SAME_OBJECTS)
+    value = ctx.db.get(source_key)
+    if value is None:
+        ctx.missed(source_key)
+        return 0
+    ctx.hits += 1
+    if target.get(target_key) is not None and not replaces:
+        return 0
+    target.replace(target_key, kind_of(value).copied(value), ctx.db.deadline_of(source_key))
+    _tell_in(ctx, target, b"copy_to", target_key)
+    return 1
+
+
+def _copy_options(ctx: Context, args: Args) -> tuple[Database, bool]:
+    target = ctx.db
+    replaces = False
+    position = 3
+    while position < len(args):
+        word = args[position].upper()
+        if word == b"REPLACE":
+            replaces = True
+        elif word == b"DB" and position + 1 < len(args):
+            position += 1
+            target = database_of(ctx, args[position])
+        else:
+            raise RequestError(SYNTAX_ERROR)
+        position += 1
+    return target, replaces
+
+
+def _existing(ctx: Context, key: bytes) -> Value:
+    value = ctx.db.get(key)
+    if value is None:
+        raise RequestError(NO_SUCH_KEY)
+    return value
+
+
+def _move(source: Database, key: bytes, target: Database, new_key: bytes, value: Value) -> None:
+    deadline_ms = source.deadline_of(key)
+    source.tell(key)
+    source.remove(slot_of(key), key)
+    if source.waits is not None:
+        source.waits.lost(source.index, key)
+    target.replace(new_key, value, deadline_ms)
+
+
+def database_number(ctx: Context, text: bytes, message: str = "") -> int:
+    """Return the number of a database that ``text`` names. Raise RequestError, with ``message`` for a bad number."""
+    number = integer(text, message) if message else integer(text)
+    if not INT32_MIN <= number <= INT32_MAX:
+        raise RequestError(message or f"value is out of range, value must between {INT32_MIN} and {INT32_MAX}")
+    return number
+
+
+def database_of(ctx: Context, text: bytes) -> Database:
+    """Return the database whose number ``text`` spells. Raise RequestError."""
+    return _database(ctx, database_number(ctx, text))
+
+
+def _database(ctx: Context, number: int) -> Database:
+    if not 0 <= number < len(ctx.databases):
+        raise RequestError(NO_SUCH_DATABASE)
+    return ctx.databases[number]
+
+
+def db_size(ctx: Context, _args: Args) -> Reply:
+    """Answer how many keys the database stores, those included that are due and not yet removed, as Redis does."""
+    return ctx.db.key_count
+
+
+def flush_db(ctx: Context, args: Args) -> Reply:
+    """Drop every key of the database."""
+    _check_flush_mode(args)
+    ctx.db.flush()
+    return OK
+
+
+def flush_all(ctx: Context, args: Args) -> Reply:
+    """Drop every key of every database."""
+    _check_flush_mode(args)
+    for db in ctx.databases:
+        db.flush()
+    return OK
+
+
+def _check_flush_mode(args: Args) -> None:
+    if len(args) > 2 or (len(args) == 2 and args[1].upper() not in (b"ASYNC", b"SYNC")):
+        raise RequestError(SYNTAX_ERROR)
+
+
+def swap_db(ctx: Context, args: Args) -> Reply:
+    """Exchange the keys of two databases."""
+    first = database_number(ctx, args[1], "invalid first DB index")
+    second = database_number(ctx, args[2], "invalid second DB index")
+    left, right = _database(ctx, first), _database(ctx, second)
+    left.changes += 1
+    if left is not right:
+        if left.watches is not None:
+            left.watches.swapped(left, right)
+        left.swap(right)
+        if left.waits is not None:
+            left.waits.swapped(left, right)
+        if left.news is not None:
+            for db in (left, right):
+                left.news.happened(db, WHOLE, b"swapdb", b"")
+    return OK
+
+
+_generic = Family("generic", "keyspace").row
+_server = Family("server", "keyspace").row
+
+
+def dangerous(row: Command) -> Command:
+    """Return a row with the ACL category of commands that administrators may want to forbid."""
+    return replace(row, categories=row.categories | {"dangerous"})
+
+
+ROWS = [
+    _generic("del", delete, -2, "write", ALL_KEYS, "1.0.0", "Removes keys.", OF_KEYS),
+    _generic(
+        "unlink", delete, -2, "write fast", ALL_KEYS, "4.0.0", "Removes keys, just as DEL does.", OF_KEYS, quick=False
+    ),
+    _generic(
+        "exists",
+        exists,
+        -2,
+        "readonly fast",
+        ALL_KEYS,
+        "1.0.0",
+        "Counts which of the keys exist.",
+        OF_KEYS,
+        quick=False,
+        begin_many=ManyKeys,
+    ),
+    _generic("type", type_, 2, "readonly fast", ONE_KEY, "1.0.0", "Tells the type of the value at a key."),
+    _generic(
+        "touch",
+        exists,
+        -2,
+        "readonly fast",
+        ALL_KEYS,
+        "3.2.1",
+        "Marks keys as used now, and counts them.",
+        OF_KEYS,
+        quick=False,
+        begin_many=ManyKeys,
+    ),
+    _generic("randomkey", random_key, 1, "readonly", NO_KEYS, "1.0.0", "Draws a key at random."),
+    renaming(_generic("rename", rename, 3, "write", TWO_KEYS, "1.0.0", "Gives a key another name.", quick=True)),
+    renaming(
+        _generic(
+            "renamenx", rename_if_absent, 3, "write fast", TWO_KEYS, "1.0.0", "Gives a key another name if it is free."
+        )
+    ),
+    copying(_generic("copy", copy, -3, "write denyoom", TWO_KEYS, "6.2.0", "Copies a key.", OF_VALUE), target_at=1),
+    _generic("move", move, 3, "write fast", ONE_KEY, "1.0.0", "Moves a key to another database."),
+    _server("dbsize", db_size, 1, "readonly fast", NO_KEYS, "1.0.0", "Counts the keys of the database."),
+    dangerous(_server("flushdb", flush_db, -1, "write", NO_KEYS, "1.0.0", "Drops all keys of the database.")),
+    dangerous(_server("flushall", flush_all, -1, "write", NO_KEYS, "1.0.0", "Drops all keys of all databases.")),
+    dangerous(_server("swapdb", swap_db, 3, "write fast", NO_KEYS, "4.0.0", "Exchanges the keys of two databases.")),
+]

@@ -1,0 +1,66 @@
+"""Reads of very many keys, some at a time: EXISTS and TOUCH; MGET is in types/strings.
+
+Guarantees: the reply is that of the moment at which the read began.
+Leaves to the caller: telling of slots that are about to change (dispatch/slicing/long_reads).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.values import Value
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+from kvservice.state_machine.context import Context
+
+
+class ManyKeys:
+    """How many of the keys that a command names exist."""
+
+    def __init__(self, ctx: Context, args: Args) -> None:
+        self._ctx, self._args = ctx, args
+        self._values, self._deadlines = list(ctx.db.values), list(ctx.db.expires)
+        self._now_ms = ctx.clock.now_ms
+        self._kept: set[int] = set()
+        """Slots that have changed since."""
+        self._next = 1
+        self._live = 0
+        self.used: Sequence[bytes] = ()
+
+    def save_before(self, slot: int) -> None:
+        """Keep a slot that is about to change."""
+        if slot in self._kept:
+            return
+        self._kept.add(slot)
+        deadlines = self._deadlines[slot]
+        self._deadlines[slot] = deadlines and dict(deadlines)
+        self._values[slot] = {
+            key: bytes(value) if type(value) is bytearray else value for key, value in self._values[slot].items()
+        }
+
+    def step(self, budget_keys: int) -> bool:
+        """Look up the next keys."""
+        self.used = keys = self._args[self._next : self._next + budget_keys]
+        self._next += len(keys)
+        values, expires, now_ms = self._values, self._deadlines, self._now_ms
+        found: list[Value | None] = []
+        for key in keys:
+            slot = slot_of(key)
+            deadlines = expires[slot]
+            is_due = deadlines is not None and deadlines.get(key, now_ms + 1) <= now_ms
+            found.append(None if is_due else values[slot].get(key))
+        missing = [key for key, value in zip(keys, found, strict=True) if value is None]
+        for key in missing:
+            self._ctx.missed(key)
+        self._ctx.hits += len(found) - len(missing)
+        self.take(found)
+        return self._next >= len(self._args)
+
+    def take(self, found: list[Value | None]) -> None:
+        """Take the values at the next keys."""
+        self._live += len(found) - found.count(None)
+
+    def reply(self) -> Reply:
+        """Return the count."""
+        return self._live

@@ -1,0 +1,246 @@
+"""SCAN and KEYS: walking the keyspace.
+
+A cursor is a place, not a state: slot times 2^32 plus a position inside the slot, and a key's position is the CRC-32
+of its name. Both depend on the name alone. So a key that is there throughout is met when the walk passes its place,
+however many others come and go, on whatever node, before and after a failover; and a cursor costs nothing to keep.
+
+Guarantees: SCAN returns every key that exists from the beginning of a walk to its end. A call returns about COUNT keys
+before filters; those with the same position come together, so that the next cursor can stand behind them.
+Leaves to the caller: nothing; cursors may be used at any time, by anyone.
+Reference: the Redis command pages of SCAN and KEYS.
+"""
+
+from __future__ import annotations
+
+import re
+from binascii import crc32
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.declare import Family
+from kvservice.commands.base.glob import is_literal, matcher
+from kvservice.commands.generic.keys import dangerous
+from kvservice.errors import RequestError
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.pausing import PIECE, each, each_of, pause
+from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.value_types import kind_of
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import NO_KEYS, Args, Walk
+from kvservice.state_machine.context import Context
+
+AT_ONCE_KEYS: Final = 5_000
+"""So many are looked at without a break: some ms."""
+POSITION_BITS: Final = 32
+COUNT_DEFAULT: Final = 10
+CURSOR_MAX: Final = (1 << 64) - 1
+CURSOR_FORM: Final = re.compile(rb"[+-]?[0-9]+")
+
+
+def scan(ctx: Context, args: Args) -> Reply:
+    """Answer the next cursor and some keys."""
+    cursor = parse_cursor(args[1])
+    count, pattern, type_name = options_of(args, 2)
+    ctx.expect(min(count, ctx.db.key_count))
+    next_cursor, keys = walk(ctx.db, cursor, count)
+    if pattern is not None:
+        matches = matcher(pattern)
+        keys = [key for key in each(keys) if matches(key)]
+    if type_name is not None:
+        get = ctx.db.get
+        keys = [key for key in each(keys) if (value := get(key)) is not None and kind_of(value).type_name == type_name]
+    return [b"%d" % next_cursor, list(keys)]
+
+
+def parse_cursor(text: bytes) -> int:
+    """Return the cursor that ``text`` spells, as C's strtoul reads it. Raise RequestError."""
+    if not text:
+        return 0
+    if not CURSOR_FORM.fullmatch(text) or len(text) > 64:
+        raise RequestError("invalid cursor")
+    cursor = int(text)
+    if abs(cursor) > CURSOR_MAX:
+        raise RequestError("invalid cursor")
+    return cursor & CURSOR_MAX
+
+
+def options_of(args: Args, start: int, *, has_type: bool = True) -> tuple[int, bytes | None, bytes | None]:
+    """Return COUNT, the pattern and the type of a scan; None stands for all. Raise RequestError."""
+    count, pattern, type_name = COUNT_DEFAULT, None, None
+    for position in range(start, len(args), 2):
+        word = args[position].upper()
+        if position + 1 == len(args):
+            raise RequestError(SYNTAX_ERROR)
+        text = args[position + 1]
+        if word == b"COUNT":
+            count = integer(text)
+            if count < 1:
+                raise RequestError(SYNTAX_ERROR)
+        elif word == b"MATCH":
+            pattern = None if text == b"*" else text
+        elif word == b"TYPE" and has_type:
+            type_name = text.lower()
+        else:
+            raise RequestError(SYNTAX_ERROR)
+    return count, pattern, type_name
+
+
+def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
+    """Return the cursor behind about ``count`` keys from ``cursor`` on, 0 at the end, and the live ones of them."""
+    slot, position = cursor >> POSITION_BITS, cursor & ((1 << POSITION_BITS) - 1)
+    found: list[bytes] = []
+    values = db.values
+    wanted, paused_at = count, 0
+    while slot < SLOTS:
+        if size := len(values[slot]):
+            if wanted <= 0:
+                return slot << POSITION_BITS, found
+            if position == 0 and size <= wanted:
+                found += db.live_keys(slot)
+                wanted -= size
+            else:
+                page, last = _page(db, slot, position, wanted)
+                found += page
+                wanted -= len(page)
+                if last is not None:
+                    return (slot << POSITION_BITS) + last + 1, found
+        slot += 1
+        position = 0
+        if len(found) - paused_at > PIECE:
+            paused_at = len(found)
+            pause()
+    return 0, found
+
+
+def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[bytes], int | None]:
+    """Return live keys of a slot from a position on; and the last position if ``wanted`` keys were before its end."""
+    crowded = db.crowded.get(slot)
+    if crowded is not None:
+        ordered = crowded.from_position(position, wanted)
+    else:
+        ordered = sorted([(place, key) for key in db.values[slot] if (place := crc32(key)) >= position])
+    last = None
+    if len(ordered) > wanted:
+        last = ordered[wanted - 1][0]
+        while wanted < len(ordered) and ordered[wanted][0] == last:
+            wanted += 1
+        ordered = ordered[:wanted]
+    return db.live_among(slot, [key for _place, key in ordered]), last
+
+
+def keys(ctx: Context, args: Args) -> Reply:
+    """Answer all live keys that match a pattern."""
+    db, pattern = ctx.db, args[1]
+    if is_literal(pattern):
+        return [pattern] if db.get(pattern) is not None else []
+    ctx.expect(db.key_count)
+    values = db.values
+    live = each_of(key for slot in range(SLOTS) if values[slot] for key in db.live_keys(slot))
+    matching: Iterable[bytes] = live if pattern == b"*" else filter(matcher(pattern), live)
+    return [*matching]
+
+
+class Listing:
+    """KEYS in slices: the keys as they are when it begins."""
+
+    def __init__(self, ctx: Context, pattern: bytes) -> None:
+        self._values, self._deadlines = list(ctx.db.values), list(ctx.db.expires)
+        self._now_ms = ctx.clock.now_ms
+        self._matches = None if pattern == b"*" else matcher(pattern)
+        self._slot = 0
+        self._early: dict[int, list[bytes]] = {}
+        """What was found in later slots that have changed since."""
+        self._found: list[bytes] = []
+        self.used: Sequence[bytes] = ()
+
+    def save_before(self, slot: int) -> None:
+        """Look at a slot that is about to change."""
+        if slot >= self._slot and slot not in self._early:
+            self._early[slot] = self._matching(slot)
+
+    def step(self, budget_keys: int) -> bool:
+        """Look at the next slots."""
+        while self._slot < SLOTS and budget_keys > 0:
+            slot = self._slot
+            if size := len(self._values[slot]):
+                budget_keys -= size
+            if size or slot in self._early:
+                early = self._early.pop(slot, None)
+                self._found += self._matching(slot) if early is None else early
+            self._slot += 1
+        return self._slot == SLOTS
+
+    def reply(self) -> Reply:
+        """Return the keys."""
+        return list(self._found)
+
+    def _matching(self, slot: int) -> list[bytes]:
+        found, deadlines, now_ms = list(self._values[slot]), self._deadlines[slot], self._now_ms
+        if self._matches is not None:
+            found = list(filter(self._matches, found))
+        return [key for key in found if deadlines.get(key, now_ms + 1) > now_ms] if deadlines else found
+
+
+class LongScan:
+    """SCAN with a large COUNT in slices: as several calls, one behind the other."""
+
+    def __init__(self, ctx: Context, args: Args) -> None:
+        self._ctx, self._db = ctx, ctx.db
+        self._cursor = args[1]
+        self._left, _pattern, _type_name = options_of(args, 2)
+        self._filters = args[2:]
+        self._found: list[Reply] = []
+        self.used: Sequence[bytes] = ()
+
+    def save_before(self, _slot: int) -> None:
+        """Keep nothing: a walk meets what is there throughout."""
+
+    def step(self, budget_keys: int) -> bool:
+        """Look at the next keys."""
+        count = min(self._left, budget_keys)
+        self._ctx.db = self._db
+        page = scan(self._ctx, [b"SCAN", self._cursor, *self._filters, b"COUNT", b"%d" % count])
+        assert isinstance(page, list)
+        cursor, keys = page
+        assert isinstance(cursor, bytes)
+        assert isinstance(keys, list)
+        self._cursor = cursor
+        self._found += keys
+        self._left -= count
+        return self._left <= 0 or cursor == b"0"
+
+    def reply(self) -> Reply:
+        """Return the next cursor and the keys."""
+        return [self._cursor, self._found]
+
+
+def begin_keys(ctx: Context, args: Args) -> Walk | None:
+    """Begin KEYS in slices where there are very many."""
+    return None if ctx.db.key_count <= AT_ONCE_KEYS or is_literal(args[1]) else Listing(ctx, args[1])
+
+
+def begin_scan(ctx: Context, args: Args) -> Walk | None:
+    """Begin SCAN in slices where it asks for very many."""
+    parse_cursor(args[1])
+    count, _pattern, _type_name = options_of(args, 2)
+    return None if min(count, ctx.db.key_count) <= AT_ONCE_KEYS else LongScan(ctx, args)
+
+
+_row = Family("generic", "keyspace").row
+_OF_ALL: Final = "O(N) where N is the number of keys in the database"
+_OF_CALL: Final = "O(N) where N is COUNT"
+
+ROWS = [
+    replace(
+        dangerous(_row("keys", keys, 2, "readonly", NO_KEYS, "1.0.0", "Lists the keys that match a pattern.", _OF_ALL)),
+        begin=begin_keys,
+        begins_from=0,
+    ),
+    replace(
+        _row("scan", scan, -2, "readonly", NO_KEYS, "2.8.0", "Walks the keys of a database, some a call.", _OF_CALL),
+        begin=begin_scan,
+        begins_from=0,
+    ),
+]

@@ -1,0 +1,335 @@
+"""SORT and SORT_RO: the elements of a list, set or sorted set in another order, or what other keys hold for them.
+
+A pattern such as ``weight_*`` or ``user_*->age`` names a key, or the field of a hash, for each element: ``BY`` sorts by
+what is there, ``GET`` answers it.
+
+Guarantees: the order is the same on every node, also of elements that weigh the same.
+Departs from Redis: members of a set BY a pattern without a star come in the order in which they were added, also in
+scripts. ALPHA goes by bytes, as Redis does in the locale C.
+Reference: the Redis command pages of SORT and SORT_RO; redis/src/sort.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from operator import itemgetter
+from typing import Final, cast
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.collections import dropped
+from kvservice.commands.base.declare import Family, making_collection
+from kvservice.commands.base.list_encodings import settle
+from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of, sliced, spans, texts_of
+from kvservice.commands.base.sliced_sort import Merger
+from kvservice.commands.generic.sort_weights import weights_of
+from kvservice.errors import RequestError, WrongType
+from kvservice.keyspace.events import LIST
+from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.keyspace.values import STRING_TYPES, text_of
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import ONE_KEY, Args, Command
+from kvservice.state_machine.context import Context
+from kvservice.structures import Hash, List, Set, SortedSet
+from replication.feature_level import CORRECTED_LEVEL
+
+Sortable = List | Set | SortedSet
+
+INTSET: Final = 0
+"""The form of a set of integers, which Redis keeps in order."""
+STORED_BYTES_MAX: Final = 256 * 1024 * 1024
+"""With GET, each of many elements can find the same large value, so the result is not bounded by the data."""
+WORDS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
+"""Options, and how many arguments each of them takes."""
+
+
+class Pattern:
+    """A pattern with a star, for which the text of an element is put."""
+
+    __slots__ = ("after", "before", "field", "is_element", "is_fixed")
+
+    def __init__(self, text: bytes) -> None:
+        shown = text.partition(b"\x00")[0]  # Redis looks no further for a star and an arrow.
+        star = shown.find(b"*")
+        arrow = shown.find(b"->", star + 1)
+        self.is_element = shown == b"#"
+        self.is_fixed = star < 0
+        if arrow < 0 or arrow + 2 == len(shown):
+            arrow = len(text)
+        self.before, self.after = text[:star], text[star + 1 : arrow]
+        self.field = text[arrow + 2 :]
+
+    def found(self, ctx: Context, texts: list[bytes]) -> list[bytes | None]:
+        """Return what there is for each of some elements."""
+        if self.is_element:
+            return cast("list[bytes | None]", texts)
+        if self.is_fixed:
+            return [None] * len(texts)
+        before, after, field, find = self.before, self.after, self.field, ctx.db.get
+        # What many equal elements find is copied once.
+        values = {text: find(before + text + after) for text in texts}
+        missing = [text for text in texts if values[text] is None]
+        for text in missing:
+            ctx.missed(before + text + after)
+        ctx.hits += len(texts) - len(missing)
+        if field:
+            found = {text: value.get(field) if type(value) is Hash else None for text, value in values.items()}
+        else:
+            found = {text: text_of(value) if type(value) in STRING_TYPES else None for text, value in values.items()}  # type: ignore[arg-type]
+        return [*map(found.get, texts)]
+
+
+class Wish:
+    """What the options of a SORT ask for."""
+
+    __slots__ = ("by", "count", "descending", "first", "gets", "is_alpha", "is_sorted", "target")
+
+    def __init__(self, args: Args, may_store: bool) -> None:
+        self.descending = self.is_alpha = False
+        self.first, self.count = 0, -1
+        self.by: Pattern | None = None
+        self.is_sorted = True
+        """False if any BY had no star: a later one with a star changes nothing, as in Redis."""
+        self.gets: list[bytes] = []
+        self.target: bytes | None = None
+        at = 2
+        while at < len(args):
+            word = args[at].upper()
+            width = WORDS.get(word)
+            if width is None or at + width >= len(args) or (word == b"STORE" and not may_store):
+                raise RequestError(SYNTAX_ERROR)
+            self._take(word, args[at + 1 : at + 1 + width])
+            at += 1 + width
+
+    def _take(self, word: bytes, arguments: Sequence[bytes]) -> None:
+        if word == b"LIMIT":
+            self.first, self.count = map(integer, arguments)
+        elif word == b"BY":
+            self.by = Pattern(arguments[0])
+            self.is_sorted = self.is_sorted and not self.by.is_fixed
+        elif word == b"GET":
+            self.gets += arguments
+        elif word == b"STORE":
+            [self.target] = arguments
+        elif word == b"ALPHA":
+            self.is_alpha = True
+        else:
+            self.descending = word == b"DESC"
+
+    def part_of(self, length: int) -> tuple[int, int]:
+        """Return the first position and the number of elements that LIMIT leaves of so many."""
+        first = min(max(self.first, 0), length)
+        return first, min(length - first, length if self.count < 0 else self.count)
+
+
+def sorted_texts(ctx: Context, value: Sortable, wish: Wish) -> list[bytes]:
+    """Return the elements that are asked for, in their order. Raise RequestError."""
+    first, count = wish.part_of(len(value))
+    if not wish.is_sorted:
+        if type(value) is Set:
+            return _members(value, wish)[first : first + count]
+        return _as_they_are(cast("List | SortedSet", value), first, count, wish.descending)
+    texts = _texts_of(value)
+    if wish.by is not None and wish.is_alpha:
+        # An element that finds nothing comes first.
+        compared = _up_to_zero if wish.target is None else bytes
+        keys = [(text is not None, compared(text or b"")) for text in wish.by.found(ctx, texts)]
+        places = sorted(range(len(texts)), key=keys.__getitem__, reverse=wish.descending)
+        return [texts[at] for at in places[first : first + count]]
+    if wish.is_alpha:
+        is_cut = wish.target is None and any(b"\0" in text for text in texts)
+        texts.sort(key=_up_to_zero if is_cut else None, reverse=wish.descending)
+        return texts[first : first + count]
+    weights = weights_of(texts if wish.by is None else [text or b"0" for text in wish.by.found(ctx, texts)])
+    # Numbers alone are compared several times as fast as pairs. Texts decide only among equal weights.
+    places = list(range(len(texts)))
+    if len(set(weights)) < len(weights):
+        places.sort(key=texts.__getitem__, reverse=wish.descending)
+    places.sort(key=weights.__getitem__, reverse=wish.descending)
+    return [texts[at] for at in places[first : first + count]]
+
+
+def _up_to_zero(text: bytes) -> bytes:
+    """Return what ALPHA compares of a text. Redis looks behind a zero byte only if it stores the result."""
+    return text.partition(b"\0")[0]
+
+
+def _is_long(value: Sortable, wish: Wish) -> bool:
+    """Tell whether a read is to be a long reply. One that looks at other keys has no copy of those."""
+    if wish.gets or (wish.is_sorted and wish.by is not None) or (type(value) is Set and value.form == INTSET):
+        return False
+    return len(value) >= LONG_FROM if wish.is_sorted else is_long_part(wish.part_of(len(value))[1], len(value))
+
+
+def _sorted_later(ctx: Context, value: Sortable, wish: Wish) -> Reply:
+    """Return what ``sorted_texts`` does as a long reply."""
+    merger = Merger()
+    reply = later(list, value, lambda copy: _sorted_in_pieces(ctx, copy, wish, merger))
+    reply.copies.append(merger)
+    return reply
+
+
+def _sorted_in_pieces(ctx: Context, copy: Sortable, wish: Wish, merger: Merger) -> Iterator[list[bytes]]:
+    """Yield what ``sorted_texts`` returns, some at a time. A list is used up."""
+    first, count = wish.part_of(len(copy))
+    if not wish.is_sorted and not (type(copy) is Set and wish.target is not None):
+        return _in_pieces(copy, first, count, wish.descending)
+    pieces = _in_pieces(copy, 0, len(copy), descending=False)
+    if not wish.is_sorted or (wish.is_alpha and wish.by is None):
+        ordered = merger.in_order(pieces, _up_to_zero if wish.target is None else None, wish.descending)
+    else:
+        weighed = (_weighed(ctx, texts, wish) for texts in pieces)
+        merged = merger.in_order(weighed, itemgetter(0, 1) if wish.is_alpha else None, wish.descending)
+        ordered = ([each[-1] for each in some] for some in merged)
+    # With a count of 0 an element that is no number is still an error, so one element is asked for.
+    return part_of(ordered, first, count) if count else ([] for _ in part_of(ordered, 0, 1))
+
+
+def _weighed(ctx: Context, texts: list[bytes], wish: Wish) -> list[tuple[object, ...]]:
+    """Return each element behind what it is sorted by."""
+    found = texts if wish.by is None else wish.by.found(ctx, texts)
+    if not wish.is_alpha:
+        weights = weights_of(texts if wish.by is None else [text or b"0" for text in found])
+        return list(zip(weights, texts, strict=True))
+    compared = _up_to_zero if wish.target is None else bytes
+    return [(by is not None, compared(by or b""), text) for by, text in zip(found, texts, strict=True)]
+
+
+def _in_pieces(copy: Sortable, first: int, count: int, descending: bool) -> Iterator[list[bytes]]:
+    """Yield a range of elements as they stand, some at a time. A set has no direction."""
+    if isinstance(copy, Set):
+        return (copy.items(*span) for span in spans(first, count))
+    if descending:
+        first = len(copy) - first - count
+    if isinstance(copy, List):
+        return texts_of(copy, first, count, descending)
+    return (copy.names(*span)[:: -1 if descending else 1] for span in spans(first, count, descending))
+
+
+def _texts_of(value: Sortable) -> list[bytes]:
+    if type(value) is SortedSet:
+        return value.names(0, len(value))
+    return cast("list[bytes]", value.items())
+
+
+def _members(value: Set, wish: Wish) -> list[bytes]:
+    if wish.target is not None:
+        # What is stored must not depend on the order of a set.
+        return sorted(value.items(), reverse=wish.descending)
+    return sorted(value.items(), key=int) if value.form == INTSET else value.items()
+
+
+def _as_they_are(value: List | SortedSet, first: int, count: int, descending: bool) -> list[bytes]:
+    if descending:
+        first = len(value) - first - count
+    if type(value) is SortedSet:
+        texts = [member for member, _ in value.range(first, count)]
+    else:
+        texts = cast("List", value).items(first, count)
+    return texts[::-1] if descending else texts
+
+
+def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
+    wish = Wish(args, may_store)
+    value = ctx.db.get(args[1])
+    ctx.hits += value is not None
+    if value is None:
+        ctx.missed(args[1])
+        value = List()
+    if type(value) not in (List, Set, SortedSet):
+        raise WrongType
+    value = cast("Sortable", value)
+    if not may_store and _is_long(value, wish):
+        return _sorted_later(ctx, value, wish)
+    looked_at = wish.part_of(len(value))[1] if not wish.is_sorted and type(value) is not Set else len(value)
+    ctx.expect(looked_at)
+    if not is_long_part(looked_at, len(value)) or (type(value) is Set and value.form == INTSET):
+        return _settled(ctx, [sorted_texts(ctx, value, wish)], wish)
+    merger, copy = Merger(), value.copy()
+    reply = _settled(ctx, paced(_sorted_in_pieces(ctx, copy, wish, merger)), wish)
+    free(merger)
+    free(copy)
+    return reply
+
+
+def _settled(ctx: Context, parts: Iterable[list[bytes]], wish: Wish) -> Reply:
+    """Answer the sorted elements, or what GET finds for them; or store that."""
+    patterns = [*map(Pattern, wish.gets)]
+    answers = (_got(ctx, texts, patterns) for texts in parts)
+    if wish.target is None:
+        return [text for texts in answers for text in texts]
+    result, size_bytes = List(), 0
+    for texts in answers:
+        elements = [text or b"" for text in texts]
+        size_bytes += sum(map(len, elements))
+        if patterns and size_bytes > STORED_BYTES_MAX and ctx.tables.level >= CORRECTED_LEVEL:
+            raise RequestError(f"SORT with GET stores at most {STORED_BYTES_MAX} bytes")
+        result.extend(elements)
+    return _stored(ctx, wish.target, result)
+
+
+def _got(ctx: Context, texts: list[bytes], patterns: list[Pattern]) -> Sequence[bytes | None]:
+    columns = [pattern.found(ctx, texts) for pattern in patterns]
+    return [text for row in zip(*columns, strict=True) for text in row] if columns else texts
+
+
+def _stored(ctx: Context, key: bytes, result: List) -> int:
+    """Put a list in the place of what a key holds; return how long it is."""
+    if not len(result):
+        dropped(ctx, key)
+        return 0
+    settle(ctx, result)
+    ctx.db.set(key, result)
+    ctx.db.changes += len(result) - 1
+    if ctx.on_event is not None:
+        ctx.on_event(LIST, b"sortstore", key)
+    return len(result)
+
+
+def sort(ctx: Context, args: Args) -> Reply:
+    """Answer elements in order, or store them."""
+    return _sorted(ctx, args, may_store=True)
+
+
+def sort_ro(ctx: Context, args: Args) -> Reply:
+    """Answer elements in order."""
+    return _sorted(ctx, args, may_store=False)
+
+
+def keys_of(args: Args) -> Sequence[bytes]:
+    """Return the key that is sorted, and the one where the last STORE puts the result."""
+    keys = [args[1]]
+    at = 2
+    while at < len(args):
+        word = args[at].upper()
+        if word == b"STORE" and at + 1 < len(args):
+            keys[1:] = [args[at + 1]]
+        else:
+            at += WORDS.get(word, 0)
+        at += 1
+    return keys
+
+
+_row = Family("generic", "list", COLLECTIONS_LEVEL).row
+_OF_SORTED: Final = "O(N+M*log(M)) where N is the number of elements to sort and M the number of elements returned"
+
+
+def _for_all(row: Command) -> Command:
+    return replace(row, categories=row.categories | {"set", "sortedset", "dangerous"})
+
+
+ROWS: Final = [
+    _for_all(
+        making_collection(_row(
+            "sort", sort, -2, "write denyoom", ONE_KEY, "1.0.0", "Sorts a list, set or sorted set, and may store it.",
+            _OF_SORTED, find_keys=keys_of,
+        ), target_at=1)
+    ),
+    _for_all(
+        sliced(_row(
+            "sort_ro", sort_ro, -2, "readonly", ONE_KEY, "7.0.0", "Sorts a list, set or sorted set.",
+            _OF_SORTED, find_keys=lambda args: args[1:2],
+        ))
+    ),
+]  # fmt: skip

@@ -1,0 +1,219 @@
+"""Places on the globe as scores of a sorted set, and the parts of it in which a search has to look.
+
+A grid of 2^26 rows and columns lies over the globe. The score of a place has the digits of its row and of its column in
+turn, the highest first. So all places of a coarser grid's cell are one range of scores.
+
+Guarantees: the scores and the cells of Redis, in its order.
+Reference: G. Niemeyer, geohash; Redis ``geohash.c`` and ``geohash_helper.c``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvservice.commands.geo.shapes import (
+    DEGREE,
+    EARTH_RADIUS_M,
+    LATITUDE_MAX,
+    LONGITUDE_MAX,
+    QUICK,
+    Functions,
+    Shape,
+)
+from persistence.compiled import load
+
+Found = tuple[float, bytes, float, tuple[float, float]]
+"""How far a member is from the middle of a search, in metres, the member, its score, and its place."""
+
+POLE: Final = 90.0
+"""Other programs' geohashes have rows from pole to pole."""
+FINEST: Final = 26
+"""Digits of a row, and of a column."""
+SCORE_BITS: Final = 2 * FINEST
+HALF_EQUATOR_M: Final = 20037726.37
+POLAR_LATITUDE: Final = 66
+NEAR_POLE: Final = 80
+"""From here on a cell is so narrow that a search takes coarser ones."""
+LETTERS: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
+_32_BITS: Final = 0xFFFFFFFF
+_64_BITS: Final = (1 << 64) - 1
+_NEIGHBOURS: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1))
+
+
+def score_of(longitude: float, latitude: float) -> int:
+    """Return the score of a place."""
+    # The number of its finest ``_Cell``, spelled out: a GEOADD may have very many places.
+    column = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * (1 << FINEST))
+    row = int((latitude + LATITUDE_MAX) / (2 * LATITUDE_MAX) * (1 << FINEST))
+    return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)
+
+
+def place_of(score: float) -> tuple[float, float]:
+    """Return the longitude and latitude of a score: the middle of its cell."""
+    digits = f"{_whole(score):064b}"
+    column, row = int(digits[::2], 2), int(digits[1::2], 2)
+    # Scores that GEOADD has not made may lie outside; so do those of the last row and column, by half a cell.
+    longitude = (_border(column, FINEST, LONGITUDE_MAX) + _border(column + 1 & _32_BITS, FINEST, LONGITUDE_MAX)) / 2
+    latitude = (_border(row, FINEST, LATITUDE_MAX) + _border(row + 1 & _32_BITS, FINEST, LATITUDE_MAX)) / 2
+    return (
+        max(-LONGITUDE_MAX, min(longitude, LONGITUDE_MAX)),
+        max(-LATITUDE_MAX, min(latitude, LATITUDE_MAX)),
+    )
+
+
+def geohash_of(score: float) -> bytes:
+    """Return the geohash of a place in eleven letters, as other programs write it; the last one is always 0."""
+    longitude, latitude = place_of(score)
+    number = _Cell.of(longitude, latitude, FINEST, POLE).number
+    return bytes([LETTERS[number >> SCORE_BITS - 5 * (at + 1) & 31] for at in range(10)]) + b"0"
+
+
+def _whole(score: float) -> int:
+    """Return a score as the 64 bits that x86 makes of it."""
+    if -(1 << 63) <= score < 1 << 64:
+        return int(score) & _64_BITS
+    return 0 if score > 0 else 1 << 63
+
+
+def _border(number: int, digits: int, limit: float) -> float:
+    """Return where a row or column begins, of a grid from -limit to limit."""
+    return -limit + number / (1 << digits) * (2 * limit)
+
+
+def found_in(shape: Shape, members: list[tuple[bytes, float]]) -> list[Found]:
+    """Return those of some members that lie in a shape."""
+    found = []
+    for member, score in members:
+        place = place_of(score)
+        distance_m = shape.distance_m(*place, QUICK)
+        if distance_m is not None:
+            found.append((distance_m, member, score, place))
+    return found
+
+
+class _Borders(NamedTuple):
+    """What is around a part of the globe, in degrees."""
+
+    west: float
+    south: float
+    east: float
+    north: float
+
+
+class _Cell(NamedTuple):
+    """A cell of a grid of 2^digits rows and columns."""
+
+    column: int
+    row: int
+    digits: int
+
+    @classmethod
+    def of(cls, longitude: float, latitude: float, digits: int, latitude_max: float = LATITUDE_MAX) -> _Cell:
+        """Return the cell in which a place lies. The last degree of all has a column or row of its own behind them."""
+        size = 1 << digits
+        return cls(
+            int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * size),
+            int((latitude + latitude_max) / (2 * latitude_max) * size),
+            digits,
+        )
+
+    @property
+    def number(self) -> int:
+        """The digits of row and column in turn."""
+        # Binary digits that are read as those of base 4 leave a place free between each two.
+        return int(f"{self.column:b}", 4) << 1 | int(f"{self.row:b}", 4)
+
+    def beside(self, columns: int, rows: int) -> _Cell:
+        """Return a cell so far away; the grid goes on at its other side."""
+        last = (1 << self.digits) - 1
+        return _Cell(
+            self.column + columns & last if columns else self.column,
+            self.row + rows & last if rows else self.row,
+            self.digits,
+        )
+
+    @property
+    def borders(self) -> _Borders:
+        """Where it begins and ends."""
+        return _Borders(
+            _border(self.column, self.digits, LONGITUDE_MAX),
+            _border(self.row, self.digits, LATITUDE_MAX),
+            _border(self.column + 1, self.digits, LONGITUDE_MAX),
+            _border(self.row + 1, self.digits, LATITUDE_MAX),
+        )
+
+    def scores(self) -> tuple[int, int]:
+        """Return the lowest score of its places, and the one behind the highest."""
+        shift = SCORE_BITS - 2 * self.digits
+        return self.number << shift, self.number + 1 << shift
+
+
+def ranges_around(shape: Shape, functions: Functions) -> Iterator[tuple[int, int]]:
+    """Yield ranges of scores, from the first to the one behind the last, in which all places of a shape are."""
+    digits = _digits_for(shape)
+    cell = _Cell.of(shape.longitude, shape.latitude, digits)
+    unneeded: set[tuple[int, int]] = set()
+    if digits > 1:
+        borders = _borders_of(shape, functions)
+        if not _reaches(cell, borders):
+            cell = _Cell.of(shape.longitude, shape.latitude, digits - 1)
+        if cell.digits > 1:
+            unneeded = _outside(cell, borders)
+    yield cell.scores()
+    last: _Cell | None = None
+    for columns, rows in _NEIGHBOURS:
+        if (columns, 0) in unneeded or (0, rows) in unneeded:
+            continue
+        neighbour = cell.beside(columns, rows)
+        # In a grid of two rows or columns, both sides are the same cell.
+        if neighbour != last:
+            yield neighbour.scores()
+            last = neighbour
+
+
+def _borders_of(shape: Shape, functions: Functions) -> _Borders:
+    """Return what is around a shape. Where that has a pole in it, this has no meaning, and is what Redis goes by."""
+    rows = shape.half_height_m / EARTH_RADIUS_M / DEGREE
+    # A circle of latitude is shorter near the pole, so the border there has the more degrees.
+    widest = shape.latitude - rows if shape.latitude < 0 else shape.latitude + rows
+    columns = shape.half_width_m / EARTH_RADIUS_M / functions.cosine(widest * DEGREE) / DEGREE
+    return _Borders(shape.longitude - columns, shape.latitude - rows, shape.longitude + columns, shape.latitude + rows)
+
+
+def _digits_for(shape: Shape) -> int:
+    """Return how fine a grid may be whose cells around a place still have all of a shape, as a rule."""
+    if not shape.reach_m:
+        return FINEST
+    reach_m, digits = shape.reach_m, -1
+    while reach_m < HALF_EQUATOR_M:
+        reach_m *= 2
+        digits += 1
+    digits -= (abs(shape.latitude) > POLAR_LATITUDE) + (abs(shape.latitude) > NEAR_POLE)
+    return max(1, min(digits, FINEST))
+
+
+def _reaches(cell: _Cell, borders: _Borders) -> bool:
+    """Tell whether a cell and its neighbours have all between some borders."""
+    return (
+        cell.beside(0, 1).borders.north >= borders.north
+        and cell.beside(0, -1).borders.south <= borders.south
+        and cell.beside(1, 0).borders.east >= borders.east
+        and cell.beside(-1, 0).borders.west <= borders.west
+    )
+
+
+def _outside(cell: _Cell, borders: _Borders) -> set[tuple[int, int]]:
+    """Return on which sides of a cell nothing between the borders is left."""
+    here = cell.borders
+    sides = {
+        (-1, 0): here.west < borders.west,
+        (1, 0): here.east > borders.east,
+        (0, -1): here.south < borders.south,
+        (0, 1): here.north > borders.north,
+    }
+    return {side for side, is_outside in sides.items() if is_outside}
+
+
+if not TYPE_CHECKING and (compiled := load("kvservice.commands.geo.grid_compiled")):
+    found_in = compiled.found_in

@@ -1,0 +1,111 @@
+"""Places of members: adding them, telling them, and the distance between two.
+
+A set of places is a sorted set (``grid`` has the scores), so ZREM, ZCARD and the other commands of these work too.
+
+Guarantees: errors are raised before anything changed.
+Reference: the Redis command pages of the geo group. Searches are in ``searching``.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR
+from kvservice.commands.base.collections import read
+from kvservice.commands.base.declare import Family
+from kvservice.commands.base.sliced_reads import of_named, sliced
+from kvservice.commands.geo.grid import geohash_of, place_of, score_of
+from kvservice.commands.geo.shapes import LATITUDE_MAX, LONGITUDE_MAX, QUICK, distance_m
+from kvservice.commands.sorted_sets.members import scores_of, zadd
+from kvservice.commands.sorted_sets.scores import score_of as number_of
+from kvservice.errors import RequestError
+from kvservice.keyspace.pausing import each
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import NULL_ARRAY, Coordinate, Reply
+from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import SortedSet
+
+ADDING: Final = frozenset({b"NX", b"XX", b"CH"})
+UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
+
+
+def place_in(longitude: bytes, latitude: bytes) -> tuple[float, float]:
+    """Return the place that two arguments name. Raise RequestError."""
+    place = number_of(longitude), number_of(latitude)
+    if abs(place[0]) > LONGITUDE_MAX or abs(place[1]) > LATITUDE_MAX:
+        raise RequestError(f"invalid longitude,latitude pair {place[0]:f},{place[1]:f}")
+    return place
+
+
+def unit_in(word: bytes) -> float:
+    """Return how many metres a unit has. Raise RequestError."""
+    unit_m = UNITS_M.get(word.upper())
+    if unit_m is None:
+        raise RequestError("unsupported unit provided. please use M, KM, FT, MI")
+    return unit_m
+
+
+def told_place(place: tuple[float, float]) -> Reply:
+    """Return a place as a reply."""
+    return [Coordinate(place[0]), Coordinate(place[1])]
+
+
+def told_distance(distance: float) -> bytes:
+    """Return a distance as a reply: four digits behind the point, also in RESP3."""
+    return b"%d.%04d" % divmod(round(distance * 10_000), 10_000)
+
+
+def geoadd(ctx: Context, args: Args) -> Reply:
+    """Add members with their places, as ZADD adds them with scores."""
+    first = 2
+    while first < len(args) and args[first].upper() in ADDING:
+        first += 1
+    words = set(map(bytes.upper, args[2:first]))
+    if (len(args) - first) % 3 or {b"NX", b"XX"} <= words:
+        raise RequestError(SYNTAX_ERROR)
+    pairs: list[bytes] = []
+    for at in each(range(first, len(args), 3)):
+        pairs += b"%d" % score_of(*place_in(args[at], args[at + 1])), args[at + 2]
+    return zadd(ctx, [b"ZADD", *args[1:first], *pairs])
+
+
+def geopos(ctx: Context, args: Args) -> Reply:
+    """Answer the places of members, null for each that is missing."""
+    return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _places_of)
+
+
+def _places_of(members: SortedSet, names: Args) -> list[Reply]:
+    return [NULL_ARRAY if score is None else told_place(place_of(score)) for score in scores_of(members, names)]
+
+
+def geohash(ctx: Context, args: Args) -> Reply:
+    """Answer the geohashes of members, null for each that is missing."""
+    return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _geohashes_of)
+
+
+def _geohashes_of(members: SortedSet, names: Args) -> list[Reply]:
+    return [None if score is None else geohash_of(score) for score in scores_of(members, names)]
+
+
+def geodist(ctx: Context, args: Args) -> Reply:
+    """Answer the distance between two members, null if one is missing."""
+    if len(args) > 5:
+        raise RequestError(SYNTAX_ERROR)
+    unit_m = unit_in(args[4]) if len(args) == 5 else 1.0
+    one, other = scores_of(read(ctx, args[1], SortedSet) or SortedSet(), args[2:4])
+    if one is None or other is None:
+        return None
+    return told_distance(distance_m(*place_of(one), *place_of(other), QUICK) / unit_m)
+
+
+_row = Family("geo", "geo", COLLECTIONS_LEVEL).row
+_EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N that of all"
+_OF_NAMED: Final = "O(N) where N is the number of members named"
+
+ROWS: Final = [
+    _row("geoadd", geoadd, -5, "write denyoom", ONE_KEY, "3.2.0", "Adds members with their places.", _EACH_LOG),
+    sliced(_row("geopos", geopos, -2, "readonly", ONE_KEY, "3.2.0", "Answers the places of members.", _OF_NAMED)),
+    sliced(_row("geohash", geohash, -2, "readonly", ONE_KEY, "3.2.0", "Answers the geohashes of members.", _OF_NAMED)),
+    _row("geodist", geodist, -4, "readonly", ONE_KEY, "3.2.0", "Answers the distance between two members."),
+]

@@ -1,0 +1,358 @@
+"""Searches for the members in a circle or a box.
+
+Only the parts of the sorted set are looked at in which such members can be (``grid``).
+
+Guarantees: errors are raised before anything changed, in the order in which Redis finds them. Writes find the same on
+every machine, GEORADIUS without STORE too, for it is one.
+Reference: the Redis command pages of GEOSEARCH, GEOSEARCHSTORE and GEORADIUS.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain, islice
+from operator import itemgetter
+from typing import Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.collections import read
+from kvservice.commands.base.declare import Family, making_collection
+from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of, sliced
+from kvservice.commands.base.sliced_sort import Merger
+from kvservice.commands.geo.grid import Found, found_in, place_of, ranges_around
+from kvservice.commands.geo.places import place_in, told_distance, told_place, unit_in
+from kvservice.commands.geo.shapes import EXACT, QUICK, Shape, box, circle
+from kvservice.commands.sorted_sets.encodings import gathered, store
+from kvservice.commands.sorted_sets.scores import score_of as number_of
+from kvservice.errors import RequestError
+from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.long_reply import Pieces
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import ONE_KEY, Args, Handler, KeySpec
+from kvservice.state_machine.context import Context
+from kvservice.structures import SortedSet
+
+PIECE: Final = 256
+"""So many members are taken from the sorted set at a time: ANY may end the search early."""
+MARGIN: Final = 1 + 1e-7
+"""By how much a shape grows so that the quick functions leave out nothing that is in it."""
+
+
+class _Wish:
+    """What a command asks for. Its options are read from left to right, as Redis does."""
+
+    def __init__(self, name: bytes, members: SortedSet | None, may_store: bool) -> None:
+        self._name = name.decode("utf-8", "surrogateescape")
+        self._members = members
+        self._may_store = may_store
+        """STORE and STOREDIST may name a key, as with GEORADIUS."""
+        self.store_key: bytes | None = None
+        self.stores_distances = False
+        self.middle: tuple[float, float] | None = None
+        self.unit_m = 1.0
+        self.sizes: tuple[float, ...] = ()
+        """Radius, or width and height, in units."""
+        self.words: set[bytes] = set()
+        """WITHDIST, WITHHASH, WITHCOORD and ANY as they were given."""
+        self.from_farthest: bool | None = None
+        """None: as they are found."""
+        self.count = 0
+        """0: all."""
+
+    def take_radius(self, radius: bytes, unit: bytes) -> None:
+        """Take the radius of a circle."""
+        size = number_of(radius, "need numeric radius")
+        if size < 0:
+            raise RequestError("radius cannot be negative")
+        self.unit_m, self.sizes = unit_in(unit), (size,)
+
+    def take_box(self, width: bytes, height: bytes, unit: bytes) -> None:
+        """Take the size of a box."""
+        sizes = number_of(width, "need numeric width"), number_of(height, "need numeric height")
+        if min(sizes) < 0:
+            raise RequestError("height or width cannot be negative")
+        self.unit_m, self.sizes = unit_in(unit), sizes
+
+    def take_member(self, member: bytes) -> None:
+        """Take the place of a member as the middle; any place will do where there is no sorted set."""
+        self.middle = 0.0, 0.0
+        if self._members is not None:
+            score = self._members.get(member)
+            if score is None:
+                raise RequestError("could not decode requested zset member")
+            self.middle = place_of(score)
+
+    def take_options(self, args: Args, first: int) -> None:
+        """Take the options from one argument on."""
+        position = first
+        while position < len(args):
+            word, left = args[position].upper(), len(args) - position - 1
+            if word in (b"WITHDIST", b"WITHHASH", b"WITHCOORD", b"ANY"):
+                self.words.add(word)
+            elif word in (b"ASC", b"DESC"):
+                self.from_farthest = word == b"DESC"
+            elif word == b"COUNT" and left:
+                position += 1
+                self.count = integer(args[position])
+                if self.count <= 0:
+                    raise RequestError("COUNT must be > 0")
+            elif word in (b"STORE", b"STOREDIST") and left and self._may_store:
+                position += 1
+                self.store_key, self.stores_distances = args[position], word == b"STOREDIST"
+            else:
+                position += self._take_rare(word, args, position + 1)
+            position += 1
+
+    def _take_rare(self, _word: bytes, _args: Args, _first: int) -> int:
+        """Take an option that not every command has; return how many arguments it has, from ``first`` on."""
+        raise RequestError(SYNTAX_ERROR)
+
+    def check(self) -> None:
+        """Raise RequestError for options that do not go together."""
+        if self.store_key is not None and self.words - {b"ANY"}:
+            subject = "STORE option in GEORADIUS" if self._may_store else "GEOSEARCHSTORE"
+            raise RequestError(f"{subject} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+        for value, words in ((self.middle, "FROMMEMBER or FROMLONLAT"), (self.sizes, "BYRADIUS and BYBOX")):
+            if not value:
+                raise RequestError(f"exactly one of {words} can be specified for {self._name}")
+        if b"ANY" in self.words and not self.count:
+            raise RequestError("the ANY argument requires COUNT argument")
+
+    @property
+    def is_write(self) -> bool:
+        """Whether every node runs the command, and has to find the same."""
+        return self._may_store or self.store_key is not None
+
+    @property
+    def is_sorted(self) -> bool:
+        """Whether members come by distance. COUNT takes the nearest ones, unless it takes any."""
+        return self.from_farthest is not None or (self.count > 0 and b"ANY" not in self.words)
+
+    def shape(self) -> Shape:
+        """Return where to search."""
+        assert self.middle is not None
+        sizes = [size * self.unit_m for size in self.sizes]
+        return circle(*self.middle, *sizes) if len(sizes) == 1 else box(*self.middle, *sizes)
+
+
+class _SearchWish(_Wish):
+    """That of GEOSEARCH and GEOSEARCHSTORE, whose options also tell where."""
+
+    _begins_at_member = False
+
+    def _take_rare(self, word: bytes, args: Args, first: int) -> int:
+        left = len(args) - first
+        if word == b"STOREDIST" and self.store_key is not None:
+            self.stores_distances = True
+            return 0
+        if word == b"FROMMEMBER" and left and (self._begins_at_member or self.middle is None):
+            self._begins_at_member = True
+            self.take_member(args[first])
+            return 1
+        if word == b"FROMLONLAT" and left > 1 and not self._begins_at_member:
+            self.middle = place_in(args[first], args[first + 1])
+            return 2
+        if word == b"BYRADIUS" and left > 1 and len(self.sizes) != 2:
+            self.take_radius(args[first], args[first + 1])
+            return 2
+        if word == b"BYBOX" and left > 2 and len(self.sizes) != 1:
+            self.take_box(args[first], args[first + 1], args[first + 2])
+            return 3
+        return super()._take_rare(word, args, first)
+
+
+def _ranks_around(members: SortedSet, shape: Shape, is_exact: bool) -> Iterator[range]:
+    """Yield the ranks of the members that may lie in a shape."""
+    for first, last in ranges_around(shape, EXACT if is_exact else QUICK):
+        yield range(members.below(first), members.below(last))
+
+
+def _inside(members: SortedSet, shape: Shape, near: Iterable[range], is_exact: bool) -> Iterator[list[Found]]:
+    """Yield the members of some ranks that lie in a shape, some at a time."""
+    around = shape.scaled(MARGIN) if is_exact else shape
+    for ranks in near:
+        for rank in ranks[::PIECE]:
+            found = found_in(around, members.range(rank, min(PIECE, ranks.stop - rank)))
+            yield list(_exactly(shape, found)) if is_exact else found
+
+
+def _exactly(shape: Shape, found: list[Found]) -> Iterator[Found]:
+    """Yield those that lie in a shape, with distances that are the same on every machine."""
+    for _, member, score, place in found:
+        distance_m = shape.distance_m(*place, EXACT)
+        if distance_m is not None:
+            yield distance_m, member, score, place
+
+
+def _found(pieces: Iterator[list[Found]], wish: _Wish) -> Sequence[Found]:
+    """Return the members that a command asks for."""
+    inside = chain.from_iterable(pieces)
+    found = list(islice(inside, wish.count) if b"ANY" in wish.words else inside)
+    if wish.is_sorted:
+        found.sort(key=itemgetter(0), reverse=bool(wish.from_farthest))
+    return found[: wish.count] if wish.count else found
+
+
+def _found_in_pieces(pieces: Iterator[list[Found]], wish: _Wish, merger: Merger) -> Iterator[list[Found]]:
+    """Yield what ``_found`` returns, some at a time."""
+    if b"ANY" in wish.words:
+        pieces = part_of(pieces, 0, wish.count)
+    if wish.is_sorted:
+        # The garbage collector would look several times at tuples that have a tuple in them.
+        flat = ([(distance_m, member, score, *place) for distance_m, member, score, place in some] for some in pieces)
+        merged = merger.in_order(flat, itemgetter(0), bool(wish.from_farthest))
+        pieces = ([(each[0], each[1], each[2], each[3:]) for each in some] for some in merged)
+    return part_of(pieces, 0, wish.count) if wish.count else pieces
+
+
+def _found_later(members: SortedSet, near: Iterable[range], wish: _Wish) -> Reply:
+    """Return the reply of a read that has very many members to look at."""
+    merger = Merger()
+
+    def pieces_of(copy: SortedSet) -> Pieces:
+        for piece in _found_in_pieces(_inside(copy, wish.shape(), near, is_exact=False), wish, merger):
+            yield [_told(each, wish) for each in piece]
+
+    reply = later(list, members, pieces_of)
+    reply.copies.append(merger)
+    return reply
+
+
+def _answer(ctx: Context, members: SortedSet | None, wish: _Wish) -> Reply:
+    """Search, and tell what was found or store it."""
+    wish.check()
+    if members is None:
+        return _settled(ctx, [], wish)
+    shape = wish.shape()
+    near: Iterable[range] = _ranks_around(members, shape, wish.is_write)
+    looked_at = 0
+    if len(members) >= LONG_FROM and not (b"ANY" in wish.words and wish.count < LONG_FROM):
+        near = list(near)
+        looked_at = sum(map(len, near))
+    if not wish.is_write and is_long_part(looked_at, len(members)):
+        return _found_later(members, near, wish)
+    ctx.expect(looked_at)
+    inside = _inside(members, shape, near, wish.is_write)
+    if looked_at < LONG_FROM:
+        return _settled(ctx, [_found(inside, wish)], wish)
+    merger = Merger()
+    reply = _settled(ctx, paced(_found_in_pieces(inside, wish, merger)), wish)
+    free(merger)
+    return reply
+
+
+def _settled(ctx: Context, parts: Iterable[Sequence[Found]], wish: _Wish) -> Reply:
+    """Tell what was found, or store it."""
+    if wish.store_key is None:
+        return [_told(each, wish) for found in parts for each in found]
+    scored = (
+        [
+            (member, distance_m / wish.unit_m if wish.stores_distances else score)
+            for distance_m, member, score, _ in found
+        ]
+        for found in parts
+    )
+    event = b"geosearchstore" if isinstance(wish, _SearchWish) else b"georadiusstore"
+    return store(ctx, wish.store_key, gathered(scored), event)
+
+
+def _told(found: Found, wish: _Wish) -> Reply:
+    """Return a member with what was asked of it."""
+    distance_m, member, score, place = found
+    if not wish.words - {b"ANY"}:
+        return member
+    told: list[Reply] = [member]
+    if b"WITHDIST" in wish.words:
+        told.append(told_distance(distance_m / wish.unit_m))
+    if b"WITHHASH" in wish.words:
+        told.append(int(score))
+    if b"WITHCOORD" in wish.words:
+        told.append(told_place(place))
+    return told
+
+
+def geosearch(ctx: Context, args: Args) -> Reply:
+    """Answer the members in a circle or box."""
+    members = read(ctx, args[1], SortedSet)
+    wish = _SearchWish(args[0], members, may_store=False)
+    wish.take_options(args, 2)
+    return _answer(ctx, members, wish)
+
+
+def geosearchstore(ctx: Context, args: Args) -> Reply:
+    """Store the members in a circle or box as a sorted set of its own; answer how many there are."""
+    members = read(ctx, args[2], SortedSet)
+    wish = _SearchWish(args[0], members, may_store=False)
+    wish.store_key = args[1]
+    wish.take_options(args, 3)
+    return _answer(ctx, members, wish)
+
+
+def _around_place(may_store: bool) -> Handler:
+    def run(ctx: Context, args: Args) -> Reply:
+        members = read(ctx, args[1], SortedSet)
+        wish = _Wish(args[0], members, may_store)
+        wish.middle = place_in(args[2], args[3])
+        wish.take_radius(args[4], args[5])
+        wish.take_options(args, 6)
+        return _answer(ctx, members, wish)
+
+    return run
+
+
+def _around_member(may_store: bool) -> Handler:
+    def run(ctx: Context, args: Args) -> Reply:
+        members = read(ctx, args[1], SortedSet)
+        wish = _Wish(args[0], members, may_store)
+        wish.take_member(args[2])
+        if members is None:
+            wish.sizes = (0.0,)  # Redis does not look at the radius then.
+        else:
+            wish.take_radius(args[3], args[4])
+        wish.take_options(args, 5)
+        return _answer(ctx, members, wish)
+
+    return run
+
+
+def _keys_of(args: Args) -> Sequence[bytes]:
+    """Return the key, and the one behind the last STORE or STOREDIST."""
+    stored: list[bytes] = []
+    position = 5
+    while position < len(args) - 1:
+        if args[position].upper() in (b"STORE", b"STOREDIST"):
+            position += 1
+            stored = [args[position]]
+        position += 1
+    return [args[1], *stored]
+
+
+_row = Family("geo", "geo", COLLECTIONS_LEVEL).row
+_AROUND: Final = "O(N+log(M)) where N is the number of members near the shape and M that of all"
+
+ROWS: Final = [
+    sliced(_row(
+        "geosearch", geosearch, -7, "readonly", ONE_KEY, "6.2.0", "Answers the members in a circle or box.", _AROUND
+    )),
+    making_collection(_row(
+        "geosearchstore", geosearchstore, -8, "write denyoom", KeySpec(1, 2), "6.2.0",
+        "Stores the members in a circle or box.", _AROUND,
+    )),
+    making_collection(_row(
+        "georadius", _around_place(True), -6, "write denyoom", ONE_KEY, "3.2.0",
+        "Answers or stores the members in a circle (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
+    ), target_at=1),
+    sliced(_row(
+        "georadius_ro", _around_place(False), -6, "readonly", ONE_KEY, "3.2.10",
+        "Answers the members in a circle (GEOSEARCH's old form).", _AROUND,
+    )),
+    making_collection(_row(
+        "georadiusbymember", _around_member(True), -5, "write denyoom", ONE_KEY, "3.2.0",
+        "Answers or stores the members around one of them (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
+    ), target_at=1),
+    sliced(_row(
+        "georadiusbymember_ro", _around_member(False), -5, "readonly", ONE_KEY, "3.2.10",
+        "Answers the members around one of them (GEOSEARCH's old form).", _AROUND,
+    )),
+]  # fmt: skip

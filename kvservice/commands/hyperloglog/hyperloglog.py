@@ -1,0 +1,202 @@
+"""HyperLogLogs: about how many different elements were added, in 12 KiB at most.
+
+PFCOUNT is a read and changes nothing. Redis notes the estimate in the string, so a string differs from that of Redis in
+these eight bytes after a PFCOUNT, until the next PFADD that changes it. An estimate that Redis has noted is answered.
+
+Guarantees: errors are raised before anything changed.
+Reference: the Redis command pages of the HyperLogLog group. ``registers`` has the layout.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.commands.base.declare import Family
+from kvservice.commands.base.growth import copying
+from kvservice.commands.base.lookup import current_string, raw_of, read_string
+from kvservice.commands.hyperloglog.registers import (
+    DENSE,
+    DENSE_BYTES,
+    EMPTY,
+    ENCODING_AT,
+    HEAD_BYTES,
+    MAGIC,
+    NO_REGISTERS,
+    OUT_OF_DATE,
+    OUT_OF_DATE_AT,
+    REGISTERS,
+    SPARSE,
+    ZEROS,
+    Text,
+    dense,
+    estimated,
+    histogram,
+    runs_of,
+    united,
+    with_elements,
+    with_registers,
+)
+from kvservice.errors import DamagedValue, RequestError, WrongType
+from kvservice.keyspace.events import STRING, UNTOLD
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.keyspace.values import StringValue
+from kvservice.protocol.reply import OK, Reply, Status
+from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, Args, KeySpec
+from kvservice.state_machine.context import Context
+
+ESTIMATE: Final = slice(8, HEAD_BYTES)
+TESTED_COUNTS: Final = (10, 100, 1_000, 10_000)
+STANDARD_ERROR: Final = 1.04 / REGISTERS**0.5
+
+
+def _checked(value: StringValue) -> Text:
+    """Return a string that is a HyperLogLog as far as its head and length tell. Raise WrongType."""
+    text = raw_of(value)
+    if len(text) >= HEAD_BYTES and text.startswith(MAGIC):
+        encoding = text[ENCODING_AT]
+        if encoding == SPARSE or (encoding == DENSE and len(text) == DENSE_BYTES):
+            return text
+    raise WrongType("Key is not a valid HyperLogLog string value.")
+
+
+def _registers_of(text: Text, others: bytes = NO_REGISTERS) -> bytes:
+    """Return the registers of one, or the higher ones of these and others. Raise DamagedValue."""
+    registers = united(others, text)
+    if registers is None:
+        raise DamagedValue
+    return registers
+
+
+def _union(ctx: Context, keys: Args) -> tuple[bytes, bool]:
+    """Return the highest registers of those at some keys, and whether one of them is dense."""
+    registers, is_dense = NO_REGISTERS, False
+    for key in keys:
+        value = read_string(ctx, key)
+        if value is None:
+            continue
+        text = _checked(value)
+        is_dense |= text[ENCODING_AT] == DENSE
+        registers = _registers_of(text, registers)
+    return registers, is_dense
+
+
+def _store(ctx: Context, key: bytes, text: bytearray, changes: int) -> None:
+    """Store one whose registers have changed; it keeps the deadline of the key."""
+    text[OUT_OF_DATE_AT] |= OUT_OF_DATE
+    ctx.db.put(key, text)
+    ctx.db.changes += changes - 1
+    if ctx.on_event is not None:
+        ctx.on_event(STRING, b"pfadd", key)
+
+
+def pfadd(ctx: Context, args: Args) -> Reply:
+    """Add elements; answer 1 if the estimate may be another one now, or the key is new."""
+    value = current_string(ctx, args[1])
+    text = EMPTY if value is None else _checked(value)
+    raised, changes = with_elements(text, args, 2, ctx.thresholds.hll_sparse_max_bytes)
+    if changes < 0:
+        raise DamagedValue
+    changes += value is None
+    if changes:
+        _store(ctx, args[1], raised, changes)
+    return 1 if changes else 0
+
+
+def pfcount(ctx: Context, args: Args) -> Reply:
+    """Answer about how many different elements were added to one, or to several together."""
+    if len(args) == 2:
+        value = read_string(ctx, args[1])
+        if value is None:
+            return 0
+        text = _checked(value)
+        if not text[OUT_OF_DATE_AT] & OUT_OF_DATE:
+            return int.from_bytes(text[ESTIMATE], "little")
+        registers = _registers_of(text)
+    else:
+        registers, _ = _union(ctx, args[1:])
+    return estimated(histogram(registers))
+
+
+def pfmerge(ctx: Context, args: Args) -> Reply:
+    """Add to one all that was added to others."""
+    key = args[1]
+    registers, is_dense = _union(ctx, args[1:])
+    value = current_string(ctx, key)
+    text = EMPTY if value is None else _checked(value)
+    if is_dense:
+        merged = dense(text, registers)
+    else:
+        merged = with_registers(text, registers, ctx.thresholds.hll_sparse_max_bytes)
+    _store(ctx, key, merged, 1)
+    return OK
+
+
+def pfdebug(ctx: Context, args: Args) -> Reply:
+    """Show the inside of one, or make it dense."""
+    value = current_string(ctx, args[2])
+    if value is None:
+        raise RequestError("The specified key does not exist")
+    text = _checked(value)
+    word = args[1].upper()
+    if word not in (b"GETREG", b"DECODE", b"ENCODING", b"TODENSE"):
+        raise RequestError(f"Unknown PFDEBUG subcommand '{args[1].decode('utf-8', 'surrogateescape')}'")
+    is_sparse = text[ENCODING_AT] == SPARSE
+    if word == b"ENCODING":
+        return Status(b"sparse" if is_sparse else b"dense")
+    if word == b"DECODE":
+        if not is_sparse:
+            raise RequestError("HLL encoding is not sparse")
+        return b" ".join([_shown(value, run) for value, run in runs_of(text)])
+    registers = _registers_of(text)
+    if is_sparse:
+        ctx.db.put(args[2], dense(text, registers))
+        if ctx.on_event is not None:
+            ctx.on_event(UNTOLD, b"pfdebug", args[2])
+    return list(registers) if word == b"GETREG" else int(is_sparse)
+
+
+def _shown(value: int, run: int) -> bytes:
+    """Return a run as PFDEBUG DECODE writes it."""
+    if value > 0:
+        return b"v:%d,%d" % (value, run)
+    return (b"z:%d" if value == ZEROS else b"Z:%d") % run
+
+
+def pfselftest(ctx: Context, _args: Args) -> Reply:
+    """Check that registers keep what they are given, and that estimates are as near as they should be."""
+    registers = bytes([at * 37 % 64 for at in range(REGISTERS)])
+    if _registers_of(dense(EMPTY, registers)) != registers:
+        raise RequestError("TESTFAILED the dense encoding does not keep its registers")
+    texts: list[Text] = [EMPTY, dense(EMPTY, NO_REGISTERS)]
+    for count in TESTED_COUNTS:
+        elements = [b"%d" % number for number in range(count)]
+        texts = [with_elements(text, elements, 0, ctx.thresholds.hll_sparse_max_bytes)[0] for text in texts]
+        one, other = [estimated(histogram(_registers_of(text))) for text in texts]
+        if one != other:
+            raise RequestError("TESTFAILED dense/sparse disagree")
+        if abs(one - count) > max(1, 6 * STANDARD_ERROR * count):
+            raise RequestError(f"TESTFAILED Too big error. card:{count} abserr:{abs(one - count)}")
+    return OK
+
+
+_row = Family("hyperloglog", "hyperloglog", COLLECTIONS_LEVEL).row
+_OF_ELEMENTS: Final = "O(N) where N is the number of elements"
+_OF_KEYS: Final = "O(N) where N is the number of keys named"
+
+ROWS: Final = [
+    _row(
+        "pfadd", pfadd, -2, "write denyoom fast", ONE_KEY, "2.8.9", "Adds elements to a HyperLogLog.", _OF_ELEMENTS
+    ),
+    _row(
+        "pfcount", pfcount, -2, "readonly", ALL_KEYS, "2.8.9",
+        "Estimates how many different elements were added.", _OF_KEYS,
+    ),
+    copying(
+        _row("pfmerge", pfmerge, -2, "write denyoom", ALL_KEYS, "2.8.9", "Merges HyperLogLogs into one.", _OF_KEYS)
+    ),
+    _row(
+        "pfdebug", pfdebug, 3, "write denyoom admin", KeySpec(2, 2), "2.8.9",
+        "Shows the inside of a HyperLogLog.", "O(N) where N is the number of registers",
+    ),
+    _row("pfselftest", pfselftest, 1, "admin", NO_KEYS, "2.8.9", "Checks the estimates of HyperLogLogs.", quick=False),
+]  # fmt: skip

@@ -1,0 +1,54 @@
+"""Commands of nodes for backups and restores (kvservice/backup). No client may send them.
+
+In the log:
+
+    REDAN.BACKUP.BEGIN                                       changes nothing, and answers the index of its entry
+    REDAN.BACKUP <target> <snapshot index> <bytes> <index>   notes a backup (state_machine/tables/backups)
+    REDAN.RESTORED                                           begins a restored cluster: forgets the clients, the
+                                                             backups and the versions of keys of the old one
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import Args, Command, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.backups import BackupTable
+from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.subscriptions import Subscriptions
+from kvservice.state_machine.tables.versions import VersionTable
+from kvservice.state_machine.tables.watched_keys import WatchTable
+
+BEGIN: Final = b"REDAN.BACKUP.BEGIN"
+RECORD: Final = b"REDAN.BACKUP"
+RESTORED: Final = b"REDAN.RESTORED"
+
+
+def _begin(context: Context, _args: Args) -> Reply:
+    return context.index
+
+
+def _record(context: Context, args: Args) -> Reply:
+    snapshot_index, size_bytes, log_index = map(int, args[2:])
+    context.tables.of(BackupTable).note(args[1].decode(), snapshot_index, size_bytes, log_index, context.clock.now_ms)
+    return OK
+
+
+def _restored(context: Context, _args: Args) -> Reply:
+    tables = context.tables
+    # A BLPOP that waited in the old cluster would take the first element that is pushed in the new one.
+    tables.of(WaitTable).take(WaitTable())
+    tables.of(WatchTable).take(WatchTable())
+    tables.of(Subscriptions).take(Subscriptions())
+    tables.of(BackupTable).take(BackupTable())
+    # Clients of the old cluster may have seen greater versions than those of the backup.
+    tables.of(VersionTable).forget_all()
+    return OK
+
+
+ROWS: Final = [
+    Command(name.decode().lower(), run, arity, flags("write"), quick=False, level=2)
+    for name, run, arity in ((BEGIN, _begin, 1), (RECORD, _record, 5), (RESTORED, _restored, 1))
+]

@@ -1,0 +1,168 @@
+"""Commands of nodes for clients that wait (state_machine/tables/blocked_clients).
+
+In the log:
+
+    REDAN.WAIT.<NAME> <wait> <ms> <command …>   runs a blocking command. If there is nothing for it, its client waits by
+                                                that name, ``ms`` less than it asked, and the answer is WAITS
+    REDAN.LOOK.<NAME> <command …>               runs, as a read, a blocking command that changes nothing. Answers 1 and
+                                                its reply, or 0 and the command that is to wait
+    REDAN.UNWAIT <reason> <wait> …              ends waits, and answers how many there were
+    REDAN.UNWAIT.DOUBT <wait> …                 ends none, and answers how many there are; others will never begin
+    REDAN.UNWAIT.EXPIRED <key> …                runs the commands of those who cannot wait without these keys again:
+                                                they end with their error if a key is gone
+    REDAN.UNWAIT.NODE <start> <index>           ends the waits of a node that is gone, whose names begin with that, and
+                                                gives back what they got behind an entry
+    REDAN.GIVE.BACK <reply> <command …>         gives back what one client got that had left
+    REDAN.TOGETHER                              lets the rest of its entry count as one command
+
+No client may send any of them (``CommandTable.find`` does not know them).
+
+Guarantees: as any command of the log, they do the same on every node.
+Leaves to the caller: names, which are new for each command (dispatch/clients/blocked).
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from kvservice.commands.internal import blocked_request_ids as waiting_once
+from kvservice.errors import Unblocked, WrongType
+from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
+from kvservice.protocol.reply_codec import decode_replies
+from kvservice.protocol.table import Args, Command, CommandTable, KeyFinder, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.blocked_clients import NEVER_MS, Wait, WaitTable, is_null
+
+PREFIX: Final = b"REDAN.WAIT."
+LOOK: Final = b"REDAN.LOOK."
+UNWAIT: Final = b"REDAN.UNWAIT"
+DOUBT: Final = b"REDAN.UNWAIT.DOUBT"
+EXPIRED: Final = b"REDAN.UNWAIT.EXPIRED"
+UNWAIT_NODE: Final = b"REDAN.UNWAIT.NODE"
+GIVE_BACK: Final = b"REDAN.GIVE.BACK"
+TOGETHER: Final = b"REDAN.TOGETHER"
+COMMAND_AT: Final = 3
+"""Position of the blocking command's name."""
+WAITS: Final = Status(b"WAITS")
+REASONS: Final[dict[bytes, Reply]] = {b"TIMEOUT": NULL_ARRAY, b"ERROR": ErrorReply(Unblocked())}
+
+
+def unwait(context: Context, args: Args) -> Reply:
+    """End some waits."""
+    table = context.tables.of(WaitTable)
+    return sum([table.end(name, REASONS[args[1]]) for name in args[2:]])
+
+
+def doubt(context: Context, args: Args) -> Reply:
+    """Tell how many of some waits there are, and let the others never begin."""
+    table = context.tables.of(WaitTable)
+    for name in args[1:]:
+        if name not in table:
+            table.refuse(name)
+    return sum([name in table for name in args[1:]])
+
+
+def expired(context: Context, args: Args) -> Reply:
+    """Let those who wait for some keys look whether these are still there."""
+    table = context.tables.of(WaitTable)
+    for key in args[1:]:
+        table.lost(context.db.index, bytes(key))
+    return OK
+
+
+def together(context: Context, _args: Args) -> Reply:
+    """Let nobody be served before the entry ends."""
+    context.tables.of(WaitTable).are_together = True
+    return OK
+
+
+def _keys_behind(position: int, table: CommandTable) -> KeyFinder:
+    """Return what finds the keys of a command that stands inside another."""
+    return lambda args: table.row_for(args[position:]).keys_of(args[position:])
+
+
+def _looking_rows(table: CommandTable) -> list[Command]:
+    """Return a row for each blocking command that runs as a read first."""
+
+    def look(context: Context, args: Args) -> Reply:
+        command = args[1:]
+        row = table.row_for(command)
+        reply: Reply = row.run(context, command)
+        if not is_null(reply):
+            return [1, reply]
+        assert row.blocking is not None
+        assert row.blocking.fixed is not None
+        return [0, [*row.blocking.fixed(context, command)]]
+
+    return [
+        Command(
+            f"redan.look.{row.name}", look, -3, row.flags - {"blocking"},
+            group=row.group, find_keys=_keys_behind(1, table), level=row.level, quick=False, counts_as=row,
+        )
+        for row in table.rows
+        if row.blocking is not None and row.blocking.fixed is not None
+    ]  # fmt: skip
+
+
+def rows(table: CommandTable) -> list[Command]:
+    """Return the rows, one for each blocking command of ``table`` among them."""
+
+    def run(context: Context, args: Args) -> Reply:
+        waits = context.tables.of(WaitTable)
+        name, command = args[1], args[COMMAND_AT:]
+        if waits.is_refused(name):
+            return NULL_ARRAY
+        row = table.row_for(command)
+        reply: Reply = row.run(context, command)
+        if not is_null(reply) or waiting_once.is_answered(context, command):
+            waits.on_end(name, reply)
+            return reply
+        blocking = row.blocking
+        assert blocking is not None
+        now_ms, timeout_ms = context.clock.now_ms, blocking.timeout_ms(command)
+        due_ms = now_ms + max(1, timeout_ms - int(args[2])) if timeout_ms else NEVER_MS
+        waits.add(Wait(name, context.db.index, due_ms, [*map(bytes, blocking.keys(command))], [*map(bytes, command)]))
+        return WAITS
+
+    def return_to_key(context: Context, command: Args, reply: Reply) -> None:
+        blocking = table.row_for(command).blocking
+        assert blocking is not None
+        assert blocking.give_back is not None
+        blocking.give_back(context, command, reply)
+
+    def give_back(context: Context, args: Args) -> Reply:
+        [reply] = decode_replies(args[1])
+        return_to_key(context, args[2:], reply)
+        return OK
+
+    def unwait_node(context: Context, args: Args) -> Reply:
+        waits = context.tables.of(WaitTable)
+        waits.leave(args[1])
+        for given in waits.take_given(args[1], int(args[2])):
+            blocking = table.row_for(given.wait.command).blocking
+            if blocking is None or blocking.give_back is None:
+                continue
+            waits.on_take_back(given.wait.name)
+            context.db = context.databases[given.wait.db]
+            # Where the key has another type by now, there is nowhere to put it.
+            with suppress(WrongType):
+                return_to_key(context, given.wait.command, given.reply)
+        return OK
+
+    with_request_id = waiting_once.rows(table)
+    return [
+        Command(
+            f"redan.wait.{row.name}", run, -(COMMAND_AT + 2), row.flags - {"blocking", "readonly"} | {"write"},
+            group=row.group, find_keys=_keys_behind(COMMAND_AT, table), level=row.level, quick=False, counts_as=row,
+        )
+        for row in (*table.rows, *with_request_id)
+        if row.blocking is not None
+    ] + with_request_id + _looking_rows(table) + [
+        Command("redan.unwait", unwait, -3, flags("write"), level=2),
+        Command("redan.unwait.doubt", doubt, -2, flags("write"), level=2),
+        Command("redan.unwait.expired", expired, -2, flags("write"), level=2),
+        Command("redan.unwait.node", unwait_node, 3, flags("write"), level=2),
+        Command("redan.together", together, 1, flags("write"), level=2),
+        Command("redan.give.back", give_back, -3, flags("write"), level=2),
+    ]  # fmt: skip

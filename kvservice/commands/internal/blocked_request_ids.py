@@ -1,0 +1,58 @@
+"""Commands of nodes among themselves: a write that waits and has a request id, and so takes something at most once.
+
+In the log: REDAN.ONCE.WAITING.<NAME> <id> <command …>, inside a wait as any blocking command is
+(commands/internal/blocked_clients). No client may send them: the API makes them of calls with a request id.
+
+Guarantees: the first reply that ends a wait by itself is remembered: what it got, an error, or that its time was over
+(state_machine/tables/blocked_clients). A wait whose caller has left is not remembered, so its repetition waits. What it
+got is never given back, because a repetition is answered with that.
+Leaves to the caller: that the command is a write that may wait, with the right number of arguments (grpc/once).
+"""
+
+from __future__ import annotations
+
+from kvservice.commands.internal.request_ids import COMMAND_AT
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Blocking, Command, CommandTable
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.blocked_clients import ONCE, is_null
+from kvservice.state_machine.tables.request_ids import digest_of
+
+
+def wrapped(request_id: bytes, row: Command, command: Args) -> Args:
+    """Return the command that lets ``command``, of the row ``row``, wait once for a request id."""
+    return [ONCE + row.name.upper().encode(), request_id, *command]
+
+
+def is_answered(context: Context, args: Args) -> bool:
+    """Tell whether a command is one of these, and its reply is remembered."""
+    return args[0].startswith(ONCE) and context.once.knows(args[1])
+
+
+def _run(context: Context, args: Args) -> Reply:
+    request_id, command = args[1], args[COMMAND_AT:]
+    arguments = digest_of(context.db.index, command)
+    if (first := context.once.first_reply(request_id, arguments)) is not None:
+        return first[0]
+    reply = context.call(command)
+    if not is_null(reply):
+        context.once.remember(request_id, arguments, reply)
+    return reply
+
+
+def _row_around(row: Command, inner: Blocking) -> Command:
+    blocking = Blocking(
+        inner.type_name,
+        lambda args: inner.timeout_ms(args[COMMAND_AT:]),
+        lambda args: inner.keys(args[COMMAND_AT:]),
+        needs_key=inner.needs_key,
+    )
+    return Command(
+        ONCE.decode().lower() + row.name, _run, -(COMMAND_AT + 1), row.flags, group=row.group, level=row.level,
+        find_keys=lambda args: row.keys_of(args[COMMAND_AT:]), quick=False, counts_as=row, blocking=blocking,
+    )  # fmt: skip
+
+
+def rows(table: CommandTable) -> list[Command]:
+    """Return a row for each write of ``table`` that may wait."""
+    return [_row_around(row, row.blocking) for row in table.rows if row.blocking is not None and row.is_write]

@@ -1,0 +1,38 @@
+"""The command of nodes that lets the cluster use what a newer version can read (replication/feature_level).
+
+In the log: REDAN.NEEDS.NEWER.VERSION 2, REDAN.NEEDS.NEWER.VERSION.3 3, and so on. Each level has a name of its own,
+which earlier programs do not know. So they stop where they find it in their log, and print it, instead of applying the
+entries behind it in their own way.
+
+Leaves to the caller: that every member can read the level (cluster/feature_level).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import Args, Command, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.registry import FeatureLevel
+from replication.feature_level import NEWEST_LEVEL
+
+RAISE: Final = b"REDAN.NEEDS.NEWER.VERSION"
+FIRST_RAISED_LEVEL: Final = 2
+
+
+def raising(level: int) -> Args:
+    """Return the command that raises the feature level."""
+    return [RAISE if level == FIRST_RAISED_LEVEL else b"%b.%d" % (RAISE, level), b"%d" % level]
+
+
+def _raise_level(context: Context, args: Args) -> Reply:
+    context.tables.of(FeatureLevel).raise_to(int(args[1]))
+    return OK
+
+
+# A single node is asked before it serves, hence "loading".
+ROWS: Final = [
+    Command(raising(level)[0].decode().lower(), _raise_level, 2, flags("write loading"), quick=False)
+    for level in range(FIRST_RAISED_LEVEL, NEWEST_LEVEL + 1)
+]

@@ -1,0 +1,229 @@
+"""The commands that `redan import` puts into the log (grpc/migration). No client may send them.
+
+In the log: REDAN.IMPORT.KEYS and REDAN.IMPORT.PIECE <flags> <key_bytes_max> <value_bytes_max> <RDB records>, which both
+answer [number of expired keys, [[key, reason], …]]; and REDAN.IMPORT.RELEASE <slot>. The limits are arguments because
+nodes may have different settings.
+
+Held deadlines: a replayed command must find the keys that it found in Redis, even if their deadlines have passed since.
+So the import adds HOLD_MS to every deadline, and RELEASE subtracts it at the end. RENAME, COPY, snapshots and failovers
+carry a held deadline like any other, and no other command has to know of imports.
+
+Guarantees: a key is stored, counted as expired, or refused with a reason. Only the flag REPLACE overwrites a key.
+Leaves to the caller: sending the pieces of a key in order, each once.
+"""
+
+from __future__ import annotations
+
+from heapq import nsmallest
+from typing import Any, Final
+
+from kvservice.commands.base.collections import closed, dropped, opened
+from kvservice.commands.generic.dump import BAD_FORMAT
+from kvservice.errors import RequestError
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.events import GENERIC
+from kvservice.keyspace.slots import SLOTS
+from kvservice.keyspace.values import Value, compact
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Command, flags
+from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
+from kvservice.rdb.file import head_at, keys_in, string_bytes
+from kvservice.rdb.streams import TYPES as STREAMS
+from kvservice.rdb.streams import extend_stream
+from kvservice.rdb.strings import BadPayload
+from kvservice.rdb.values import READERS, STRING
+from kvservice.state_machine.context import Context
+from kvservice.structures import Collection, Set, Stream
+from persistence.compiled import load
+
+KEYS: Final = b"REDAN.IMPORT.KEYS"
+PIECE: Final = b"REDAN.IMPORT.PIECE"
+RELEASE: Final = b"REDAN.IMPORT.RELEASE"
+REPLACE, HOLD, FIRST, LAST = 1, 2, 4, 8
+
+HOLD_MS: Final = 223_000_000_000_000
+"""Moves a deadline into the years 9036 to 9353. Timestamps of protobuf end with 9999."""
+HELD_SPAN_MS: Final = 10_000_000_000_000
+"""A deadline after this, in the year 2286, is not held."""
+
+KEYS_MAX: Final = 10_000
+"""Keys of one command: as many as a Txn has commands."""
+RELEASED_KEYS_MAX: Final = 5_000
+RELEASED_SLOTS_MAX: Final = 1024
+"""One RELEASE holds a node for some 20 ms."""
+
+EXISTS: Final = "the key exists already (--replace overwrites it)"
+DAMAGED: Final = "its value is damaged or empty"
+GONE: Final = "the key was evicted or changed while it was imported"
+
+_compiled: Final[Any] = load("kvservice.rdb.compiled")
+
+
+def held(deadline_ms: int) -> int:
+    """Return the deadline that a key has while commands are replayed."""
+    return HOLD_MS + max(0, deadline_ms) if deadline_ms < HELD_SPAN_MS else deadline_ms
+
+
+def released(deadline_ms: int) -> int:
+    """Return the real deadline for one that may be held."""
+    return deadline_ms - HOLD_MS if 0 <= deadline_ms - HOLD_MS < HELD_SPAN_MS else deadline_ms
+
+
+class _Import:
+    """One command: its options, and the keys that it has left out."""
+
+    def __init__(self, ctx: Context, args: Args) -> None:
+        self._ctx = ctx
+        self.flags, self.key_bytes_max, self.value_bytes_max = map(int, args[1:4])
+        self._expired = 0
+        self._refusals: list[Reply] = []
+
+    @property
+    def reply(self) -> Reply:
+        return [self._expired, self._refusals]
+
+    def refuse(self, key: bytes, reason: str) -> None:
+        self._refusals.append([key, reason.encode()])
+
+    def is_live(self, deadline_ms: int | None) -> bool:
+        """Tell whether a key has not expired, and count it otherwise."""
+        if deadline_ms is None or self.flags & HOLD or deadline_ms > self._ctx.clock.now_ms:
+            return True
+        self._expired += 1
+        return False
+
+    def admits(self, key: bytes) -> bool:
+        """Tell whether a key may be created, and refuse it otherwise."""
+        if len(key) > self.key_bytes_max:
+            self.refuse(key, f"the key has {len(key)} bytes, allowed are {self.key_bytes_max} (key-bytes-max)")
+        elif not self.flags & REPLACE and self._ctx.db.get(key) is not None:
+            self.refuse(key, EXISTS)
+        else:
+            return True
+        return False
+
+    def add_string(self, deadline_ms: int | None, key: bytes, text: bytes) -> None:
+        if self.is_live(deadline_ms) and self.admits(key):
+            self._store(key, compact(text), deadline_ms)
+
+    def add_other(self, deadline_ms: int | None, key: bytes, body: bytes) -> None:
+        """Take a collection, or a string that is beyond the limits."""
+        if not (self.is_live(deadline_ms) and self.admits(key)):
+            return
+        if body[0] == STRING:
+            size = string_bytes(body, 1)
+            self.refuse(key, f"the string has {size} bytes, allowed are {self.value_bytes_max} (value-bytes-max)")
+            return
+        try:
+            self._store(key, collection_of(body, self._ctx.thresholds), deadline_ms)
+        except BadPayload:
+            self.refuse(key, DAMAGED)
+
+    def _store(self, key: bytes, value: Value, deadline_ms: int | None) -> None:
+        self._ctx.db.set(key, value)
+        self.complete(key, deadline_ms)
+
+    def complete(self, key: bytes, deadline_ms: int | None) -> None:
+        if deadline_ms is not None:
+            self._ctx.db.set_deadline(key, held(deadline_ms) if self.flags & HOLD else deadline_ms)
+        if self._ctx.on_event is not None:
+            self._ctx.on_event(GENERIC, b"restore", key)
+
+
+def import_keys(ctx: Context, args: Args) -> Reply:
+    """Store whole keys."""
+    run = _Import(ctx, args)
+    try:
+        strings, others = keys_in(args[4], KEYS_MAX, run.key_bytes_max, run.value_bytes_max)
+    except BadPayload:
+        raise RequestError(BAD_FORMAT) from None
+    storing = _storing(ctx, run)
+    for keys, add in ((strings, run.add_string), (others, run.add_other)):
+        if storing is not None:
+            storing.store(keys, keys is strings, add)
+        else:
+            for key in keys:
+                add(*key)
+    return run.reply
+
+
+def _storing(ctx: Context, run: _Import) -> Any | None:
+    """Return the compiled loop over keys; None if it is not there, or if somebody has to be told of each key."""
+    db, limits = ctx.db, ctx.thresholds
+    listeners = (ctx.on_event, db.watches, db.waits, db.news, db.order)
+    if _compiled is None or type(db) is not Database or any(listener is not None for listener in listeners):
+        return None
+    return _compiled.Storing(
+        db, limits, node_limits(limits.list_max_listpack_size), run.key_bytes_max, run.flags & REPLACE,
+        HOLD_MS if run.flags & HOLD else 0, HELD_SPAN_MS,
+    )  # fmt: skip
+
+
+def import_piece(ctx: Context, args: Args) -> Reply:
+    """Begin, continue or complete a large collection."""
+    run = _Import(ctx, args)
+    try:
+        (deadline_ms, kind, key), at = head_at(args[4], 0)
+        wanted = Stream if kind in STREAMS else CLASSES[READERS[kind].type_name]
+    except (BadPayload, KeyError):
+        raise RequestError(BAD_FORMAT) from None
+    if run.flags & FIRST:
+        if not (run.is_live(deadline_ms) and run.admits(key)):
+            return run.reply
+        ctx.db.delete(key)
+    elif type(ctx.db.get(key)) is not wanted:
+        run.refuse(key, GONE)
+        return run.reply
+    value: Collection = opened(ctx, key, wanted)
+    cost = value.cost
+    is_sound = _extend(value, bytes((kind,)) + args[4][at:], is_last=bool(run.flags & LAST))
+    closed(ctx, key, value, cost)
+    if not is_sound:
+        run.refuse(key, DAMAGED)
+    if not (is_sound and run.is_live(deadline_ms)):
+        dropped(ctx, key)
+    elif run.flags & LAST:
+        run.complete(key, deadline_ms)
+    return run.reply
+
+
+def _extend(value: Collection, body: bytes, *, is_last: bool) -> bool:
+    """Add the elements of a piece to a collection; tell whether the piece was sound."""
+    count = len(value)
+    items: Any  # of the kind that the class takes
+    try:
+        if isinstance(value, Stream):
+            extend_stream(value, body, is_last=is_last)
+            return True
+        value.form = HASHTABLE if isinstance(value, Set) else LARGE
+        for items in READERS[body[0]].read(body, 1):
+            count += len(items)
+            value.extend(items)
+    except BadPayload:
+        return False
+    return 0 < count == len(value)
+
+
+def release(ctx: Context, args: Args) -> Reply:
+    """Release some held deadlines from a slot on; answer the slot to go on with."""
+    db, first, budget = ctx.db, int(args[1]), RELEASED_KEYS_MAX
+    end = min(SLOTS, first + RELEASED_SLOTS_MAX)
+    for slot in range(first, end):
+        found = [(key, due) for key, due in (db.expires[slot] or {}).items() if 0 <= due - HOLD_MS < HELD_SPAN_MS]
+        # Sorting makes all nodes choose the same keys, whatever the order of their dicts.
+        for key, held_ms in nsmallest(budget, found):
+            if held_ms - HOLD_MS <= ctx.clock.now_ms:
+                dropped(ctx, key)
+            else:
+                db.postpone(key, held_ms, held_ms - HOLD_MS)
+        budget -= len(found)
+        if budget < 0:
+            return slot
+    return end
+
+
+ROWS: Final = [
+    Command("redan.import.keys", import_keys, 5, flags("write denyoom"), level=2),
+    Command("redan.import.piece", import_piece, 5, flags("write denyoom"), level=2),
+    Command("redan.import.release", release, 2, flags("write"), level=2),
+]

@@ -1,0 +1,129 @@
+"""The commands of nodes about leases (state_machine/tables/leases).
+
+In the log::
+
+    REDAN.LEASE.GRANT <ttl in ms>                makes a lease, and answers its number
+    REDAN.LEASE.KEEP <lease>                     lets it live for its ttl from now on, and answers that
+    REDAN.LEASE.REVOKE <lease>                   ends it with its keys, and answers how many there were
+    REDAN.LEASE.SET <lease> <key> <text> [NX|XX] [GET]
+                                                 does what SET does, and the key has the lease's deadline
+    REDAN.LEASE.PASSED <lease> …                 the deadlines of these have passed; those of which it is not true stay
+
+As reads::
+
+    REDAN.LEASE.GET <lease> <0|1>                answers the ms that it has left, its ttl, its keys, and its locks
+    REDAN.LEASE.LIST <lease> <count>             answers the numbers of the next leases behind one
+
+Guarantees: a lease whose deadline has passed is LEASE_NOT_FOUND, forgotten or not.
+Leaves to the caller: checking what the arguments are (grpc/leases).
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from kvservice.keyspace.events import GENERIC
+from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.protocol.table import NO_KEYS, Args, Command, CommandTable, KeySpec, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.leases import Lease, LeaseTable
+
+GRANT: Final = b"REDAN.LEASE.GRANT"
+KEEP: Final = b"REDAN.LEASE.KEEP"
+REVOKE: Final = b"REDAN.LEASE.REVOKE"
+SET: Final = b"REDAN.LEASE.SET"
+PASSED: Final = b"REDAN.LEASE.PASSED"
+GET: Final = b"REDAN.LEASE.GET"
+LIST: Final = b"REDAN.LEASE.LIST"
+LEVEL: Final = 2
+KEY_AT: Final = 2
+"""Position of the key that is set."""
+
+
+def live(context: Context, number: bytes) -> Lease:
+    """Return a lease that has not passed. Raise LeaseNotFound."""
+    return context.tables.of(LeaseTable).live(int(number), context.db.is_expired)
+
+
+def grant(context: Context, args: Args) -> Reply:
+    """Make a lease."""
+    return context.tables.of(LeaseTable).grant(int(args[1]), context.clock.stamp_ms).number
+
+
+def keep(context: Context, args: Args) -> Reply:
+    """Put off the deadline of a lease and its keys."""
+    lease = live(context, args[1])
+    context.tables.of(LeaseTable).renew(lease, context.clock.stamp_ms, context.databases)
+    return lease.ttl_ms
+
+
+def revoke(context: Context, args: Args) -> Reply:
+    """End a lease, and remove its keys."""
+    lease, table = live(context, args[1]), context.tables.of(LeaseTable)
+    keys = table.keys_of(lease, context.databases)
+    table.end(lease.number, context.clock.stamp_ms)
+    db = context.db
+    for index, key in keys:
+        context.db = context.databases[index]
+        context.db.delete(key)
+        if context.on_event is not None:
+            context.on_event(GENERIC, b"del", key)
+    context.db = db
+    return len(keys)
+
+
+def set_(context: Context, args: Args) -> Reply:
+    """Store a string that lives as long as a lease."""
+    lease, table = live(context, args[1]), context.tables.of(LeaseTable)
+    key, options = bytes(args[KEY_AT]), args[KEY_AT + 2 :]
+    place = (context.db.index, key)
+    table.make_room(lease, place, context.databases)
+    exists = context.db.get(key) is not None
+    reply = context.call([b"SET", key, args[KEY_AT + 1], b"PXAT", b"%d" % lease.deadline_ms, *options])
+    is_refused = (b"NX" in options and exists) or (b"XX" in options and not exists)
+    if not is_refused and not isinstance(reply, ErrorReply):
+        table.attach(lease.number, place)
+    return reply
+
+
+def forget_passed(context: Context, args: Args) -> Reply:
+    """Forget leases that have ended by themselves, as their keys have."""
+    table, stamp_ms = context.tables.of(LeaseTable), context.clock.stamp_ms
+    for number in args[1:]:
+        if table.has_passed(int(number), stamp_ms):
+            table.end(int(number), stamp_ms)
+    return OK
+
+
+def get(context: Context, args: Args) -> Reply:
+    """Answer how long a lease lives, and what it has."""
+    lease, table = live(context, args[1]), context.tables.of(LeaseTable)
+    times: list[Reply] = [lease.deadline_ms - context.clock.now_ms, lease.ttl_ms]
+    if args[2] == b"0":
+        return [*times, [], []]
+    keys: list[Reply] = [[index, key] for index, key in table.keys_of(lease, context.databases)]
+    return [*times, keys, [*table.locks.names_of(lease.number)]]
+
+
+def list_(context: Context, args: Args) -> Reply:
+    """Answer the numbers of some leases in the order in which they were made."""
+    leases = context.tables.of(LeaseTable).behind(int(args[1]))
+    live = (lease.number for lease in leases if not context.db.is_expired(lease.deadline_ms))
+    return list(islice(live, int(args[2])))
+
+
+def rows(table: CommandTable) -> list[Command]:
+    """Return the rows; SET of a lease is counted as the SET of ``table``."""
+    return [
+        Command(GRANT.decode().lower(), grant, 2, flags("write"), level=LEVEL),
+        Command(KEEP.decode().lower(), keep, 2, flags("write"), level=LEVEL),
+        Command(REVOKE.decode().lower(), revoke, 2, flags("write"), level=LEVEL),
+        Command(
+            SET.decode().lower(), set_, -(KEY_AT + 2), flags("write denyoom"), KeySpec(KEY_AT, KEY_AT), "string",
+            level=LEVEL, counts_as=table.by_name[b"SET"],
+        ),
+        Command(PASSED.decode().lower(), forget_passed, -2, flags("write"), level=LEVEL),
+        Command(GET.decode().lower(), get, 3, flags("readonly"), NO_KEYS, level=LEVEL),
+        Command(LIST.decode().lower(), list_, 3, flags("readonly"), NO_KEYS, level=LEVEL),
+    ]  # fmt: skip

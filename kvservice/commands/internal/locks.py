@@ -1,0 +1,72 @@
+"""The commands of nodes about locks (state_machine/tables/locks).
+
+In the log::
+
+    REDAN.LOCK <name> <lease> <call>          lets a lease hold a lock, and answers the token; 0 if another lease holds
+                                              it. With the name of a call, that waits then, and the answer is WAITS
+    REDAN.LOCK.LEAVE <name> <lease> <call>    lets the call wait no more, and answers the token if the lease has the
+                                              lock by now, else 0
+    REDAN.UNLOCK <name> <lease>               lets a lease neither hold a lock nor wait for it; answers 1 if it held it
+
+As reads::
+
+    REDAN.LOCK.GET <name>                     answers the lease that holds it, the token, and how many leases wait
+
+Guarantees: whoever asks again for the same lease gets the same token. A lock whose lease has passed is held by nobody.
+Leaves to the caller: names of calls, which are new for each (dispatch/clients/lock_calls).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.commands.internal.blocked_clients import WAITS
+from kvservice.commands.internal.leases import LEVEL, live
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Command, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.leases import LeaseTable
+
+LOCK: Final = b"REDAN.LOCK"
+LEAVE: Final = b"REDAN.LOCK.LEAVE"
+UNLOCK: Final = b"REDAN.UNLOCK"
+GET: Final = b"REDAN.LOCK.GET"
+
+
+def lock(context: Context, args: Args) -> Reply:
+    """Take a lock, or wait for it."""
+    lease = live(context, args[2])
+    token = context.tables.of(LeaseTable).lock(lease, bytes(args[1]), bytes(args[3]), context.clock.stamp_ms)
+    return WAITS if token is None else token
+
+
+def leave(context: Context, args: Args) -> Reply:
+    """Wait no more."""
+    context.tables.of(LeaseTable).locks.leave(args[3], 0)
+    return _token_of(context, args[1], int(args[2]))
+
+
+def _token_of(context: Context, name: bytes, lease: int) -> int:
+    """Return the token by which a live lease holds a lock; 0 if it does not."""
+    held = context.tables.of(LeaseTable).holder(name, context.db.is_expired)
+    return held.token if held is not None and held.lease == lease else 0
+
+
+def unlock(context: Context, args: Args) -> Reply:
+    """Let go of a lock."""
+    return int(context.tables.of(LeaseTable).unlock(int(args[2]), args[1], context.clock.stamp_ms))
+
+
+def get(context: Context, args: Args) -> Reply:
+    """Answer who holds a lock, and how many wait."""
+    table = context.tables.of(LeaseTable)
+    held, waiting = table.holder(args[1], context.db.is_expired), table.locks.count_waiting(args[1])
+    return [0, 0, waiting] if held is None else [held.lease, held.token, waiting]
+
+
+ROWS: Final = [
+    Command(LOCK.decode().lower(), lock, 4, flags("write"), level=LEVEL),
+    Command(LEAVE.decode().lower(), leave, 4, flags("write"), level=LEVEL),
+    Command(UNLOCK.decode().lower(), unlock, 3, flags("write"), level=LEVEL),
+    Command(GET.decode().lower(), get, 2, flags("readonly"), level=LEVEL),
+]

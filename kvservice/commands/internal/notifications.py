@@ -1,0 +1,92 @@
+"""The commands of nodes about what happens to keys (state_machine/tables/notifications).
+
+In the log::
+
+    REDAN.EXPIRED <key> …    the deadlines of these keys have passed; those of which it is not true stay
+    REDAN.EVICTED <key>      memory is short, and this key has to go
+    REDAN.EVICTED.IF <key> <volatile or allkeys> <digest of the cluster's settings>
+                             the same, unless an entry since the leader's choice has changed the settings, or has taken
+                             the deadline from a key that was chosen for having one
+    REDAN.WATCHED            somebody watches by gRPC: changes are kept
+    REDAN.UNWATCHED          they are kept no more if nobody has said for an hour that he watches
+
+Where nobody listens any more when REDAN.EXPIRED is applied, it is left to each node to remove the keys.
+
+Guarantees: every node removes the same keys in the same entry, and tells of each once.
+Leaves to the caller: which keys these are.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.keyspace.events import EVICTED
+from kvservice.keyspace.slots import slot_of
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args, Command, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from kvservice.state_machine.tables.notifications import ListenTable
+from replication.feature_level import CORRECTED_LEVEL
+
+EXPIRE: Final = b"REDAN.EXPIRED"
+EVICT: Final = b"REDAN.EVICTED"
+EVICT_IF: Final = b"REDAN.EVICTED.IF"
+WATCH: Final = b"REDAN.WATCHED"
+UNWATCH: Final = b"REDAN.UNWATCHED"
+KEPT_MS: Final = 3_600_000
+"""So long clients may be away and go on where they were."""
+NEWS_LEVEL: Final = 2
+
+
+def _expired(context: Context, args: Args) -> Reply:
+    db, stamp_ms = context.db, context.clock.stamp_ms
+    for key in args[1:]:
+        slot = slot_of(key)
+        if db.news is not None and (db.expires[slot] or {}).get(key, stamp_ms + 1) <= stamp_ms:
+            db.news.lapse(db, slot, key)
+    return OK
+
+
+def _evicted(context: Context, args: Args) -> Reply:
+    if not context.db.delete(args[1]):
+        return 0
+    if context.on_event is not None:
+        context.on_event(EVICTED, b"evicted", args[1])
+    return 1
+
+
+def _evicted_if(context: Context, args: Args) -> Reply:
+    _, key, among, settings_digest = args
+    if int(settings_digest) != context.tables.of(ClusterSettings).digest:
+        return 0
+    if among == b"volatile" and context.db.deadline_of(key) is None:
+        return 0
+    return _evicted(context, args)
+
+
+def _watched(context: Context, _args: Args) -> Reply:
+    stamp_ms = context.clock.stamp_ms
+    context.tables.of(ListenTable).watch(stamp_ms, stamp_ms)
+    return OK
+
+
+def _unwatched(context: Context, _args: Args) -> Reply:
+    table, stamp_ms = context.tables.of(ListenTable), context.clock.stamp_ms
+    if is_unwatched(table, stamp_ms):
+        table.watch(0, stamp_ms)
+    return OK
+
+
+def is_unwatched(table: ListenTable, now_ms: int) -> bool:
+    """Tell whether changes are kept for nobody."""
+    return 0 < table.watched_ms <= now_ms - KEPT_MS
+
+
+ROWS: Final = [
+    Command(EXPIRE.decode().lower(), _expired, -2, flags("write"), ALL_KEYS, level=NEWS_LEVEL),
+    Command(EVICT.decode().lower(), _evicted, 2, flags("write"), ONE_KEY, level=NEWS_LEVEL),
+    Command(EVICT_IF.decode().lower(), _evicted_if, 4, flags("write"), ONE_KEY, level=CORRECTED_LEVEL),
+    Command(WATCH.decode().lower(), _watched, 1, flags("write"), quick=False, level=NEWS_LEVEL),
+    Command(UNWATCH.decode().lower(), _unwatched, 1, flags("write"), quick=False, level=NEWS_LEVEL),
+]

@@ -1,0 +1,31 @@
+"""The command of nodes by which CONFIG SET changes settings of the whole cluster.
+
+In the log: REDAN.SETTINGS <name> <value> …; an empty value ends what was set before.
+
+Leaves to the caller: lawful names and values (node/commands/config).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.keyspace.events import NOTIFY
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import Args, Command, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from kvservice.state_machine.tables.notifications import ListenTable
+
+CHANGE: Final = b"REDAN.SETTINGS"
+
+
+def _change(context: Context, args: Args) -> Reply:
+    settings, listening = context.tables.of(ClusterSettings), context.tables.of(ListenTable)
+    settings.change(args[1:])
+    letters = settings.values.get(NOTIFY, "")
+    if letters != listening.letters:
+        listening.notify(letters, context.clock.stamp_ms)
+    return OK
+
+
+ROWS: Final = [Command(CHANGE.decode().lower(), _change, -3, flags("write"), quick=False, level=2)]

@@ -1,0 +1,170 @@
+"""Transactions as the log has them: what EXEC becomes, and how it runs.
+
+In the log: REDAN.EXEC <name of a watch or empty> <n> <n arguments> <n> <n arguments> …, one RESP array. It is
+REDAN.EXEC.GROWING if a command inside may need memory. Two never get into the log: REDAN.EXEC.READING, if no command
+changes anything and no key is watched; and REDAN.EXEC.SCRIPTED, if one runs Lua: what it writes is logged.
+
+REDAN.WATCH <name> <key> … begins a watch or adds keys to it, and REDAN.WATCH.MORE adds keys only to one that is known.
+REDAN.UNWATCH <name> … forgets some watches, REDAN.UNWATCH.ALL <start> <start> those whose names begin with the first
+and not with the second. No client may send any of these commands (``CommandTable.find`` does not know them).
+
+Guarantees: the commands run one behind the other, at one time, with nothing of others in between. One that fails
+answers its error in its place, and the rest runs. If a watched key was changed, none runs and the null array is the
+reply.
+Leaves to the caller: that the commands are of the data plane, exist and have the right number of arguments
+(dispatch/clients/multi).
+Reference: the Redis command pages of MULTI, EXEC and WATCH.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, overload
+
+from kvservice.commands.base.nested import Several, commands_from, rows_of
+from kvservice.protocol.encoding import encode_command
+from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
+from kvservice.protocol.table import Args, Command, CommandTable, KeySpec, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.watched_keys import WatchTable
+from replication.feature_level import CORRECTED_LEVEL
+
+EXEC: Final = b"REDAN.EXEC"
+GROWING: Final = b"REDAN.EXEC.GROWING"
+READING: Final = b"REDAN.EXEC.READING"
+WATCH: Final = b"REDAN.WATCH"
+WATCH_MORE: Final = b"REDAN.WATCH.MORE"
+UNWATCH: Final = b"REDAN.UNWATCH"
+UNWATCH_ALL: Final = b"REDAN.UNWATCH.ALL"
+SCRIPTED: Final = b"REDAN.EXEC.SCRIPTED"
+COMMANDS_AT: Final = 2
+"""Position of the first command's length."""
+
+
+class Whole(Sequence[bytes]):
+    """The arguments of an EXEC, put together when they are asked for: where all goes well, nobody asks."""
+
+    __slots__ = ("_args", "inside", "name", "watch")
+
+    def __init__(self, name: bytes, watch: bytes, inside: list[Args]) -> None:
+        self.name = name
+        self.watch = watch
+        self.inside = inside
+        self._args: list[bytes] = []
+
+    @property
+    def args(self) -> list[bytes]:
+        """All of them."""
+        if not self._args:
+            args = self._args = [self.name, self.watch]
+            for command in self.inside:
+                args.append(b"%d" % len(command))
+                args += command
+        return self._args
+
+    def __len__(self) -> int:
+        return COMMANDS_AT + len(self.inside) + sum(map(len, self.inside))
+
+    @overload
+    def __getitem__(self, at: int) -> bytes: ...
+    @overload
+    def __getitem__(self, at: slice) -> list[bytes]: ...
+    def __getitem__(self, at: int | slice) -> bytes | list[bytes]:
+        return self.name if at == 0 else self.watch if at == 1 else self.args[at]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return iter(self.args)
+
+
+def commands_in(args: Args) -> list[Args]:
+    """Return the commands inside."""
+    if type(args) is Whole:
+        return args.inside
+    return commands_from(args, COMMANDS_AT)
+
+
+def run(context: Context, args: Args) -> Reply:
+    """Run the commands inside, unless a watched key was changed."""
+    if args[1] and not context.tables.of(WatchTable).end(args[1], context.databases):
+        return NULL_ARRAY
+    return context.call_all(commands_in(args))
+
+
+def run_scripted(context: Context, args: Args) -> Several:
+    """Say what is to run where a command inside runs Lua."""
+    replies: list[Reply] = []
+    writes: list[Args] = [[UNWATCH, args[1]]] if args[1] else []
+    if args[1] and not context.tables.of(WatchTable).end(args[1], context.databases):
+        return Several([], replies, NULL_ARRAY, writes)
+    return Several(commands_in(args), replies, replies, writes)
+
+
+def watch(context: Context, args: Args) -> Reply:
+    """Watch keys of the database."""
+    context.tables.of(WatchTable).watch(args[1], context.db, args[2:])
+    return OK
+
+
+def watch_more(context: Context, args: Args) -> Reply:
+    """Add keys to a watch. One that was forgotten stays unknown, so its EXEC fails: its keys may have changed."""
+    return watch(context, args) if args[1] in context.tables.of(WatchTable) else OK
+
+
+def unwatch(context: Context, args: Args) -> Reply:
+    """Forget watches."""
+    context.tables.of(WatchTable).forget(args[1:])
+    return OK
+
+
+def unwatch_all(context: Context, args: Args) -> Reply:
+    """Forget the watches of a node, but for those of its present life."""
+    context.tables.of(WatchTable).forget_others(args[1], args[2])
+    return OK
+
+
+def composed(watch: bytes, rows: Iterable[Command], commands: list[Args]) -> Whole:
+    """Return the one command that runs ``commands``, of ``rows``; hot."""
+    return Whole(name_for(set(rows), is_watching=bool(watch)), watch, commands)
+
+
+def name_for(rows: Iterable[Command], *, is_watching: bool) -> bytes:
+    """Return the name of the one command that runs those of some rows."""
+    name = EXEC if is_watching else READING
+    for row in rows:
+        if row.is_script:
+            return SCRIPTED
+        if row.deny_oom:
+            name = GROWING
+        elif row.is_write and name == READING:
+            name = EXEC
+    return name
+
+
+def encoded(args: Whole, raw: bytes) -> bytes:
+    """Return the RESP of an EXEC; ``raw`` is that of the commands inside, or empty. Hot.
+
+    In ``raw``, the head of each command is turned into the argument that tells its length, which takes a tenth of the
+    time. A head is found by its star, so no argument may have one.
+    """
+    inside = args.inside
+    if not raw or args.watch or raw.count(b"*") != len(inside):
+        return encode_command(args)
+    lengths = [*map(len, inside)]
+    count = COMMANDS_AT + len(inside) + sum(lengths)
+    if max(lengths) < 10:
+        within = raw.replace(b"*", b"$1\r\n")
+    else:
+        within = b"".join([b"$%d\r\n%b" % (command.index(b"\r"), command) for command in raw.split(b"*")[1:]])
+    return b"*%d\r\n$%d\r\n%b\r\n$0\r\n\r\n%b" % (count, len(args.name), args.name, within)
+
+
+def rows(table: CommandTable) -> list[Command]:
+    """Return the rows, whose commands inside are those of ``table``."""
+    keys, sent = KeySpec(2, -1), table.by_name[b"WATCH"]
+    return [
+        *rows_of(table, (EXEC, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, "transactions"),
+        Command("redan.watch", watch, -3, flags("write"), keys, level=2, counts_as=sent),
+        Command("redan.watch.more", watch_more, -3, flags("write"), keys, level=CORRECTED_LEVEL, counts_as=sent),
+        Command("redan.unwatch", unwatch, -2, flags("write"), level=2),
+        Command("redan.unwatch.all", unwatch_all, 3, flags("write"), level=2),
+    ]

@@ -1,0 +1,163 @@
+"""Txn of the gRPC API as the log has it: comparisons, and the commands to run if they hold or not.
+
+In the log: REDAN.TXN <number of comparisons> {<word> <key> <text>}… <number of commands if they hold> {<n> <n
+arguments>}…, one RESP array; the commands behind those are for when they do not hold. As with EXEC there are
+REDAN.TXN.GROWING, REDAN.TXN.READING and REDAN.TXN.SCRIPTED.
+
+Guarantees: those of EXEC (commands/internal/transactions). The reply is 1 or 0, for whether all comparisons held, and
+the replies of the commands.
+Leaves to the caller: that the commands may run inside others (grpc/txn).
+Reference: etcd's Txn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from operator import eq, gt, lt, ne
+from typing import Final, NamedTuple
+
+from kvservice.commands.base.lookup import raw_of
+from kvservice.commands.base.nested import Several, commands_from, rows_of
+from kvservice.commands.internal.versions import has_version
+from kvservice.keyspace.values import STRING_TYPES
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.leases import LeaseTable
+
+TXN: Final = b"REDAN.TXN"
+GROWING: Final = b"REDAN.TXN.GROWING"
+READING: Final = b"REDAN.TXN.READING"
+SCRIPTED: Final = b"REDAN.TXN.SCRIPTED"
+COMPARISONS_AT: Final = 2
+PRESENT: Final = b"+"
+ABSENT: Final = b"-"
+EQUAL: Final = b"="
+OTHER: Final = b"!"
+GREATER: Final = b">"
+LESS: Final = b"<"
+HELD: Final = b"#"
+"""The key is the name of a lock, and the text its token."""
+VERSION: Final = b"v"
+OTHER_VERSION: Final = b"!v"
+"""With these two the text is a version (state_machine/tables/versions)."""
+DIGEST: Final = b"~"
+"""A read of the key has a reply with a digest. The text is: digest, command, and its argument if any, with blanks."""
+DIGEST_DIGITS: Final = 32
+OPERATORS: Final[dict[bytes, Callable[[bytes, bytes], bool]]] = {EQUAL: eq, OTHER: ne, GREATER: gt, LESS: lt}
+
+
+class Comparison(NamedTuple):
+    """What must hold of a key."""
+
+    word: bytes
+    key: bytes
+    text: bytes = b""
+
+
+def digest_of(value: bytes | float) -> str:
+    """Return the digest of a string or a score. Adding 0.0 gives the scores -0 and 0 the same one."""
+    return sha256(repr(value + 0.0).encode() if isinstance(value, float) else value).hexdigest()[:DIGEST_DIGITS]
+
+
+def has_digest(read: Args, digest: str | None) -> Comparison:
+    """Return the comparison that GET, HGET, LINDEX or ZSCORE finds a value with a digest; for None, no value."""
+    name, key, *argument = read
+    return Comparison(DIGEST, key, b" ".join([(digest or "").encode(), name, *argument]))
+
+
+def _digest_and_read(key: bytes, text: bytes) -> tuple[str, Args]:
+    digest, name, *argument = text.split(b" ", 2)
+    return digest.decode(), [name, key, *argument]
+
+
+def composed(
+    comparisons: Sequence[Comparison], rows: Sequence[Command], if_so: Sequence[Args], if_not: Sequence[Args]
+) -> Args:
+    """Return the one command that runs ``if_so`` or ``if_not``, which are of ``rows``."""
+    different = set(rows)
+    name = READING
+    if any(row.is_script for row in different):
+        name = SCRIPTED
+    elif any(row.is_write for row in different):
+        name = GROWING if any(row.deny_oom for row in different) else TXN
+    args = [name, b"%d" % len(comparisons)]
+    for comparison in comparisons:
+        args += comparison
+    args.append(b"%d" % len(if_so))
+    for command in (*if_so, *if_not):
+        args.append(b"%d" % len(command))
+        args += command
+    return args
+
+
+def _commands_at(args: Args) -> int:
+    """Return the position behind the comparisons."""
+    return COMPARISONS_AT + 3 * int(args[1])
+
+
+def commands_in(args: Args) -> list[Args]:
+    """Return all commands inside, those that will not run as well."""
+    return commands_from(args, _commands_at(args) + 1)
+
+
+def holds(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
+    """Tell whether a comparison holds."""
+    if word == HELD:
+        held = context.tables.of(LeaseTable).holder(key, context.db.is_expired)
+        return held is not None and held.token == int(text)
+    if word in (VERSION, OTHER_VERSION):
+        return has_version(context, key, int(text)) == (word == VERSION)
+    if word == DIGEST:
+        digest, read = _digest_and_read(key, text)
+        found = context.call(read)
+        return digest_of(found) == digest if isinstance(found, (bytes, float)) else found is None and not digest
+    value = context.db.get(key)
+    if word in (PRESENT, ABSENT):
+        return (value is None) == (word == ABSENT)
+    stored = bytes(raw_of(value)) if type(value) in STRING_TYPES else None
+    return word == OTHER if stored is None else OPERATORS[word](stored, text)
+
+
+def _chosen(context: Context, args: Args) -> tuple[bool, list[Args]]:
+    """Compare; return whether all comparisons hold, and the commands that are for that."""
+    at = _commands_at(args)
+    is_so = all(holds(context, *args[start : start + 3]) for start in range(COMPARISONS_AT, at, 3))
+    commands, count = commands_from(args, at + 1), int(args[at])
+    return is_so, commands[:count] if is_so else commands[count:]
+
+
+def run(context: Context, args: Args) -> Reply:
+    """Compare, and run the commands that are for the outcome."""
+    is_so, commands = _chosen(context, args)
+    return [int(is_so), context.call_all(commands)]
+
+
+def run_scripted(context: Context, args: Args) -> Several:
+    """Say what is to run where a command inside runs Lua."""
+    is_so, commands = _chosen(context, args)
+    replies: list[Reply] = []
+    return Several(commands, replies, [int(is_so), replies], [])
+
+
+def compared_keys(args: Args) -> Sequence[bytes]:
+    """Return the keys that are compared. Names of locks are none."""
+    end = _commands_at(args)
+    words, keys = args[COMPARISONS_AT:end:3], args[COMPARISONS_AT + 1 : end : 3]
+    return keys if HELD not in words else [key for word, key in zip(words, keys, strict=True) if word != HELD]
+
+
+def compared_reads(args: Args) -> list[Args]:
+    """Return the reads that the comparisons amount to: a user needs the right to them."""
+    comparisons = (args[start : start + 3] for start in range(COMPARISONS_AT, _commands_at(args), 3))
+    return [
+        _digest_and_read(key, text)[1] if word == DIGEST else [b"GET", key]
+        for word, key, text in comparisons
+        if word != HELD
+    ]
+
+
+def rows(table: CommandTable) -> list[Command]:
+    """Return the rows, whose commands inside are those of ``table``."""
+    return rows_of(table, (TXN, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, other_keys=compared_keys)

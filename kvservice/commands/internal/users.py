@@ -1,0 +1,40 @@
+"""The commands of nodes that give users other rules (state_machine/tables/users).
+
+In the log: REDAN.USER <name> <rules before> <rules>, none to remove the user. It answers 0, and changes nothing, if the
+user has other rules meanwhile: who asked looks again, so that of two changes at one time none is lost.
+
+REDAN.USERS ALWAYS|IFNEW [<name> <rules> …] replaces all users by those of a file, and answers the revision. IFNEW does
+nothing if the same users were loaded last: every node sends it when its copy of the file changes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Command, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.users import UserTable, fingerprint
+
+USER: Final = b"REDAN.USER"
+USERS: Final = b"REDAN.USERS"
+ALWAYS: Final = b"ALWAYS"
+IF_NEW: Final = b"IFNEW"
+
+
+def _user(context: Context, args: Args) -> Reply:
+    return int(context.tables.of(UserTable).replace(*map(bytes, args[1:])))
+
+
+def _users(context: Context, args: Args) -> Reply:
+    table = context.tables.of(UserTable)
+    rules = dict(zip(map(bytes, args[2::2]), map(bytes, args[3::2]), strict=False))
+    if args[1] == ALWAYS or fingerprint(rules) != table.loaded:
+        table.replace_all(rules)
+    return table.revision
+
+
+ROWS: Final = [
+    Command(USER.decode().lower(), _user, 4, flags("write"), quick=False, level=2),
+    Command(USERS.decode().lower(), _users, -2, flags("write"), quick=False, level=2),
+]

@@ -1,0 +1,71 @@
+"""The commands of nodes about versions of keys (state_machine/tables/versions). No client may send them.
+
+As a read::
+
+    REDAN.VERSION <key>        answers the version and the type; the version is null if the log must be asked
+
+In the log::
+
+    REDAN.VERSION.GIVE <key>   answers the same, and gives the key a version if it has none
+
+Guarantees: a key that is not there has the version 0, and takes no room.
+Leaves to the caller: sending the second where the first answers null (grpc/versions).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.keyspace.value_types import kind_of
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Command, KeySpec, flags
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.noting_fork import NotingDatabase
+from kvservice.state_machine.tables.versions import RENEWED_MS, Noted, VersionTable
+
+LOOK: Final = b"REDAN.VERSION"
+GIVE: Final = b"REDAN.VERSION.GIVE"
+LEVEL: Final = 2
+NO_KEY: Final = 0
+NO_TYPE: Final = b"none"
+
+
+def _noted(context: Context, key: bytes) -> Noted | None:
+    db = context.db
+    if isinstance(db, NotingDatabase) and db.has_changed(key):
+        return None
+    return context.tables.of(VersionTable).keys_in(db.index).get(key)
+
+
+def has_version(context: Context, key: bytes, version: int) -> bool:
+    """Tell whether a key has a version. A key that is there and has none yet will get one that nobody knows."""
+    if context.db.get(key) is None:
+        return version == NO_KEY
+    noted = _noted(context, key)
+    return noted is not None and noted.version == version
+
+
+def look(context: Context, args: Args) -> Reply:
+    """Answer the version of a key as far as that needs no entry, and its type."""
+    value = context.db.get(args[1])
+    if value is None:
+        return [NO_KEY, NO_TYPE]
+    noted = _noted(context, args[1])
+    is_kept = noted is not None and context.clock.now_ms <= noted.noted_ms + RENEWED_MS
+    return [noted.version if noted is not None and is_kept else None, kind_of(value).type_name]
+
+
+def give(context: Context, args: Args) -> Reply:
+    """Answer the version of a key, and its type."""
+    assert context.applying, "a fork shares the table of versions, and must not change it"
+    value = context.db.get(args[1])
+    if value is None:
+        return [NO_KEY, NO_TYPE]
+    version = context.tables.of(VersionTable).give(context.db.index, bytes(args[1]), context.clock.stamp_ms)
+    return [version, kind_of(value).type_name]
+
+
+ROWS: Final = [
+    Command(LOOK.decode().lower(), look, 2, flags("readonly"), KeySpec(1, 1), level=LEVEL),
+    Command(GIVE.decode().lower(), give, 2, flags("write"), KeySpec(1, 1), level=LEVEL),
+]

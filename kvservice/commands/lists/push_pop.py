@@ -1,0 +1,218 @@
+"""Lists at their ends: pushing, popping, moving a text from one list to another.
+
+``pushed``, ``popped`` and ``moved`` do it for commands that wait for a text, too.
+
+Guarantees: errors are raised before anything changed; a list that loses its last text is gone.
+Reference: the Redis command pages of the list group.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, cast
+
+from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
+from kvservice.commands.base.collections import closed, found, opened, read, tell
+from kvservice.commands.base.declare import Family, keys_counted_at
+from kvservice.commands.base.list_encodings import after_shrinking, before_growth
+from kvservice.errors import RequestError
+from kvservice.keyspace.events import LIST
+from kvservice.keyspace.pausing import pieces
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import NULL_ARRAY, Reply
+from kvservice.protocol.table import NO_KEYS, ONE_KEY, TWO_KEYS, Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import List
+
+NO_KEY_COUNT: Final = "numkeys should be greater than 0"
+NO_COUNT: Final = "count should be greater than 0"
+ENDS: Final = {b"LEFT": True, b"RIGHT": False}
+PUSHED: Final = (b"rpush", b"lpush")
+POPPED: Final = (b"rpop", b"lpop")
+"""Names of events at the last and at the first end."""
+
+
+def is_left(word: bytes) -> bool:
+    """Tell whether a word names the first end of a list, and not the last one. Raise RequestError."""
+    end = ENDS.get(word.upper())
+    if end is None:
+        raise RequestError(SYNTAX_ERROR)
+    return end
+
+
+def pushed(ctx: Context, key: bytes, texts: Sequence[bytes], left: bool) -> int:
+    """Push texts one after the other to an end of the list at a key; return how long it is then. Raise WrongType."""
+    items = opened(ctx, key, List)
+    cost = items.cost
+    before_growth(ctx, items, texts)
+    for piece in pieces(texts):
+        items.push(piece, 0, left)
+    closed(ctx, key, items, cost, len(texts))
+    if ctx.on_event is not None:
+        ctx.on_event(LIST, PUSHED[left], key)
+    return len(items)
+
+
+def popped(ctx: Context, key: bytes, left: bool, count: int = 1) -> list[bytes]:
+    """Pop up to ``count`` texts, at least one, from the list at a key, which is there; the outermost comes first."""
+    items = opened(ctx, key, List)
+    cost = items.cost
+    count = min(count, len(items))
+    ctx.expect(count)
+    texts = [text for piece in pieces(range(count)) for text in items.pop(len(piece), left)]
+    after_shrinking(ctx, items)
+    closed(ctx, key, items, cost, len(texts))
+    tell(ctx, LIST, POPPED[left], key, items)
+    return texts
+
+
+def moved(ctx: Context, source: bytes, target: bytes, from_left: bool, to_left: bool) -> bytes | None:
+    """Move a text from an end of a list to one of another, or of the same one; return it, or None if there is none.
+
+    Raise WrongType if one of the keys holds another type; a target does not matter where there is nothing to move.
+    """
+    if found(ctx, source, List) is None:
+        return None
+    found(ctx, target, List)
+    items = opened(ctx, source, List)
+    cost = items.cost
+    texts = items.pop(1, from_left)
+    if source == target:
+        items.push(texts, 0, to_left)
+        closed(ctx, source, items, cost)
+    else:
+        after_shrinking(ctx, items)
+        closed(ctx, source, items, cost)
+        _put(ctx, target, texts[0], to_left)
+    # Redis tells of the target first.
+    if ctx.on_event is not None:
+        ctx.on_event(LIST, PUSHED[to_left], target)
+    tell(ctx, LIST, POPPED[from_left], source, items)
+    return texts[0]
+
+
+def _put(ctx: Context, key: bytes, text: bytes, left: bool) -> None:
+    # The removal counts as the change, as in Redis.
+    items = opened(ctx, key, List)
+    cost = items.cost
+    before_growth(ctx, items, [text])
+    items.push([text], 0, left)
+    closed(ctx, key, items, cost, 0)
+
+
+def lpush(ctx: Context, args: Args) -> Reply:
+    """Put texts in front of a list, the last one first; answer how long it is."""
+    return pushed(ctx, args[1], args[2:], left=True)
+
+
+def rpush(ctx: Context, args: Args) -> Reply:
+    """Put texts behind a list; answer how long it is."""
+    return pushed(ctx, args[1], args[2:], left=False)
+
+
+def lpushx(ctx: Context, args: Args) -> Reply:
+    """Do what LPUSH does if there is a list."""
+    return 0 if found(ctx, args[1], List) is None else lpush(ctx, args)
+
+
+def rpushx(ctx: Context, args: Args) -> Reply:
+    """Do what RPUSH does if there is a list."""
+    return 0 if found(ctx, args[1], List) is None else rpush(ctx, args)
+
+
+def _pop(ctx: Context, args: Args, command: str, left: bool) -> Reply:
+    if len(args) > 3:
+        raise RequestError(f"wrong number of arguments for '{command}' command")
+    count = at_least(0, args[2], NOT_POSITIVE) if len(args) == 3 else None
+    if found(ctx, args[1], List) is None:
+        return None if count is None else NULL_ARRAY
+    if count is None:
+        return popped(ctx, args[1], left)[0]
+    return cast("Reply", popped(ctx, args[1], left, count) if count else [])
+
+
+def lpop(ctx: Context, args: Args) -> Reply:
+    """Take away the first text of a list, or as many as asked for; answer them."""
+    return _pop(ctx, args, "lpop", left=True)
+
+
+def rpop(ctx: Context, args: Args) -> Reply:
+    """Take away the last text of a list, or as many as asked for; answer them, the last one first."""
+    return _pop(ctx, args, "rpop", left=False)
+
+
+class ManyPop(NamedTuple):
+    """What an LMPOP asks for."""
+
+    keys: Sequence[bytes]
+    left: bool
+    count_max: int
+
+
+def many_pop_of(args: Args, at: int) -> ManyPop:
+    """Read ``numkeys key … LEFT|RIGHT [COUNT count]`` from ``args[at]`` on. Raise RequestError."""
+    end = at + 1 + at_least(1, args[at], NO_KEY_COUNT)
+    if end >= len(args):
+        raise RequestError(SYNTAX_ERROR)
+    left = is_left(args[end])
+    if len(args) == end + 1:
+        return ManyPop(args[at + 1 : end], left, 1)
+    if args[end + 1].upper() != b"COUNT" or len(args) == end + 2:
+        raise RequestError(SYNTAX_ERROR)
+    count = at_least(1, args[end + 2], NO_COUNT)
+    if len(args) > end + 3:
+        raise RequestError(SYNTAX_ERROR)
+    return ManyPop(args[at + 1 : end], left, count)
+
+
+def popped_from_first(ctx: Context, pop: ManyPop) -> Reply:
+    """Pop from the first key that has a list; answer the key and the texts, or null. Raise WrongType."""
+    for key in pop.keys:
+        if found(ctx, key, List) is not None:
+            return [key, cast("Reply", popped(ctx, key, pop.left, pop.count_max))]
+    return NULL_ARRAY
+
+
+def lmpop(ctx: Context, args: Args) -> Reply:
+    """Take texts away from the first of some lists that is there; answer its key and them."""
+    return popped_from_first(ctx, many_pop_of(args, 1))
+
+
+def lmove(ctx: Context, args: Args) -> Reply:
+    """Move a text from an end of a list to an end of another; answer it."""
+    return moved(ctx, args[1], args[2], is_left(args[3]), is_left(args[4]))
+
+
+def rpoplpush(ctx: Context, args: Args) -> Reply:
+    """Move the last text of a list to the front of another; answer it."""
+    return moved(ctx, args[1], args[2], from_left=False, to_left=True)
+
+
+def llen(ctx: Context, args: Args) -> Reply:
+    """Answer how long a list is."""
+    items = read(ctx, args[1], List)
+    return 0 if items is None else len(items)
+
+
+_row = Family("list", "list", COLLECTIONS_LEVEL).row
+_OF_PUSHED: Final = "O(N) where N is the number of elements pushed"
+_OF_POPPED: Final = "O(N) where N is the number of elements popped"
+_OF_KEYS_AND_POPPED: Final = "O(N+M) where N is the number of keys named and M the number of elements popped"
+_PUSH: Final = "write denyoom fast"
+_MOVE: Final = "write denyoom"
+
+ROWS: Final = [
+    _row("lpush", lpush, -3, _PUSH, ONE_KEY, "1.0.0", "Puts elements in front of a list.", _OF_PUSHED),
+    _row("rpush", rpush, -3, _PUSH, ONE_KEY, "1.0.0", "Puts elements behind a list.", _OF_PUSHED),
+    _row("lpushx", lpushx, -3, _PUSH, ONE_KEY, "2.2.0", "Puts elements in front of a list that exists.", _OF_PUSHED),
+    _row("rpushx", rpushx, -3, _PUSH, ONE_KEY, "2.2.0", "Puts elements behind a list that exists.", _OF_PUSHED),
+    _row("lpop", lpop, -2, "write fast", ONE_KEY, "1.0.0", "Removes and returns first elements.", _OF_POPPED),
+    _row("rpop", rpop, -2, "write fast", ONE_KEY, "1.0.0", "Removes and returns last elements.", _OF_POPPED),
+    _row(
+        "lmpop", lmpop, -4, "write", NO_KEYS, "7.0.0", "Removes and returns elements of the first list that exists.",
+        _OF_KEYS_AND_POPPED, find_keys=keys_counted_at(1),
+    ),
+    _row("lmove", lmove, 5, _MOVE, TWO_KEYS, "6.2.0", "Moves an element from one list to another."),
+    _row("rpoplpush", rpoplpush, 3, _MOVE, TWO_KEYS, "1.2.0", "Moves the last element to the front of a list."),
+    _row("llen", llen, 2, "readonly fast", ONE_KEY, "1.0.0", "Counts the elements of a list."),
+]  # fmt: skip

@@ -1,0 +1,279 @@
+"""FUNCTION and its subcommands, and FCALL: functions that clients have loaded, and call by name.
+
+FUNCTION LOAD has the process that runs Lua load the library; what it registered goes into the log with its source, so
+nobody runs it again to know its functions. Payloads of FUNCTION DUMP are those of Redis: for each library the byte
+0xF5 and its source, then version and checksum as DUMP has them.
+
+Guarantees: texts of Redis 7.2. A library that cannot be taken as a whole changes nothing.
+Leaves to the caller: running the work (dispatch/scripts/runs).
+Reference: the Redis command pages of FUNCTION; redis/src/functions.c.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from itertools import pairwise
+from typing import Any, Final
+
+from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.glob import matcher
+from kvservice.commands.generic.dump import body_of_payload, payload_of
+from kvservice.commands.scripting.scripts import LEVEL, Job, Work, bounded, kill, parts_of, script_row
+from kvservice.commands.scripting.shebang import library_name
+from kvservice.errors import RequestError
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
+from kvservice.protocol.table import Args, Command, Handler, Plane, flags
+from kvservice.rdb.strings import BadPayload, encoded_string, string_at
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.functions import Library
+from kvservice.state_machine.tables.libraries import KeptLibrary, Libraries, record_of
+
+KEEP: Final = b"REDAN.LIBRARY.KEEP"
+FLAG_ORDER: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
+OPCODE: Final = 0xF5
+"""Stands before each library in a payload."""
+OPCODE_BEFORE_7: Final = 0xF6
+"""Stood there in release candidates of Redis 7.0."""
+
+
+def _call_function(read_only: bool) -> Handler:
+    def run(ctx: Context, args: Args) -> Work:
+        found = ctx.tables.of(Libraries).find(args[1])
+        if found is None:
+            raise RequestError("Function not found")
+        kept, function = found
+        parts = parts_of(args, "Bad number of keys provided")
+        return bounded(Work(kept.source, function.name, *parts, read_only, function.flags))
+
+    return run  # type: ignore[return-value]  # rows with is_script return work
+
+
+def load(ctx: Context, args: Args) -> Work:
+    """Load a library, and keep it unless there is one of its name."""
+    replaces = False
+    for word in args[2:-1]:
+        if word.upper() != b"REPLACE":
+            raise RequestError(f"Unknown option given: {word.decode('utf-8', 'surrogateescape')}")
+        replaces = True
+    source = bytes(args[-1])
+    name = library_name(source)
+    if not replaces and ctx.tables.of(Libraries).has(name):
+        raise RequestError(f"Library '{name.decode()}' already exists")
+
+    def settle(answer: list[Library] | ErrorReply) -> tuple[Reply, list[Args]]:
+        if isinstance(answer, ErrorReply):
+            return answer, []
+        try:
+            _check_functions(ctx.tables.of(Libraries), answer)
+        except RequestError as error:
+            return ErrorReply(error), []
+        return name, [_kept(source, answer[0])]
+
+    return Work(arguments=[source], job=Job.LOAD, settle=settle)
+
+
+def _check_functions(libraries: Libraries, coming: Iterable[Library]) -> None:
+    """Raise RequestError if a function has the name of one in a library that stays."""
+    coming = list(coming)
+    names = {library.name for library in coming}
+    for library in coming:
+        taken = libraries.first_taken(library.functions, names)
+        if taken is not None:
+            raise RequestError(f"Function {taken.decode()} already exists")
+
+
+def _kept(source: bytes, library: Library) -> Args:
+    return [KEEP, *record_of(source, library)]
+
+
+def keep(ctx: Context, args: Args) -> Reply:
+    """Have a library from now on."""
+    ctx.tables.of(Libraries).keep(args[1:])
+    return OK
+
+
+def delete(ctx: Context, args: Args) -> Reply:
+    """Forget a library."""
+    if not ctx.tables.of(Libraries).delete(bytes(args[2])):
+        raise RequestError("Library not found")
+    return OK
+
+
+def flush(ctx: Context, args: Args) -> Reply:
+    """Forget all libraries."""
+    if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
+        raise RequestError("FUNCTION FLUSH only supports SYNC|ASYNC option")
+    ctx.tables.of(Libraries).clear()
+    return OK
+
+
+def list_(ctx: Context, args: Args) -> Reply:
+    """Answer what libraries there are, and what functions they have."""
+    pattern: bytes | None = None
+    with_code = False
+    at = 2
+    while at < len(args):
+        word = args[at].upper()
+        if word == b"WITHCODE" and not with_code:
+            with_code = True
+        elif word == b"LIBRARYNAME" and pattern is None:
+            at += 1
+            if at == len(args):
+                raise RequestError("library name argument was not given")
+            pattern = args[at]
+        else:
+            raise RequestError(f"Unknown argument {args[at].decode('utf-8', 'surrogateescape')}")
+        at += 1
+    matches = None if pattern is None else matcher(pattern, ignore_case=True)
+    libraries = ctx.tables.of(Libraries).all()
+    return [_described(each, with_code) for each in libraries if matches is None or matches(each.library.name)]
+
+
+def _described(kept: KeptLibrary, with_code: bool) -> Reply:
+    functions: list[Reply] = [
+        {
+            b"name": function.name,
+            b"description": function.description,
+            b"flags": SetReply([Status(flag.encode()) for flag in FLAG_ORDER if flag in function.flags]),
+        }
+        for function in kept.library.functions
+    ]
+    fields: dict[Reply, Reply] = {b"library_name": kept.library.name, b"engine": b"LUA", b"functions": functions}
+    return fields | {b"library_code": kept.source} if with_code else fields
+
+
+def dump(ctx: Context, _args: Args) -> Reply:
+    """Answer all libraries as bytes that FUNCTION RESTORE takes."""
+    libraries = ctx.tables.of(Libraries).all()
+    return payload_of(b"".join([bytes((OPCODE,)) + encoded_string(kept.source) for kept in libraries]))
+
+
+def sources_of(payload: bytes) -> list[bytes]:
+    """Return the sources of the libraries in a payload. Raise RequestError."""
+    body = body_of_payload(payload)
+    sources: list[bytes] = []
+    at = 0
+    while at < len(body):
+        if body[at] == OPCODE_BEFORE_7:
+            raise RequestError("Pre-GA function format not supported")
+        if body[at] != OPCODE:
+            raise RequestError("given type is not a function")
+        try:
+            source, at = string_at(body, at + 1)
+        except BadPayload:
+            raise RequestError("Failed loading library code") from None
+        sources.append(source)
+    return sources
+
+
+def restore(ctx: Context, args: Args) -> Work:
+    """Load the libraries of a payload, and keep all or none."""
+    policy = args[3].upper() if len(args) > 3 else b"APPEND"
+    if len(args) > 4:
+        raise RequestError("unknown subcommand or wrong number of arguments for 'RESTORE'. Try FUNCTION HELP.")
+    if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
+        raise RequestError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
+    sources = sources_of(args[2])
+
+    def settle(answer: list[Library] | ErrorReply) -> tuple[Reply, list[Args]]:
+        if isinstance(answer, ErrorReply):
+            return answer, []
+        try:
+            _check_unlike(answer)
+            if policy != b"FLUSH":
+                _check_joined(ctx.tables.of(Libraries), answer, replaces=policy == b"REPLACE")
+        except RequestError as error:
+            return ErrorReply(error), []
+        flushing: list[Args] = [[b"FUNCTION", b"FLUSH"]] if policy == b"FLUSH" else []
+        return OK, flushing + [_kept(source, library) for source, library in zip(sources, answer, strict=True)]
+
+    return Work(arguments=sources, job=Job.LOAD, settle=settle)
+
+
+def _check_unlike(libraries: list[Library]) -> None:
+    """Raise RequestError if two libraries of a payload have a name in common."""
+    for one, another in pairwise(sorted(library.name for library in libraries)):
+        if one == another:
+            raise RequestError(f"Library '{one.decode()}' already exists")
+    names = sorted(function.name.lower() for library in libraries for function in library.functions)
+    for one, another in pairwise(names):
+        if one == another:
+            raise RequestError(f"Function {one.decode()} already exists")
+
+
+def _check_joined(libraries: Libraries, coming: list[Library], replaces: bool) -> None:
+    """Raise RequestError if libraries cannot come to those that there are."""
+    for library in coming:
+        if not replaces and libraries.has(library.name):
+            raise RequestError(f"Library {library.name.decode()} already exists")
+    _check_functions(libraries, coming)
+
+
+def stats(call: Any, args: Args) -> Reply | Pending:
+    """Answer which script runs, and how many functions there are."""
+    told: Reply | Pending = call.service.function_stats(call.session, args)
+    return told
+
+
+HELP_LINES: Final = """
+DELETE <library-name>
+    Forget a library.
+DUMP
+    Return all libraries as bytes for RESTORE.
+FLUSH [ASYNC|SYNC]
+    Forget all libraries.
+KILL
+    End the function that runs.
+LIST [LIBRARYNAME <pattern>] [WITHCODE]
+    Return libraries, their functions and, if wanted, their code.
+LOAD [REPLACE] <code>
+    Load a library.
+RESTORE <payload> [FLUSH|APPEND|REPLACE]
+    Load the libraries of a DUMP: instead of all, besides them, or instead of those with the same names.
+STATS
+    Return what runs, and how many libraries and functions there are.
+"""
+OF_LIBRARIES: Final = "O(N) where N is the number of libraries"
+
+
+def _row(name: str, run: Any, arity: int, words: str, summary: str, complexity: str = "O(1)") -> Command:
+    row = server_row(
+        f"function|{name}", run, arity, f"noscript {words}", "scripting", "7.0.0", summary,
+        group="scripting", complexity=complexity, plane=Plane.DATA, level=LEVEL,
+    )  # fmt: skip
+    return replace(row, access="" if words else "readonly", is_script=run in (load, restore))
+
+
+def _row_of_node(name: str, run: Any, summary: str) -> Command:
+    return server_row(
+        f"function|{name}", run, 2, "noscript allow_busy", "scripting", "7.0.0", summary, group="scripting"
+    )
+
+
+_CONTAINER: Final = container(
+    "function",
+    [
+        _row("delete", delete, 3, "write", "Forgets a library."),
+        _row("dump", dump, 2, "", "Answers all libraries as bytes that FUNCTION RESTORE takes.", OF_LIBRARIES),
+        _row("flush", flush, -2, "write", "Forgets all libraries.", OF_LIBRARIES),
+        _row_of_node("kill", kill, "Ends the function that runs."),
+        _row("list", list_, -2, "", "Lists libraries and their functions.", OF_LIBRARIES),
+        _row("load", load, -3, "write denyoom", "Loads a library of functions."),
+        _row("restore", restore, -3, "write denyoom", "Loads libraries from the bytes of FUNCTION DUMP.", OF_LIBRARIES),
+        _row_of_node("stats", stats, "Tells what runs, and how many functions there are."),
+    ],
+    "7.0.0",
+    "Keeps libraries of functions.",
+    help_lines=HELP_LINES,
+    help_categories="scripting",
+    group="scripting",
+)
+
+ROWS: Final = [
+    replace(_CONTAINER, plane=Plane.DATA),
+    script_row("fcall", _call_function(False), -3, "", "7.0.0", "Calls a function."),
+    script_row("fcall_ro", _call_function(True), -3, "", "7.0.0", "Calls a function that only reads."),
+]
+
+INTERNAL: Final = [Command("redan.library.keep", keep, -6, flags("write"), level=LEVEL)]

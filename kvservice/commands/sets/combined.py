@@ -1,0 +1,203 @@
+"""Sets that are made of others: intersections, unions and differences.
+
+Members are looked up and collected at C speed. The order of the result follows from the positions of the members and
+never from a hash of Python.
+
+Guarantees: errors are raised before anything changed; an empty result removes the key that it is stored at.
+Reference: the Redis command pages of SINTER, SUNION and SDIFF; redis/src/t_set.c, sinterGenericCommand and
+sunionDiffGenericCommand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import chain, filterfalse, islice
+from typing import Final, cast
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least
+from kvservice.commands.base.collections import dropped, read
+from kvservice.commands.base.declare import Family, keys_counted_at, making_collection
+from kvservice.commands.base.sliced_reads import LONG_FROM, free, part_of, sliced
+from kvservice.commands.generic.scan_members import in_their_places
+from kvservice.commands.sets import long_combined
+from kvservice.commands.sets.encodings import HASHTABLE, INTSET, LISTPACK, are_numbers, arranged, is_short, shown
+from kvservice.errors import RequestError
+from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.events import SET
+from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.reply import Reply, SetReply
+from kvservice.protocol.table import ALL_KEYS, NO_KEYS, Args, Handler
+from kvservice.state_machine.context import Context
+from kvservice.structures import Set
+
+Combined = tuple[int, list[bytes]]
+"""The form in which Redis would store a result, and the members."""
+Combine = Callable[[Thresholds, Sequence[Set | None]], Combined]
+Begin = Callable[[Thresholds, Sequence[Set | None]], LongReply | None]
+"""The same for large sets (long_combined); None where they are not."""
+TABLE_SHARE: Final = 4
+"""A set that has at most so many times the members that are looked up in it is read as a whole: that is faster."""
+
+
+def sets_at(ctx: Context, keys: Sequence[bytes]) -> list[Set | None]:
+    """Return the sets at some keys. Raise WrongType."""
+    return [read(ctx, key, Set) for key in keys]
+
+
+def shared(sets: Sequence[Set | None]) -> Iterator[bytes]:
+    """Return one after the other the members that all sets have."""
+    if None in sets:
+        return iter(())
+    smallest, *others = sorted(filter(None, sets), key=len)
+    names: Iterator[bytes] = iter(shown(smallest))
+    for other in others:
+        if other is not smallest:
+            names = filter(_test_of(other, len(smallest)), names)
+    return names
+
+
+def _test_of(members: Set, asked: int) -> Callable[[bytes], bool]:
+    """Return what tells whether a name is among the members, if so many are asked for."""
+    return frozenset(members.items()).__contains__ if len(members) <= asked * TABLE_SHARE else members.get
+
+
+def intersection(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
+    """Return the members that all sets have."""
+    names = list(shared(sets))
+    if len(names) <= limits.set_max_intset_entries and are_numbers(names):
+        return INTSET, names
+    return LISTPACK if is_short(limits, names) else HASHTABLE, names
+
+
+def union(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
+    """Return the members that any set has."""
+    return arranged(limits, list(dict.fromkeys(chain.from_iterable(map(shown, filter(None, sets))))))
+
+
+def difference(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
+    """Return the members of the first set that no other one has."""
+    first, *others = sets
+    if first is None or first in others:
+        return INTSET, []
+    names = shown(first)
+    there = list(filter(None, others))
+    if len(first) * (1 + len(there)) // 2 <= len(first) + sum(map(len, there)):
+        # As in Redis: each member is looked up in each other set.
+        left: Iterable[bytes] = names
+        for other in sorted(there, key=len, reverse=True):
+            left = filterfalse(_test_of(other, len(first)), left)
+        return arranged(limits, list(left))
+    # Or all are taken and the others' members removed again, so that the form is that of the first set.
+    form, names = arranged(limits, names)
+    gone = frozenset(chain.from_iterable([other.items() for other in there]))
+    return form, list(filterfalse(gone.__contains__, names))
+
+
+def answering(combine: Combine, begin: Begin) -> Handler:
+    """Return the command that answers what ``combine`` makes of its keys, or ``begin`` if the sets are large."""
+
+    def run(ctx: Context, args: Args) -> Reply:
+        limits, sets = ctx.thresholds, sets_at(ctx, args[1:])
+        if sum(map(len, filter(None, sets))) >= LONG_FROM and (reply := begin(limits, sets)):
+            return reply
+        return SetReply(combine(limits, sets)[1])
+
+    return run
+
+
+def storing(combine: Combine, begin: Begin, event: bytes) -> Handler:
+    """Return the command that stores at its first key what the others answer, and answers how many members it has."""
+
+    def run(ctx: Context, args: Args) -> Reply:
+        key, limits, sets = args[1], ctx.thresholds, sets_at(ctx, args[2:])
+        size = sum(map(len, filter(None, sets)))
+        ctx.expect(size)
+        reply = begin(limits, sets) if size >= LONG_FROM else None
+        members = _set_of(*combine(limits, sets)) if reply is None else _gathered(combine, limits, reply)
+        if not len(members):
+            dropped(ctx, key)
+            return 0
+        before = ctx.db.get(key)
+        if type(before) is Set and before.form == members.form == HASHTABLE:
+            members = in_their_places(before, members)
+        ctx.db.set(key, members)
+        if ctx.on_event is not None:
+            ctx.on_event(SET, event, key)
+        return len(members)
+
+    return run
+
+
+def _set_of(form: int, names: list[bytes]) -> Set:
+    members = Set()
+    members.extend(names)
+    members.form = form
+    return members
+
+
+def _gathered(combine: Combine, limits: Thresholds, reply: LongReply) -> Set:
+    """Return the members of a long reply as a set, which is made with pauses."""
+    members = _set_of(HASHTABLE, [])
+    for names in paced(reply.pieces):
+        members.extend(cast("list[bytes]", names))
+    for copy in reply.copies:
+        free(copy)
+    is_small = 0 < len(members) <= max(limits.set_max_intset_entries, limits.set_max_listpack_entries)
+    return _set_of(*combine(limits, [members])) if is_small else members
+
+
+def sintercard(ctx: Context, args: Args) -> Reply:
+    """Answer how many members all sets have, or that there are at least as many as a limit."""
+    count = at_least(1, args[1], "numkeys should be greater than 0")
+    if count > len(args) - 2:
+        raise RequestError("Number of keys can't be greater than number of args")
+    limit = 0
+    options = args[2 + count :]
+    for position in range(0, len(options), 2):
+        if options[position].upper() != b"LIMIT" or position + 1 == len(options):
+            raise RequestError(SYNTAX_ERROR)
+        limit = at_least(0, options[position + 1], "LIMIT can't be negative")
+    sets = sets_at(ctx, args[2 : 2 + count])
+    if reply := long_combined.intersection(ctx.thresholds, sets):
+        reply.kind, reply.pieces = int, part_of(reply.pieces, 0, limit) if limit else reply.pieces
+        return reply
+    names = shared(sets)
+    return len(list(islice(names, limit) if limit else names))
+
+
+_row = Family("set", "set", COLLECTIONS_LEVEL).row
+_OF_SMALLEST: Final = "O(N*M) where N is the size of the smallest set and M the number of sets"
+_OF_ALL: Final = "O(N) where N is the number of members of all sets"
+
+ROWS: Final = [
+    sliced(_row(
+        "sinter", answering(intersection, long_combined.intersection), -2, "readonly", ALL_KEYS, "1.0.0",
+        "Answers what sets share.", _OF_SMALLEST,
+    )),
+    sliced(_row(
+        "sintercard", sintercard, -3, "readonly movablekeys", NO_KEYS, "7.0.0", "Counts what sets share.", _OF_SMALLEST,
+        find_keys=keys_counted_at(1),
+    )),
+    making_collection(_row(
+        "sinterstore", storing(intersection, long_combined.intersection, b"sinterstore"), -3, "write denyoom",
+        ALL_KEYS, "1.0.0", "Stores what sets share.", _OF_SMALLEST,
+    )),
+    sliced(_row(
+        "sunion", answering(union, long_combined.union), -2, "readonly", ALL_KEYS, "1.0.0",
+        "Answers what is in any set.", _OF_ALL,
+    )),
+    making_collection(_row(
+        "sunionstore", storing(union, long_combined.union, b"sunionstore"), -3, "write denyoom",
+        ALL_KEYS, "1.0.0", "Stores what is in any set.", _OF_ALL,
+    )),
+    sliced(_row(
+        "sdiff", answering(difference, long_combined.difference), -2, "readonly", ALL_KEYS, "1.0.0",
+        "Answers what only one set has.", _OF_ALL,
+    )),
+    making_collection(_row(
+        "sdiffstore", storing(difference, long_combined.difference, b"sdiffstore"), -3, "write denyoom",
+        ALL_KEYS, "1.0.0", "Stores what only one set has.", _OF_ALL,
+    )),
+]  # fmt: skip

@@ -1,0 +1,96 @@
+"""Commands that wait for a sorted set: each does what the one without a B does, or answers null if there is none.
+
+Guarantees: errors are raised before anything changed.
+Reference: the Redis command pages of BZPOPMIN, BZPOPMAX and BZMPOP.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, cast
+
+from kvservice.commands.base.blocking import blocking, timeout_ms_of
+from kvservice.commands.base.collections import found
+from kvservice.commands.base.declare import Family, keys_counted_at
+from kvservice.commands.sorted_sets.members import zadd
+from kvservice.commands.sorted_sets.popping import choice_of, popped, popped_of_first
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import NULL_ARRAY, Reply
+from kvservice.protocol.table import NO_KEYS, Args, Blocking, KeySpec
+from kvservice.state_machine.context import Context
+from kvservice.structures import SortedSet
+
+
+def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
+    timeout_ms_of(args[-1])
+    for key in args[1:-1]:
+        if found(ctx, key, SortedSet) is not None:
+            return [key, *popped(ctx, key, highest)[0]]
+    return NULL_ARRAY
+
+
+def bzpopmin(ctx: Context, args: Args) -> Reply:
+    """Take away the member with the lowest score from the first sorted set that there is; answer key, it and score."""
+    return _pop(ctx, args, highest=False)
+
+
+def bzpopmax(ctx: Context, args: Args) -> Reply:
+    """Take away the member with the highest score from the first sorted set that there is; answer key, it and score."""
+    return _pop(ctx, args, highest=True)
+
+
+def bzmpop(ctx: Context, args: Args) -> Reply:
+    """Take members away from the first of some sorted sets that is there; answer its key and them."""
+    timeout_ms_of(args[1])
+    return popped_of_first(ctx, choice_of(args, 2))
+
+
+def _add_again(ctx: Context, key: bytes, pairs: Sequence[tuple[bytes, float]]) -> None:
+    """Add members that were taken away; one that has come again meanwhile keeps its score."""
+    words = [word for member, score in pairs for word in (repr(score).encode(), member)]
+    zadd(ctx, [b"ZADD", key, b"NX", *words])
+
+
+def _unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
+    key, member, score = cast("tuple[bytes, bytes, float]", reply)
+    _add_again(ctx, key, [(member, score)])
+
+
+def _all_unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
+    key, pairs = cast("tuple[bytes, list[tuple[bytes, float]]]", reply)
+    _add_again(ctx, key, pairs)
+
+
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_KEYS: Final = KeySpec(1, -2, 1)
+_OF_KEYS: Final = "O(log(N)) where N is the number of members of the sorted set"
+
+_FAST: Final = "write fast blocking"
+
+
+def _timeout_ms(args: Args) -> int:
+    return timeout_ms_of(args[-1])
+
+
+def _keys(args: Args) -> Sequence[bytes]:
+    return args[1:-1]
+
+
+ROWS: Final = [
+    blocking(
+        _row("bzpopmin", bzpopmin, -3, _FAST, _KEYS, "5.0.0", "Removes a member of lowest score; may wait.", _OF_KEYS),
+        Blocking(b"zset", _timeout_ms, _keys, _unpopped),
+    ),
+    blocking(
+        _row("bzpopmax", bzpopmax, -3, _FAST, _KEYS, "5.0.0", "Removes a member of highest score; may wait.", _OF_KEYS),
+        Blocking(b"zset", _timeout_ms, _keys, _unpopped),
+    ),
+    blocking(
+        _row(
+            "bzmpop", bzmpop, -5, "write blocking", NO_KEYS, "7.0.0", "Removes members of a sorted set; may wait.",
+            "O(K+M*log(N)) where K is the number of keys named, M that of members popped and N that of all",
+            find_keys=keys_counted_at(2),
+        ),
+        Blocking(b"zset", lambda args: timeout_ms_of(args[1]), lambda args: choice_of(args, 2).keys, _all_unpopped),
+    ),
+]  # fmt: skip

@@ -1,0 +1,328 @@
+"""Sorted sets from several others, or from sets, whose members count as having the score 1.
+
+Guarantees: errors are raised before anything changed, in the order in which Redis finds them. Scores are joined in the
+order of Redis, smallest source first: sums would be rounded differently in another one.
+Reference: the Redis command pages of ZUNION, ZINTER, ZDIFF, their forms that store, and ZINTERCARD.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from operator import itemgetter
+from typing import Final, NamedTuple, cast
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
+from kvservice.commands.base.declare import Family, keys_counted_at, making_collection
+from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later_of_all, part_of, sliced, spans
+from kvservice.commands.sorted_sets.encodings import Scored, store, told, told_in_pieces
+from kvservice.commands.sorted_sets.scores import score_of
+from kvservice.errors import RequestError, WrongType
+from kvservice.keyspace.pausing import paced
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.long_reply import LongReply, Pieces
+from kvservice.protocol.reply import PairsReply, Reply
+from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, Command, Handler
+from kvservice.state_machine.context import Context
+from kvservice.structures import Set, SortedSet
+
+Join = Callable[[float, float], float]
+NO_MEMBERS: Final = SortedSet()
+"""Stands for a missing key."""
+
+
+class Source(NamedTuple):
+    """A set or sorted set, and what its scores are multiplied with."""
+
+    members: Set | SortedSet
+    weight: float
+
+    def scored(self) -> Iterator[list[Scored]]:
+        """Yield all members with their weighted scores, some at a time."""
+        members, weight = self
+        for span in spans(0, len(members)):
+            if isinstance(members, Set):
+                yield [(member, weight) for member in members.items(*span)]
+            elif weight == 1:
+                yield members.items(*span)
+            else:
+                yield [(member, _number(score * weight)) for member, score in members.items(*span)]
+
+    def scores_of(self, pairs: list[Scored]) -> Sequence[float | None]:
+        """Return the weighted score that each of some members has here, which may be NaN, or None."""
+        members, weight = self
+        names = [member for member, _score in pairs]
+        if isinstance(members, Set):
+            return [weight if is_there else None for is_there in members.get_all(names, 0)]
+        scores = members.get_all(names, 0)
+        return scores if weight == 1 else [None if score is None else score * weight for score in scores]
+
+
+def _number(score: float) -> float:
+    """Return a score, or 0 for what is no number, such as infinity times 0."""
+    return score if score == score else 0.0
+
+
+JOINS: Final[dict[bytes, Join]] = {
+    b"SUM": lambda left, right: _number(left + right),
+    b"MIN": min,
+    b"MAX": max,
+}
+
+
+class Combination(NamedTuple):
+    """How sources are combined."""
+
+    pieces: Callable[[list[Source], Join], Iterator[list[Scored]]]
+    """Yields members with scores, some at a time. The scores of a member that comes again are still to be joined."""
+    walked: Callable[[list[int]], int]
+    """Returns how many members are gone through, of sources of these sizes."""
+
+
+def _by_size(sources: Sequence[Source]) -> list[Source]:
+    return sorted(sources, key=lambda source: len(source.members))
+
+
+def _of_any(sources: list[Source], _join: Join) -> Iterator[list[Scored]]:
+    for source in _by_size(sources):
+        yield from source.scored()
+
+
+def _of_all(sources: list[Source], join: Join) -> Iterator[list[Scored]]:
+    first, *others = _by_size(sources)
+    for piece in first.scored():
+        pairs = piece
+        for other in others:
+            found = zip(pairs, other.scores_of(pairs), strict=True)
+            pairs = [(member, join(total, score)) for (member, total), score in found if score is not None]
+            yield []
+        yield pairs
+
+
+def _of_first(sources: list[Source], _join: Join) -> Iterator[list[Scored]]:
+    first, *others = sources
+    for piece in first.scored():
+        pairs = piece
+        for other in others:
+            pairs = [pair for pair, score in zip(pairs, other.scores_of(pairs), strict=True) if score is None]
+            yield []
+        yield pairs
+
+
+UNION: Final = Combination(_of_any, sum)
+INTERSECTION: Final = Combination(_of_all, min)
+DIFFERENCE: Final = Combination(_of_first, itemgetter(0))
+
+
+class Options(NamedTuple):
+    """What stands behind the keys."""
+
+    weights: list[float]
+    join: Join = JOINS[b"SUM"]
+    with_scores: bool = False
+    limit: int = 0
+    """0: none."""
+
+
+def _sources(ctx: Context, keys: Sequence[bytes], is_read: bool) -> list[Set | SortedSet]:
+    """Return what is at some keys. Raise WrongType."""
+    values = [*map(ctx.db.get, keys)]
+    if not {*map(type, values)} <= {Set, SortedSet, type(None)}:
+        raise WrongType
+    if is_read:
+        missing = [key for key, value in zip(keys, values, strict=True) if value is None]
+        for key in missing:
+            ctx.missed(key)
+        ctx.hits += len(values) - len(missing)
+    return [NO_MEMBERS if value is None else cast("Set | SortedSet", value) for value in values]
+
+
+def _asked(ctx: Context, args: Args, first: int, words: frozenset[bytes]) -> tuple[list[Set | SortedSet], Options]:
+    """Read ``numkeys key … [options]`` from a position on; only some options are known. Raise RequestError."""
+    count = integer(args[first])
+    if count < 1:
+        raise RequestError(f"at least 1 input key is needed for '{args[0].decode().lower()}' command")
+    end = first + 1 + count
+    if end > len(args):
+        raise RequestError(SYNTAX_ERROR)
+    values = _sources(ctx, args[first + 1 : end], is_read=first == 1)
+    return values, _options(args[end:], words, count)
+
+
+def _options(texts: Args, words: frozenset[bytes], sources: int) -> Options:
+    options = Options([1.0] * sources)
+    position = 0
+    while position < len(texts):
+        word = texts[position].upper()
+        left = len(texts) - position - 1
+        position += 1
+        if word not in words or left < (sources if word == b"WEIGHTS" else word != b"WITHSCORES"):
+            raise RequestError(SYNTAX_ERROR)
+        if word == b"WITHSCORES":
+            options = options._replace(with_scores=True)
+        elif word == b"WEIGHTS":
+            weights = [score_of(text, "weight value is not a float") for text in texts[position : position + sources]]
+            options = options._replace(weights=weights)
+            position += sources
+        elif word == b"LIMIT":
+            options = options._replace(limit=at_least(0, texts[position], "LIMIT can't be negative"))
+            position += 1
+        else:
+            join = JOINS.get(texts[position].upper())
+            if join is None:
+                raise RequestError(SYNTAX_ERROR)
+            options = options._replace(join=join)
+            position += 1
+    return options
+
+
+def _pieces(combination: Combination, values: list[Set | SortedSet], options: Options) -> Iterator[list[Scored]]:
+    return combination.pieces([*map(Source, values, options.weights)], options.join)
+
+
+def _ordered(pieces: Iterator[list[Scored]], join: Join) -> list[Scored]:
+    """Return each member once, in the order of a sorted set."""
+    scores: dict[bytes, float] = {}
+    for piece in pieces:
+        for member, score in piece:
+            current = scores.get(member)
+            scores[member] = score if current is None else join(current, score)
+    # Scores alone are compared several times as fast as pairs. Members decide only among equal scores.
+    pairs = list(scores.items())
+    if len(set(scores.values())) < len(pairs):
+        pairs.sort(key=itemgetter(0))
+    pairs.sort(key=itemgetter(1))
+    return pairs
+
+
+def _is_long(combination: Combination, values: list[Set | SortedSet]) -> bool:
+    sizes = [*map(len, values)]
+    walked = combination.walked(sizes)
+    return walked >= LONG_FROM and is_long_part(walked, sum(sizes))
+
+
+def _join_into(result: SortedSet, pieces: Iterator[list[Scored]], join: Join) -> Pieces:
+    """Put members into a sorted set, and yield an empty list for each piece."""
+    for piece in pieces:
+        for member, score in piece:
+            current = result.get(member)
+            if current == 0:
+                result.remove(member)  # To ``put``, 0 and -0 are the same score.
+            result.put(member, score if current is None else join(current, score))
+        yield []
+
+
+def _told_later(combination: Combination, values: list[Set | SortedSet], options: Options) -> LongReply:
+    """Return a combination as a long reply. A sorted set of its own puts the members in order."""
+    result = SortedSet()
+
+    def pieces_of(copies: list[Set | SortedSet]) -> Pieces:
+        yield from _join_into(result, _pieces(combination, copies, options), options.join)
+        yield from told_in_pieces(result, 0, len(result), from_highest=False, with_scores=options.with_scores)
+
+    reply = later_of_all(PairsReply if options.with_scores else list, values, pieces_of)
+    reply.copies.append(result)
+    return reply
+
+
+def _answering(combination: Combination, words: frozenset[bytes]) -> Handler:
+    """Return a command that answers the members of a combination."""
+
+    def run(ctx: Context, args: Args) -> Reply:
+        values, options = _asked(ctx, args, 1, words)
+        if _is_long(combination, values):
+            return _told_later(combination, values, options)
+        return told(_ordered(_pieces(combination, values, options), options.join), options.with_scores)
+
+    return run
+
+
+def _storing(combination: Combination, words: frozenset[bytes], event: bytes) -> Handler:
+    """Return a command that stores a combination and answers how many members it has."""
+
+    def run(ctx: Context, args: Args) -> Reply:
+        values, options = _asked(ctx, args, 2, words)
+        ctx.expect(combination.walked([*map(len, values)]))
+        result = SortedSet()
+        for _ in _join_into(result, paced(_pieces(combination, values, options)), options.join):
+            pass
+        return store(ctx, args[1], result, event)
+
+    return run
+
+
+def zintercard(ctx: Context, args: Args) -> Reply:
+    """Answer how many members all sources have, or the limit if that is lower."""
+    values, options = _asked(ctx, args, 1, frozenset({b"LIMIT"}))
+
+    def pieces_of(sources: list[Set | SortedSet]) -> Iterator[list[Scored]]:
+        pieces = _pieces(INTERSECTION, sources, options)
+        return part_of(pieces, 0, options.limit) if options.limit else pieces
+
+    if _is_long(INTERSECTION, values):
+        return later_of_all(int, values, pieces_of)
+    return sum(map(len, pieces_of(values)))
+
+
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_JOINING: Final = frozenset({b"WEIGHTS", b"AGGREGATE"})
+_SCORES: Final = frozenset({b"WITHSCORES"})
+_OF_UNION: Final = "O(N+M*log(M)) where N is the number of members of all sources and M that of the result"
+_OF_INTERSECTION: Final = "O(N*K+M*log(M)) where N is the size of the smallest of K sources and M that of the result"
+_OF_DIFFERENCE: Final = "O(N*K+M*log(M)) where N is the size of the first of K sources and M that of the result"
+
+
+def _reading(name: str, run: Handler, since: str, summary: str, complexity: str) -> Command:
+    return sliced(_row(name, run, -3, "readonly", NO_KEYS, since, summary, complexity, find_keys=keys_counted_at(1)))
+
+
+def _writing(name: str, run: Handler, since: str, summary: str, complexity: str) -> Command:
+    sources = keys_counted_at(2)
+    keys = lambda args: [*args[1:2], *sources(args)]  # noqa: E731 - it says all
+    return making_collection(_row(name, run, -4, "write denyoom", ONE_KEY, since, summary, complexity, find_keys=keys))
+
+
+ROWS: Final = [
+    _reading(
+        "zunion",
+        _answering(UNION, _JOINING | _SCORES),
+        "6.2.0",
+        "Answers the members of any of some sorted sets.",
+        _OF_UNION,
+    ),
+    _reading(
+        "zinter",
+        _answering(INTERSECTION, _JOINING | _SCORES),
+        "6.2.0",
+        "Answers the members that some sorted sets share.",
+        _OF_INTERSECTION,
+    ),
+    _reading(
+        "zdiff",
+        _answering(DIFFERENCE, _SCORES),
+        "6.2.0",
+        "Answers the members that only the first of some sorted sets has.",
+        _OF_DIFFERENCE,
+    ),
+    _reading("zintercard", zintercard, "7.0.0", "Counts the members that some sorted sets share.", _OF_INTERSECTION),
+    _writing(
+        "zunionstore",
+        _storing(UNION, _JOINING, b"zunionstore"),
+        "2.0.0",
+        "Stores the members of any of some sorted sets.",
+        _OF_UNION,
+    ),
+    _writing(
+        "zinterstore",
+        _storing(INTERSECTION, _JOINING, b"zinterstore"),
+        "2.0.0",
+        "Stores the members that some sorted sets share.",
+        _OF_INTERSECTION,
+    ),
+    _writing(
+        "zdiffstore",
+        _storing(DIFFERENCE, frozenset(), b"zdiffstore"),
+        "6.2.0",
+        "Stores the members that only the first of some sorted sets has.",
+        _OF_DIFFERENCE,
+    ),
+]

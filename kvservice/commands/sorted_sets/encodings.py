@@ -1,0 +1,108 @@
+"""Sorted sets as Redis would store them, small or large, and as it answers them.
+
+Guarantees: ``form`` follows the thresholds and never goes back. A small sorted set has no -0, for Redis writes its
+scores as text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Final, cast
+
+from kvservice.commands.base.collections import dropped
+from kvservice.commands.base.sliced_reads import later, spans
+from kvservice.commands.generic.scan_members import in_their_places
+from kvservice.keyspace.events import SORTED_SET
+from kvservice.keyspace.pausing import paced, pieces
+from kvservice.protocol.long_reply import Pieces
+from kvservice.protocol.reply import PairsReply, Reply
+from kvservice.state_machine.context import Context
+from kvservice.structures import SortedSet
+
+Scored = tuple[bytes, float]
+"""A member and its score."""
+LISTPACK: Final = 0
+SKIPLIST: Final = 1
+
+
+def _is_large(ctx: Context, members: int, longest: int) -> bool:
+    limits = ctx.thresholds
+    return members > limits.zset_max_listpack_entries or longest > limits.zset_max_listpack_value
+
+
+def told(pairs: Sequence[Scored], with_scores: bool) -> list[Reply]:
+    """Return members as a reply."""
+    return PairsReply(chain.from_iterable(pairs)) if with_scores else [member for member, _score in pairs]
+
+
+def told_in_pieces(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Pieces:
+    """Yield the members of a range of ranks as a reply has them, some at a time."""
+    step = -1 if from_highest else 1
+    for span in spans(first, count, backwards=from_highest):
+        if with_scores:
+            yield list(chain.from_iterable(members.range(*span)[::step]))
+        else:
+            yield cast("list[Reply]", members.names(*span)[::step])
+
+
+def told_later(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Reply:
+    """Return the members of a long range of ranks as a reply."""
+    kind = PairsReply if with_scores else list
+    return later(kind, members, lambda copy: told_in_pieces(copy, first, count, from_highest, with_scores))
+
+
+def as_stored(members: SortedSet, scores: list[float]) -> list[float]:
+    """Return scores as a sorted set has them."""
+    return scores if members.form == SKIPLIST else [score + 0.0 for score in scores]
+
+
+def may_grow_large(ctx: Context, members: SortedSet, texts: Sequence[bytes]) -> bool:
+    """Tell whether a small sorted set may be a large one once these members are in it, and has to be watched."""
+    size = len(members) + len(texts)
+    return members.form == LISTPACK and (_is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, texts))))
+
+
+def put(ctx: Context, members: SortedSet, member: bytes, score: float, is_new: bool) -> None:
+    """Set the score of a member; hot."""
+    if members.form == LISTPACK:
+        if is_new and _is_large(ctx, len(members) + 1, len(member)):
+            members.form = SKIPLIST
+        else:
+            score += 0.0
+    members.put(member, score)
+
+
+def taken(members: SortedSet, first: int, count: int) -> Iterator[list[Scored]]:
+    """Take a range of ranks away and yield it, lowest first, with a pause between two pieces."""
+    return (members.take(first, len(piece)) for piece in pieces(range(count)))
+
+
+def gathered(parts: Iterable[list[Scored]]) -> SortedSet:
+    """Return a sorted set of members that are all different, with a pause between two parts."""
+    members = SortedSet()
+    for pairs in paced(parts):
+        members.extend(pairs)
+    return members
+
+
+def store(ctx: Context, key: bytes, members: SortedSet, event: bytes) -> int:
+    """Put a new sorted set in the place of all that a key had, and tell it; return how many members it has.
+
+    Without members the key is gone. A walk over a large sorted set that was there still meets the members that stay.
+    """
+    size = len(members)
+    if not size:
+        dropped(ctx, key)
+        return 0
+    if _is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, members.names(0, size)))):
+        members.form = SKIPLIST
+    else:
+        members = gathered([[(member, score + 0.0) for member, score in members.range(0, size)]])
+    old = ctx.db.get(key)
+    if type(old) is SortedSet and old.form == SKIPLIST:
+        members = in_their_places(old, members)
+    ctx.db.set(key, members)
+    if ctx.on_event is not None:
+        ctx.on_event(SORTED_SET, event, key)
+    return size

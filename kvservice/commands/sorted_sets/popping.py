@@ -1,0 +1,143 @@
+"""Sorted sets: taking away the members with the lowest or highest scores.
+
+``popped`` does it for commands that wait for a member, too.
+
+Guarantees: errors are raised before anything changed; a sorted set that loses its last member is gone.
+Reference: the Redis command pages of ZPOPMIN, ZPOPMAX and ZMPOP.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import chain
+from typing import Final, NamedTuple, cast
+
+from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
+from kvservice.commands.base.collections import closed, found, opened, tell
+from kvservice.commands.base.declare import Family, keys_counted_at
+from kvservice.commands.base.sliced_reads import empty
+from kvservice.commands.sorted_sets.encodings import Scored, taken
+from kvservice.errors import RequestError
+from kvservice.keyspace.events import SORTED_SET
+from kvservice.keyspace.pausing import each
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import NULL_ARRAY, PairsReply, Reply
+from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import SortedSet
+
+ENDS: Final = {b"MIN": False, b"MAX": True}
+
+
+def popped(ctx: Context, key: bytes, highest: bool, count: int = 1) -> list[Scored]:
+    """Pop up to ``count`` members, at least one, from the sorted set at a key, if there is one; the outermost first.
+
+    Hot. Raise WrongType.
+    """
+    members = opened(ctx, key, SortedSet)
+    size = len(members)
+    if not size:
+        return []
+    cost = members.cost
+    count = min(count, size)
+    ctx.expect(count)
+    pairs = [*chain.from_iterable(taken(members, size - count if highest else 0, count))]
+    closed(ctx, key, members, cost, count)
+    tell(ctx, SORTED_SET, b"zpopmax" if highest else b"zpopmin", key, members)
+    return pairs[::-1] if highest else pairs
+
+
+def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
+    if len(args) == 2:
+        return [part for pair in popped(ctx, args[1], highest) for part in pair]
+    if len(args) > 3:
+        raise RequestError(SYNTAX_ERROR)
+    count = at_least(0, args[2], NOT_POSITIVE)
+    if not count:
+        found(ctx, args[1], SortedSet)
+        return []
+    pairs = popped(ctx, args[1], highest, count)
+    reply = PairsReply(chain.from_iterable(each(pairs)))
+    empty(pairs)
+    return reply
+
+
+def zpopmin(ctx: Context, args: Args) -> Reply:
+    """Take away the member with the lowest score, or as many as asked for; answer them with their scores."""
+    return _pop(ctx, args, highest=False)
+
+
+def zpopmax(ctx: Context, args: Args) -> Reply:
+    """Take away the member with the highest score, or as many as asked for; answer them with their scores."""
+    return _pop(ctx, args, highest=True)
+
+
+class Choice(NamedTuple):
+    """What ZMPOP is to pop."""
+
+    keys: Sequence[bytes]
+    highest: bool
+    count_max: int
+
+
+def choice_of(args: Args, first: int) -> Choice:
+    """Read ``numkeys key … MIN|MAX [COUNT count]`` from a position on. Raise RequestError."""
+    keys = at_least(1, args[first], "numkeys should be greater than 0")
+    end = first + 1 + keys
+    highest = ENDS.get(args[end].upper()) if end < len(args) else None
+    if highest is None:
+        raise RequestError(SYNTAX_ERROR)
+    count = 1
+    if end + 1 < len(args):
+        if args[end + 1].upper() != b"COUNT" or end + 2 == len(args):
+            raise RequestError(SYNTAX_ERROR)
+        count = at_least(1, args[end + 2], "count should be greater than 0")
+        if end + 3 < len(args):
+            raise RequestError(SYNTAX_ERROR)
+    return Choice(args[first + 1 : end], highest, count)
+
+
+def popped_of_first(ctx: Context, choice: Choice) -> Reply:
+    """Pop from the first key that has a sorted set; return the key and the members, or null. Raise WrongType."""
+    for key in choice.keys:
+        if pairs := popped(ctx, key, choice.highest, choice.count_max):
+            reply = [*map(list, each(pairs))]
+            empty(pairs)
+            return [key, cast("Reply", reply)]
+    return NULL_ARRAY
+
+
+def zmpop(ctx: Context, args: Args) -> Reply:
+    """Pop members from the first of several sorted sets that is there."""
+    return popped_of_first(ctx, choice_of(args, 1))
+
+
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_OF_POPPED: Final = "O(M*log(N)) where M is the number of members popped and N that of all"
+
+ROWS: Final = [
+    _row(
+        "zpopmin",
+        zpopmin,
+        -2,
+        "write fast",
+        ONE_KEY,
+        "5.0.0",
+        "Removes the members with the lowest scores.",
+        _OF_POPPED,
+    ),
+    _row(
+        "zpopmax",
+        zpopmax,
+        -2,
+        "write fast",
+        ONE_KEY,
+        "5.0.0",
+        "Removes the members with the highest scores.",
+        _OF_POPPED,
+    ),
+    _row(
+        "zmpop", zmpop, -4, "write", NO_KEYS, "7.0.0", "Removes members of the first sorted set that exists.",
+        _OF_POPPED, find_keys=keys_counted_at(1),
+    ),
+]  # fmt: skip

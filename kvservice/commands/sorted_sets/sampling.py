@@ -1,0 +1,98 @@
+"""Sorted sets: members at random, and a walk over all of them.
+
+Guarantees: what ``picks`` and ``scan_members`` promise.
+Reference: the Redis command pages of ZRANDMEMBER and ZSCAN.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR
+from kvservice.commands.base.collections import read
+from kvservice.commands.base.declare import Family
+from kvservice.commands.base.random_members import OUT_OF_RANGE, count_of, picked
+from kvservice.commands.base.random_members_sliced import are_many, picked_later
+from kvservice.commands.base.sliced_reads import LONG_FROM, sliced
+from kvservice.commands.generic.scan_members import scan_members
+from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, told, told_later
+from kvservice.errors import RequestError
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.keyspace.values import INT64_MAX
+from kvservice.protocol.encoding import format_double
+from kvservice.protocol.reply import PairsReply, Reply
+from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import SortedSet
+
+
+def zrandmember(ctx: Context, args: Args) -> Reply:
+    """Answer a member at random, or as many as asked for; with a negative count one may come several times."""
+    if len(args) == 2:
+        members = read(ctx, args[1], SortedSet)
+        return None if members is None else members.at(ctx.read_chance.randrange(0, len(members)))[0]
+    count = count_of(args[2])
+    with_scores = len(args) > 3
+    if with_scores and (len(args) > 4 or args[3].upper() != b"WITHSCORES"):
+        raise RequestError(SYNTAX_ERROR)
+    if with_scores and abs(count) > INT64_MAX // 2:
+        raise RequestError(OUT_OF_RANGE)
+    members = read(ctx, args[1], SortedSet)
+    if members is None:
+        return []
+    if count >= len(members):
+        if len(members) >= LONG_FROM:
+            return told_later(members, 0, len(members), from_highest=True, with_scores=with_scores)
+        return told(members.range(0, len(members))[::-1], with_scores)
+    if are_many(members, count):
+        kind = PairsReply if with_scores else list
+        return picked_later(kind, ctx.read_chance, members, count, lambda pairs: list(told(pairs, with_scores)))
+    return told(picked(ctx.read_chance, members, count), with_scores)
+
+
+def zscan(ctx: Context, args: Args) -> Reply:
+    """Answer the next cursor and some members with their scores, which are texts."""
+    is_large = False
+
+    def whole(members: SortedSet) -> list[Scored] | None:
+        nonlocal is_large
+        is_large = members.form != LISTPACK
+        return None if is_large else members.range(0, len(members))
+
+    def texts(items: Sequence[Any]) -> list[Reply]:
+        # Redis prints the scores of a large sorted set with 17 digits here, and nowhere else.
+        printed = b"%.17g".__mod__ if is_large else format_double
+        return [text for member, score in items for text in (member, printed(score))]
+
+    return scan_members(ctx, args, SortedSet, whole, texts)
+
+
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+
+ROWS: Final = [
+    sliced(
+        _row(
+            "zrandmember",
+            zrandmember,
+            -2,
+            "readonly",
+            ONE_KEY,
+            "6.2.0",
+            "Answers members at random.",
+            "O(N) where N is the number of members returned",
+        )
+    ),
+    sliced(
+        _row(
+            "zscan",
+            zscan,
+            -3,
+            "readonly",
+            ONE_KEY,
+            "2.8.0",
+            "Walks the members of a sorted set, some a call.",
+            "O(N) where N is COUNT",
+        )
+    ),
+]

@@ -1,0 +1,177 @@
+"""Streams without their groups: what changes their entries, and how many there are.
+
+Guarantees: errors are raised before anything changed; a stream that loses its last entry stays.
+Reference: redis/src/t_stream.c; the Redis command pages of the stream group.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.collections import closed, found, opened, read
+from kvservice.commands.base.declare import Family
+from kvservice.commands.streams.ids import id_of, shown
+from kvservice.commands.streams.trimming import Options, trimmed
+from kvservice.errors import RequestError
+from kvservice.keyspace.events import STREAM
+from kvservice.keyspace.pausing import each
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import Stream
+from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS
+from persistence.compiled import load
+from replication.feature_level import CORRECTED_LEVEL
+
+NOT_ABOVE: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
+NOT_ABOVE_ZERO: Final = "The ID specified in XADD must be greater than 0-0"
+EXHAUSTED: Final = "The stream has exhausted the last possible ID, unable to add more items"
+NO_KEY: Final = "no such key"
+USUAL: Final = Options((b"XADD", b"", b"*"), adds=True)
+
+
+def xadd(ctx: Context, args: Args) -> Reply:
+    """Add an entry to a stream, and trim it if that is asked for; answer the entry's id."""
+    key = args[1]
+    options = USUAL if args[2] == b"*" else Options(args, adds=True)
+    texts = args[options.id_at + 1 :]
+    if not texts or len(texts) % 2:
+        raise RequestError("wrong number of arguments for 'xadd' command")
+    if options.entry_id == 0 and options.names_sequence:
+        raise RequestError(NOT_ABOVE_ZERO)
+    if not options.makes_stream and found(ctx, key, Stream) is None:
+        return None
+    stream = opened(ctx, key, Stream)
+    entry_id = _next_id(stream.last_id, options, ctx.clock.now_ms)
+    cost, limits = stream.cost, ctx.thresholds
+    stream.add(entry_id, texts, limits.stream_node_max_entries, limits.stream_node_max_bytes)
+    gone = trimmed(stream, options, limits) if options.trims else 0
+    closed(ctx, key, stream, cost)
+    if ctx.on_event is not None:
+        ctx.on_event(STREAM, b"xadd", key)
+        if gone:
+            ctx.on_event(STREAM, b"xtrim", key)
+    return shown(entry_id)
+
+
+def _next_id(last_id: int, options: Options, now_ms: int) -> int:
+    """Return the id of an entry behind the last one. Raise RequestError if the id that is asked for is not."""
+    if last_id == ID_MAX:
+        raise RequestError(EXHAUSTED)
+    entry_id = options.entry_id
+    if entry_id is None:
+        return max(now_ms << SEQUENCE_BITS, last_id + 1)
+    if not options.names_sequence and (last_id + 1) >> SEQUENCE_BITS == entry_id >> SEQUENCE_BITS:
+        return max(entry_id, last_id + 1)
+    if entry_id <= last_id:
+        raise RequestError(NOT_ABOVE)
+    return entry_id
+
+
+if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.adding_compiled")):
+    compiled.take_twin(xadd)
+    xadd = compiled.xadd
+
+
+def xlen(ctx: Context, args: Args) -> Reply:
+    """Answer how many entries a stream has."""
+    stream = read(ctx, args[1], Stream)
+    return 0 if stream is None else len(stream.entries)
+
+
+def xdel(ctx: Context, args: Args) -> Reply:
+    """Delete entries; answer how many there were."""
+    key = args[1]
+    if found(ctx, key, Stream) is None:
+        return 0
+    ids = [id_of(text) for text in each(args[2:])]
+    stream = opened(ctx, key, Stream)
+    cost = stream.cost
+    count = sum([stream.remove(entry_id) for entry_id in each(ids)])
+    if count:
+        closed(ctx, key, stream, cost, count)
+        if ctx.on_event is not None:
+            ctx.on_event(STREAM, b"xdel", key)
+    return count
+
+
+def xtrim(ctx: Context, args: Args) -> Reply:
+    """Take away the oldest entries; answer how many."""
+    key = args[1]
+    options = Options(args, adds=False)
+    if found(ctx, key, Stream) is None:
+        return 0
+    stream = opened(ctx, key, Stream)
+    cost = stream.cost
+    count = trimmed(stream, options, ctx.thresholds)
+    if count:
+        closed(ctx, key, stream, cost, count)
+        if ctx.on_event is not None:
+            ctx.on_event(STREAM, b"xtrim", key)
+    return count
+
+
+def xsetid(ctx: Context, args: Args) -> Reply:
+    """Set what a stream remembers: its last id, how many entries were added, and the highest id deleted."""
+    key, last_id = args[1], id_of(args[2])
+    added, deleted_id = _counters_of(args, last_id)
+    stream = found(ctx, key, Stream)
+    if stream is None:
+        raise RequestError(NO_KEY)
+    if last_id < stream.deleted_id:
+        raise RequestError("The ID specified in XSETID is smaller than current max_deleted_entry_id")
+    if last_id < (stream.entries.last or 0):
+        raise RequestError("The ID specified in XSETID is smaller than the target stream top item")
+    if added is not None and added < len(stream.entries):
+        raise RequestError("The entries_added specified in XSETID is smaller than the target stream length")
+    stream = opened(ctx, key, Stream)
+    before = stream.last_id, stream.added, stream.deleted_id
+    stream.last_id = last_id
+    if added is not None:
+        stream.added = added
+    stream.deleted_id = deleted_id or stream.deleted_id
+    if before == (stream.last_id, stream.added, stream.deleted_id) and ctx.tables.level >= CORRECTED_LEVEL:
+        # Redis counts it as a change, but it breaks no WATCH.
+        ctx.db.changes += 1
+    else:
+        closed(ctx, key, stream, stream.cost)
+    if ctx.on_event is not None:
+        ctx.on_event(STREAM, b"xsetid", key)
+    return OK
+
+
+def _counters_of(args: Args, last_id: int) -> tuple[int | None, int]:
+    """Return what XSETID says of entries added and of the highest id deleted; None and 0 where it does not."""
+    added, deleted_id = None, 0
+    for at in range(3, len(args), 2):
+        word = args[at].upper()
+        if word not in (b"ENTRIESADDED", b"MAXDELETEDID") or at + 1 == len(args):
+            raise RequestError(SYNTAX_ERROR)
+        if word == b"ENTRIESADDED":
+            added = integer(args[at + 1])
+            if added < 0:
+                raise RequestError("entries_added must be positive")
+        else:
+            deleted_id = id_of(args[at + 1])
+            if last_id < deleted_id:
+                raise RequestError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    return added, deleted_id
+
+
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+
+ROWS: Final = [
+    _row(
+        "xadd", xadd, -5, "write denyoom fast", ONE_KEY, "5.0.0", "Adds an entry to a stream.",
+        "O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted",
+    ),
+    _row("xlen", xlen, 2, "readonly fast", ONE_KEY, "5.0.0", "Counts the entries of a stream."),
+    _row("xdel", xdel, -3, "write fast", ONE_KEY, "5.0.0", "Removes entries from a stream."),
+    _row(
+        "xtrim", xtrim, -4, "write", ONE_KEY, "5.0.0", "Removes the oldest entries of a stream.",
+        "O(N) where N is the number of entries removed",
+    ),
+    _row("xsetid", xsetid, -3, "write denyoom fast", ONE_KEY, "5.0.0", "Sets what a stream remembers of its entries."),
+]  # fmt: skip

@@ -1,0 +1,189 @@
+"""XGROUP: groups of consumers, which share the entries of a stream.
+
+Guarantees: errors are raised before anything changed.
+Reference: the Redis command pages of XGROUP; redis/src/t_stream.c, xgroupCommand, for the order of the checks.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from kvservice.commands.base.arguments import integer
+from kvservice.commands.base.collections import closed, opened
+from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.streams.consumers import added, bad_syntax, named_group, noted
+from kvservice.commands.streams.ids import id_of
+from kvservice.errors import GroupExists, RequestError
+from kvservice.keyspace.events import STREAM
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.table import Args, Command, Handler, KeySpec, Plane
+from kvservice.state_machine.context import Context
+from kvservice.structures import Stream
+from kvservice.structures.streams import ID_MAX, Group
+
+NO_KEY: Final = (
+    "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to "
+    "create an empty stream automatically."
+)
+NOT_A_COUNT: Final = "value for ENTRIESREAD must be positive or -1"
+CREATE_ARGUMENTS_MAX: Final = 8
+SETID_ARGUMENTS: Final = (5, 7)
+"""With the options as they are meant; Redis refuses those that are given twice by their number."""
+
+
+def _options_of(args: Args, *, may_make_stream: bool) -> tuple[bool, int | None]:
+    """Return whether MKSTREAM was given, and the count of ENTRIESREAD, None if it is unknown. Raise RequestError."""
+    makes_stream, read = False, -1
+    at = 5
+    while at < len(args):
+        word = args[at].upper()
+        if may_make_stream and word == b"MKSTREAM":
+            makes_stream = True
+            at += 1
+        elif word == b"ENTRIESREAD" and at + 1 < len(args):
+            read = integer(args[at + 1])
+            if read < -1:
+                raise RequestError(NOT_A_COUNT)
+            at += 2
+        else:
+            raise bad_syntax("XGROUP", args)
+    return makes_stream, None if read == -1 else read
+
+
+def _stream_at(ctx: Context, key: bytes) -> Stream:
+    """Return the stream at a key, to be changed. Raise RequestError if there is none."""
+    stream = opened(ctx, key, Stream)
+    if ctx.db.get(key) is None:
+        raise RequestError(NO_KEY)
+    return stream
+
+
+def _tell(ctx: Context, name: bytes, key: bytes) -> None:
+    if ctx.on_event is not None:
+        ctx.on_event(STREAM, name, key)
+
+
+def create(ctx: Context, args: Args) -> Reply:
+    """Add a group that begins behind an id."""
+    key, name = args[2], args[3]
+    makes_stream, read = _options_of(args, may_make_stream=True)
+    stream = opened(ctx, key, Stream) if makes_stream else _stream_at(ctx, key)
+    if len(args) > CREATE_ARGUMENTS_MAX:
+        raise bad_syntax("XGROUP", args)
+    first = stream.last_id if args[4] == b"$" else id_of(args[4])
+    if name in stream.groups:
+        raise GroupExists
+    cost = stream.cost
+    stream.add_group(name, Group(first, read))
+    if ctx.db.get(key) is None:
+        closed(ctx, key, stream, cost)
+    else:
+        noted(ctx, stream, cost)
+    _tell(ctx, b"xgroup-create", key)
+    return OK
+
+
+def set_id(ctx: Context, args: Args) -> Reply:
+    """Let a group go on behind another id."""
+    key = args[2]
+    _, read = _options_of(args, may_make_stream=False)
+    stream = _stream_at(ctx, key)
+    group = named_group(stream, key, args[3])
+    if len(args) not in SETID_ARGUMENTS:
+        raise bad_syntax("XGROUP", args)
+    places = {b"$": stream.last_id, b"-": 0, b"+": ID_MAX}
+    group.last_id = places[args[4]] if args[4] in places else id_of(args[4])
+    group.read = read
+    noted(ctx, stream, stream.cost)
+    _tell(ctx, b"xgroup-setid", key)
+    return OK
+
+
+def destroy(ctx: Context, args: Args) -> Reply:
+    """Take a group away; answer whether it was there."""
+    key = args[2]
+    stream = _stream_at(ctx, key)
+    cost = stream.cost
+    if not stream.remove_group(args[3]):
+        return 0
+    noted(ctx, stream, cost)
+    _tell(ctx, b"xgroup-destroy", key)
+    if ctx.db.waits is not None:
+        # Who waits in the group is to learn that it is gone.
+        ctx.db.waits.filled(ctx.db.index, key)
+    return 1
+
+
+def create_consumer(ctx: Context, args: Args) -> Reply:
+    """Add a consumer to a group; answer whether it is new."""
+    key, name = args[2], args[4]
+    stream = _stream_at(ctx, key)
+    group = named_group(stream, key, args[3])
+    if name in group.consumers:
+        return 0
+    added(ctx, key, stream, group, name)
+    return 1
+
+
+def delete_consumer(ctx: Context, args: Args) -> Reply:
+    """Take a consumer away, with what it has not confirmed; answer how many entries that were."""
+    key, name = args[2], args[4]
+    stream = _stream_at(ctx, key)
+    group = named_group(stream, key, args[3])
+    if name not in group.consumers:
+        return 0
+    cost = stream.cost
+    unconfirmed = stream.remove_consumer(group, name)
+    noted(ctx, stream, cost)
+    _tell(ctx, b"xgroup-delconsumer", key)
+    return unconfirmed
+
+
+HELP_LINES: Final = """
+CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD <count>]
+    Add a group that gets the entries behind an id. MKSTREAM makes the stream if there is none;
+    ENTRIESREAD says how many entries the group counts as read.
+CREATECONSUMER <key> <groupname> <consumer>
+    Add a consumer to a group.
+DELCONSUMER <key> <groupname> <consumer>
+    Remove a consumer from a group, with its pending entries.
+DESTROY <key> <groupname>
+    Remove a group.
+SETID <key> <groupname> <id|$> [ENTRIESREAD <count>]
+    Let a group go on behind another id.
+"""
+
+KEY_AT_2: Final = KeySpec(2, 2, 1)
+
+
+def _subcommand(
+    name: str, run: Handler, arity: int, words: str, summary: str, since: str = "5.0.0", complexity: str = "O(1)"
+) -> Command:
+    return server_row(
+        f"xgroup|{name}", run, arity, words, "stream", since, summary,
+        group="stream", complexity=complexity, keys=KEY_AT_2, plane=Plane.DATA, level=COLLECTIONS_LEVEL,
+    )  # fmt: skip
+
+
+_OF_PENDING: Final = "O(N) where N is the number of entries that are pending there"
+
+_CONTAINER: Final = container(
+    "xgroup",
+    [
+        _subcommand("create", create, -5, "write denyoom", "Adds a group of consumers to a stream."),
+        _subcommand("createconsumer", create_consumer, 5, "write denyoom", "Adds a consumer to a group.", "6.2.0"),
+        _subcommand("delconsumer", delete_consumer, 5, "write", "Removes a consumer from a group.",
+                    complexity=_OF_PENDING),
+        _subcommand("destroy", destroy, 4, "write", "Removes a group of consumers.", complexity=_OF_PENDING),
+        _subcommand("setid", set_id, -5, "write", "Lets a group go on behind another ID."),
+    ],
+    "5.0.0",
+    "Holds the commands that change the groups of a stream.",
+    help_lines=HELP_LINES,
+    help_categories="stream",
+    group="stream",
+)  # fmt: skip
+
+ROWS: Final = [replace(_CONTAINER, plane=Plane.DATA, level=COLLECTIONS_LEVEL, find_keys=lambda args: args[2:3])]

@@ -1,0 +1,233 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
+"""What a consumer of a group does again and again: XREADGROUP of what is new in one stream, and XACK.
+
+All else is left to the twins in reading_groups.py and pending.py: other forms, new consumers, so many entries that there
+have to be pauses, and every error but for a wrong type.
+
+Guarantees: the same replies, streams and accounts as the twins.
+"""
+
+from bisect import bisect_left, bisect_right
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
+from kvservice.structures.entries_compiled cimport Id, answered_behind, number_of
+from libc.stdint cimport uint64_t
+from libc.string cimport memchr
+
+from kvservice.commands.base.collections import found, opened
+from kvservice.keyspace.pausing import PIECE
+from kvservice.protocol.reply import NULL_ARRAY, MapReply
+from kvservice.structures import Stream
+from kvservice.structures.id_map import ALL, FULL
+from kvservice.structures.streams import DELIVERY_BYTES, Delivery
+from kvservice.commands.streams.progress import note_read
+
+cdef enum:
+    # So many digits are a number below 2^64, and so many a count or a time-out that needs no further look.
+    ID_DIGITS_MAX = 19
+    OPTION_DIGITS_MAX = 9
+
+cdef object _xreadgroup, _xack
+cdef Py_ssize_t _delivery_bytes = DELIVERY_BYTES, _full = FULL, _all = ALL, _piece = PIECE
+cdef tuple _NO_HINT = (0, 0)
+
+
+def take_xreadgroup(twin):
+    """Learn which function runs all other XREADGROUPs."""
+    global _xreadgroup
+    _xreadgroup = twin
+
+
+def take_xack(twin):
+    """Learn which function runs all other XACKs."""
+    global _xack
+    _xack = twin
+
+
+# -- words
+
+
+cdef bint _is_word(bytes text, const char *word, Py_ssize_t size) noexcept:
+    """Tell whether a text is a word of small letters, with or without capitals."""
+    cdef const char *letters = PyBytes_AS_STRING(text)
+    cdef Py_ssize_t at
+    if PyBytes_GET_SIZE(text) != size:
+        return False
+    for at in range(size):
+        if letters[at] | 32 != word[at]:
+            return False
+    return True
+
+
+cdef bint _read_digits(const char *text, Py_ssize_t size, Py_ssize_t size_max, uint64_t *number) noexcept:
+    """Tell whether a text is a few digits without a needless zero in front, and which number they spell."""
+    cdef Py_ssize_t at
+    if not 0 < size <= size_max or (size > 1 and text[0] == c"0"):
+        return False
+    number[0] = 0
+    for at in range(size):
+        if not c"0" <= text[at] <= c"9":
+            return False
+        number[0] = 10 * number[0] + <uint64_t>(text[at] - c"0")
+    return True
+
+
+cdef bint _read_option(bytes text, uint64_t *number) noexcept:
+    return _read_digits(PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text), OPTION_DIGITS_MAX, number)
+
+
+cdef object _id_in(bytes text):
+    """Return the id that a text spells with both parts and in the usual way, or None."""
+    cdef const char *first = PyBytes_AS_STRING(text)
+    cdef const char *end = first + PyBytes_GET_SIZE(text)
+    cdef const char *dash = <const char *>memchr(first, c"-", end - first)
+    cdef Id entry
+    if (
+        dash == NULL
+        or not _read_digits(first, dash - first, ID_DIGITS_MAX, &entry.milliseconds)
+        or not _read_digits(dash + 1, end - dash - 1, ID_DIGITS_MAX, &entry.sequence)
+    ):
+        return None
+    return number_of(entry)
+
+
+# -- what is pending (structures/id_map)
+
+
+cdef int _put_above(object pending, list ids, object value) except -1:
+    """Do what ``IdMap.put_above`` does."""
+    cdef list blocks = pending._blocks, values
+    cdef object block = blocks[len(blocks) - 1] if blocks else None
+    if block is None or block.owner is not pending._owner or len(<list>block.ids) + len(ids) > _full:
+        pending.put_above(ids, value)
+        return 0
+    (<list>block.ids).extend(ids)
+    values = block.values
+    for _ in range(len(ids)):
+        values.append(value)
+    block.digest = None
+    pending.n += len(ids)
+    pending._hint = _NO_HINT
+    return 0
+
+
+cdef object _pop(object pending, object number):
+    """Do what ``IdMap.pop`` does."""
+    cdef list blocks = pending._blocks, firsts = pending._firsts, ids
+    cdef Py_ssize_t at = bisect_right(firsts, number) - 1, place
+    if at < 0:
+        return None
+    block = blocks[at]
+    if block.owner is not pending._owner:
+        return pending.pop(number)
+    ids = block.ids
+    place = bisect_left(ids, number)
+    if place == len(ids) or ids[place] != number:
+        return None
+    del ids[place]
+    value = (<list>block.values).pop(place)
+    block.digest = None
+    if ids:
+        firsts[at] = ids[0]
+    else:
+        del blocks[at], firsts[at]
+    pending.n -= 1
+    pending._hint = _NO_HINT
+    return value
+
+
+# -- the commands
+
+
+def xreadgroup(ctx, args):
+    """Answer, for some streams, what is new to a group, or what a consumer has not confirmed behind an id."""
+    cdef Py_ssize_t at = 4, streams_at = len(args) - 3
+    cdef uint64_t count = 0, block_ms
+    cdef bint keeps_pending = True
+    cdef list ids = [], answer
+    if streams_at < at or not _is_word(args[1], "group", 5):
+        return _xreadgroup(ctx, args)
+    while at < streams_at:
+        if _is_word(args[at], "noack", 5):
+            keeps_pending = False
+            at += 1
+        elif _is_word(args[at], "count", 5) and _read_option(args[at + 1], &count):
+            at += 2
+        elif _is_word(args[at], "block", 5) and _read_option(args[at + 1], &block_ms):
+            at += 2
+        else:
+            break
+    if at != streams_at or not _is_word(args[at], "streams", 7) or args[at + 2] != b">":
+        return _xreadgroup(ctx, args)
+    key, name = args[at + 1], args[3]
+    stream = found(ctx, key, Stream)
+    group = None if stream is None else (<dict>stream.groups).get(args[2])
+    if group is None or name not in <dict>group.consumers:
+        return _xreadgroup(ctx, args)
+    # A fork gives a copy to be changed.
+    stream = opened(ctx, key, Stream)
+    group = (<dict>stream.groups)[args[2]]
+    consumer = (<dict>group.consumers)[name]
+    consumer.seen_ms = now_ms = ctx.clock.now_ms
+    answer = answered_behind(stream.entries, group.last_id, min(<Py_ssize_t>count if count else _all, _piece + 1), ids)
+    if len(ids) > _piece:
+        return _xreadgroup(ctx, args)
+    if not ids:
+        return NULL_ARRAY
+    read = group.read
+    if read is not None and stream.deleted_id < ids[0]:
+        group.read = read + len(ids)
+        group.last_id = ids[len(ids) - 1]
+    else:
+        note_read(stream, group, ids)
+    db = ctx.db
+    db.changes += 1
+    if keeps_pending:
+        cost = stream.heap
+        _deliver_all(stream, group, consumer, ids, tuple.__new__(Delivery, (name, now_ms, 1)))
+        consumer.active_ms = now_ms
+        db.resized(cost, stream.heap)
+    return MapReply((key, answer))
+
+
+cdef int _deliver_all(object stream, object group, object consumer, list ids, object delivery) except -1:
+    """Do what ``Stream.deliver_all`` does."""
+    cdef list blocks = group.pending._blocks, last
+    if blocks:
+        last = blocks[len(blocks) - 1].ids
+        if last[len(last) - 1] >= ids[0]:
+            stream.deliver_all(group, ids, delivery)
+            return 0
+    _put_above(group.pending, ids, delivery)
+    _put_above(consumer.pending, ids, None)
+    stream.heap += _delivery_bytes * len(ids)
+    return 0
+
+
+def xack(ctx, args):
+    """Confirm entries; answer how many were pending."""
+    cdef Py_ssize_t at, confirmed = 0
+    cdef list ids = []
+    if len(args) > _piece:
+        return _xack(ctx, args)
+    for at in range(3, len(args)):
+        entry_id = _id_in(args[at])
+        if entry_id is None:
+            return _xack(ctx, args)
+        ids.append(entry_id)
+    stream = opened(ctx, args[1], Stream)
+    group = (<dict>stream.groups).get(args[2])
+    if group is None:
+        return 0
+    for entry_id in ids:
+        delivery = _pop(group.pending, entry_id)
+        if delivery is not None:
+            _pop((<dict>group.consumers)[delivery.consumer].pending, entry_id)
+            confirmed += 1
+    if confirmed:
+        cost = stream.heap
+        stream.heap = cost - _delivery_bytes * confirmed
+        db = ctx.db
+        db.changes += confirmed
+        db.resized(cost, stream.heap)
+    return confirmed

@@ -1,0 +1,294 @@
+"""What consumers have got and not confirmed: XACK, XPENDING, and XCLAIM and XAUTOCLAIM, which give it to another one.
+
+Guarantees: errors are raised before anything changed. Times are the log's.
+Reference: the Redis command pages of these commands; redis/src/t_stream.c for the order of the checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
+from kvservice.commands.base.collections import opened, read
+from kvservice.commands.base.declare import Family
+from kvservice.commands.streams.consumers import group_of, noted, quoted, seen
+from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
+from kvservice.errors import RequestError
+from kvservice.keyspace.pausing import each, pause
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.keyspace.values import INT64_MAX
+from kvservice.protocol.reply import NULL_ARRAY, Reply
+from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import Stream
+from kvservice.structures.streams import ID_MAX, Delivery, Group
+from persistence.compiled import load
+
+PIECE: Final = 100
+"""So many deliveries are looked at together."""
+CLAIMED_COUNT: Final = 100
+LOOKED_AT_FACTOR: Final = 10
+"""XAUTOCLAIM looks at so many times as many entries as it may claim."""
+COUNT_MAX: Final = INT64_MAX // 16
+BAD_COUNT: Final = "COUNT must be > 0"
+
+
+def xack(ctx: Context, args: Args) -> Reply:
+    """Confirm entries; answer how many were pending."""
+    stream = opened(ctx, args[1], Stream)
+    group = stream.groups.get(args[2])
+    if group is None:
+        return 0
+    ids = [id_of(text) for text in each(args[3:])]
+    cost = stream.cost
+    confirmed = sum([stream.confirm(group, entry_id) for entry_id in each(ids)])
+    if confirmed:
+        noted(ctx, stream, cost, confirmed)
+    return confirmed
+
+
+if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_compiled")):
+    compiled.take_xack(xack)
+    xack = compiled.xack
+
+
+# -- looking ----------------------------------------------------------------------------------------------------------
+
+
+class PendingRange(NamedTuple):
+    """Which pending entries the long form of XPENDING asks for."""
+
+    first: int
+    last: int
+    count_max: int
+    idle_ms: int
+    consumer: bytes | None
+
+
+def _range_of(args: Args) -> PendingRange:
+    if not 6 <= len(args) <= 9:
+        raise RequestError(SYNTAX_ERROR)
+    at, idle_ms = 3, 0
+    if args[3].upper() == b"IDLE":
+        idle_ms = integer(args[4])
+        if len(args) < 8:
+            raise RequestError(SYNTAX_ERROR)
+        at = 5
+    count = max(0, integer(args[at + 2]))
+    consumer = args[at + 3] if at + 3 < len(args) else None
+    return PendingRange(first_of(args[at]), last_of(args[at + 1]), count, idle_ms, consumer)
+
+
+def xpending(ctx: Context, args: Args) -> Reply:
+    """Answer how many entries are pending, from which to which, and who has them; or some of them, one by one."""
+    wanted = None if len(args) == 3 else _range_of(args)
+    group = group_of(read(ctx, args[1], Stream), args[1], args[2])
+    if wanted is not None:
+        return _pending_in(ctx, group, wanted)
+    first, last = group.pending.first, group.pending.last
+    if first is None or last is None:
+        return [0, None, None, NULL_ARRAY]
+    shares: list[Reply] = [
+        [name, b"%d" % len(consumer.pending)] for name, consumer in sorted(group.consumers.items()) if consumer.pending
+    ]
+    return [len(group.pending), shown(first), shown(last), shares]
+
+
+def _pending_in(ctx: Context, group: Group, wanted: PendingRange) -> Reply:
+    found: list[Reply] = []
+    now_ms = ctx.clock.now_ms
+    if wanted.count_max and (wanted.consumer is None or wanted.consumer in group.consumers):
+        for looked_at, (entry_id, delivery) in enumerate(
+            _deliveries(group, wanted.first, wanted.last, wanted.consumer)
+        ):
+            ctx.expect(looked_at)
+            idle_ms = now_ms - delivery.time_ms
+            if wanted.idle_ms and idle_ms < wanted.idle_ms:
+                continue
+            found.append([shown(entry_id), delivery.consumer, max(0, idle_ms), delivery.times])
+            if len(found) == wanted.count_max:
+                break
+    return found
+
+
+def _deliveries(
+    group: Group, first: int, last: int = ID_MAX, consumer: bytes | None = None
+) -> Iterator[tuple[int, Delivery]]:
+    """Yield what is pending from an id to another, of one consumer or of all; the group may change meanwhile."""
+    while first <= last:
+        if consumer is None:
+            piece = group.pending.between(first, last, PIECE)
+        else:
+            ids = group.consumers[consumer].pending.between(first, last, PIECE)
+            piece = [(entry_id, delivery) for entry_id, _ in ids if (delivery := group.pending.get(entry_id))]
+        if not piece:
+            return
+        yield from piece
+        first = piece[-1][0] + 1
+        pause()
+
+
+# -- claiming ---------------------------------------------------------------------------------------------------------
+
+
+class Terms(NamedTuple):
+    """How a consumer takes over entries."""
+
+    idle_ms: int
+    """Who has had an entry for less time keeps it."""
+    wants_ids: bool
+    """Whether the ids are all that is answered; then the entries do not count as given out once more."""
+    time_ms: int
+    """When they count as given out."""
+    times: int = -1
+    """How often they count as given out; -1: once more than before."""
+
+
+class Claim:
+    """A consumer who takes over what others have."""
+
+    def __init__(self, ctx: Context, args: Args, stream: Stream, group: Group, terms: Terms) -> None:
+        self.claimed: list[Reply] = []
+        self.deleted: list[Reply] = []
+        self._ctx = ctx
+        self._now_ms = ctx.clock.now_ms
+        self._stream = stream
+        self._group = group
+        self._terms = terms
+        self._name = args[3]
+        self._consumer = seen(ctx, args[1], stream, group, args[3])
+        self._cost = stream.cost
+
+    def take(self, entry_id: int, delivery: Delivery | None) -> None:
+        """Take over an entry, which somebody has or nobody; forget it if the stream has it no more."""
+        stream, group, terms = self._stream, self._group, self._terms
+        texts = stream.texts_of(entry_id)
+        if texts is None:
+            if stream.confirm(group, entry_id):
+                self.deleted.append(shown(entry_id))
+            return
+        times = 1
+        if delivery is not None:
+            if terms.idle_ms > 0 and self._now_ms - delivery.time_ms < terms.idle_ms:
+                return
+            times = delivery.times
+        if terms.times >= 0:
+            times = terms.times
+        elif not terms.wants_ids:
+            times += 1
+        stream.deliver(group, entry_id, Delivery(self._name, terms.time_ms, times))
+        self._consumer.active_ms = self._now_ms
+        self.claimed += [shown(entry_id)] if terms.wants_ids else entries_shown([(entry_id, texts)])
+
+    def end(self) -> int:
+        """Account for what was done; return how many entries that were."""
+        changes = len(self.claimed) + len(self.deleted)
+        if changes:
+            noted(self._ctx, self._stream, self._cost, changes)
+        return changes
+
+
+def xclaim(ctx: Context, args: Args) -> Reply:
+    """Give pending entries to a consumer; answer them."""
+    stream = opened(ctx, args[1], Stream)
+    group = group_of(stream, args[1], args[2])
+    idle_ms = integer(args[4], "Invalid min-idle-time argument for XCLAIM")
+    ids: list[int] = []
+    for text in each(args[5:]):
+        try:
+            ids.append(id_of(text))
+        except RequestError:
+            break  # The options begin.
+    options = _options_of(args, 5 + len(ids), ctx.clock.now_ms)
+    is_further = options.last_id > group.last_id
+    if is_further:
+        group.last_id = options.last_id
+    claim = Claim(ctx, args, stream, group, Terms(idle_ms, options.wants_ids, options.time_ms, options.times))
+    for entry_id in each(ids):
+        delivery = group.pending.get(entry_id)
+        if delivery is not None or options.is_forced:
+            claim.take(entry_id, delivery)
+    if not claim.end() and is_further:
+        noted(ctx, stream, stream.cost)
+    return claim.claimed
+
+
+class ClaimOptions:
+    """What XCLAIM was asked for besides the entries."""
+
+    def __init__(self, now_ms: int) -> None:
+        self.time_ms = now_ms
+        self.times = -1
+        self.last_id = 0
+        self.is_forced = False
+        """Whether it also takes entries that nobody has."""
+        self.wants_ids = False
+
+
+def _options_of(args: Args, at: int, now_ms: int) -> ClaimOptions:
+    options = ClaimOptions(now_ms)
+    words = iter(args[at:])
+    for word in words:
+        name = word.upper()
+        if name == b"FORCE":
+            options.is_forced = True
+        elif name == b"JUSTID":
+            options.wants_ids = True
+        elif name not in (b"IDLE", b"TIME", b"RETRYCOUNT", b"LASTID") or (text := next(words, None)) is None:
+            raise RequestError(f"Unrecognized XCLAIM option '{quoted(word)}'")
+        elif name == b"LASTID":
+            options.last_id = id_of(text)
+        else:
+            number = integer(text, f"Invalid {name.decode()} option argument for XCLAIM")
+            if name == b"RETRYCOUNT":
+                options.times = number
+            else:
+                options.time_ms = now_ms - number if name == b"IDLE" else number
+    if not 0 <= options.time_ms <= now_ms:
+        # The clocks of clients may differ from the log's.
+        options.time_ms = now_ms
+    return options
+
+
+def xautoclaim(ctx: Context, args: Args) -> Reply:
+    """Give pending entries from an id on to a consumer; answer where to go on, them, and the ids of deleted ones."""
+    idle_ms = integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
+    first = first_of(args[5])
+    count, wants_ids = CLAIMED_COUNT, False
+    words = iter(args[6:])
+    for word in words:
+        if word.upper() == b"JUSTID":
+            wants_ids = True
+        elif word.upper() == b"COUNT" and (text := next(words, None)) is not None:
+            count = at_least(1, text, BAD_COUNT)
+            if count > COUNT_MAX:
+                raise RequestError(BAD_COUNT)
+        else:
+            raise RequestError(SYNTAX_ERROR)
+    stream = opened(ctx, args[1], Stream)
+    group = group_of(stream, args[1], args[2])
+    ctx.expect(min(count * LOOKED_AT_FACTOR, len(group.pending)))
+    claim = Claim(ctx, args, stream, group, Terms(idle_ms, wants_ids, ctx.clock.now_ms))
+    next_id = 0
+    for looked_at, (entry_id, delivery) in enumerate(_deliveries(group, first)):
+        if looked_at == count * LOOKED_AT_FACTOR or len(claim.claimed) + len(claim.deleted) == count:
+            next_id = entry_id
+            break
+        claim.take(entry_id, delivery)
+    claim.end()
+    return [shown(next_id), claim.claimed, claim.deleted]
+
+
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+_OF_NAMED: Final = "O(N) where N is the number of IDs named"
+
+ROWS: Final = [
+    _row("xack", xack, -4, "write fast", ONE_KEY, "5.0.0", "Confirms entries that a consumer got.", _OF_NAMED),
+    _row("xpending", xpending, -3, "readonly", ONE_KEY, "5.0.0", "Tells which entries were not confirmed yet.",
+         "O(N) where N is the number of entries looked at, or of consumers"),
+    _row("xclaim", xclaim, -6, "write fast", ONE_KEY, "5.0.0", "Gives pending entries to another consumer.", _OF_NAMED),
+    _row("xautoclaim", xautoclaim, -6, "write fast", ONE_KEY, "6.2.0",
+         "Gives entries that are pending for long to another consumer.",
+         "O(N) where N is the number of entries looked at"),
+]  # fmt: skip

@@ -1,0 +1,95 @@
+"""Ranges of a stream's entries by their ids.
+
+Guarantees: the errors of Redis 7.2, in its order.
+Reference: redis/src/t_stream.c, xrangeGenericCommand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.collections import read
+from kvservice.commands.base.declare import Family
+from kvservice.commands.base.sliced_reads import LONG_FROM, sliced
+from kvservice.commands.streams.ids import answered, first_of, last_of
+from kvservice.errors import RequestError
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.reply import NULL_ARRAY, Reply
+from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.state_machine.context import Context
+from kvservice.structures import Stream
+from kvservice.structures.id_map import ALL
+from kvservice.structures.stream_nodes import Entries
+
+PIECE: Final = 100
+"""Entries of a long reply that are made at a time. Each has several texts."""
+
+
+def _count_of(args: Args) -> int:
+    """Return how many entries a command asks for behind its range."""
+    count = ALL
+    for at in range(4, len(args), 2):
+        if args[at].upper() != b"COUNT" or at + 1 == len(args):
+            raise RequestError(SYNTAX_ERROR)
+        count = max(0, integer(args[at + 1]))
+    return count
+
+
+def xrange(ctx: Context, args: Args) -> Reply:
+    """Answer entries from one id to another."""
+    first, last, count = first_of(args[2]), last_of(args[3]), _count_of(args)
+    stream = read(ctx, args[1], Stream)
+    if stream is None:
+        return []
+    found = stream.entries.between(first, last, min(count, LONG_FROM))
+    if len(found) == LONG_FROM:
+        return _later(stream, first, last, count, backwards=False)
+    return answered(found) if count else NULL_ARRAY
+
+
+def xrevrange(ctx: Context, args: Args) -> Reply:
+    """Answer entries from one id down to another."""
+    first, last, count = first_of(args[3]), last_of(args[2]), _count_of(args)
+    stream = read(ctx, args[1], Stream)
+    if stream is None:
+        return []
+    found = stream.entries.between_reversed(last, first, min(count, LONG_FROM))
+    if len(found) == LONG_FROM:
+        return _later(stream, first, last, count, backwards=True)
+    return answered(found) if count else NULL_ARRAY
+
+
+def _later(stream: Stream, first: int, last: int, count: int, backwards: bool) -> LongReply:
+    """Return a long range. Only the entries are copied, because the groups may be many."""
+    copy = stream.entries.copy()
+    reply = LongReply(list, _pieces(copy, first, last, count, backwards))
+    reply.copies.append(copy)
+    return reply
+
+
+def _pieces(entries: Entries, first: int, last: int, count: int, backwards: bool) -> Iterator[list[Reply]]:
+    while count and first <= last:
+        length = min(count, PIECE)
+        found = entries.between_reversed(last, first, length) if backwards else entries.between(first, last, length)
+        if not found:
+            return
+        count -= len(found)
+        first, last = (first, found[-1][0] - 1) if backwards else (found[-1][0] + 1, last)
+        yield answered(found)
+
+
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+_OF_RETURNED: Final = "O(N) where N is the number of entries returned"
+
+ROWS: Final = [
+    sliced(_row(
+        "xrange", xrange, -4, "readonly", ONE_KEY, "5.0.0", "Returns entries within a range of IDs.", _OF_RETURNED
+    )),
+    sliced(_row(
+        "xrevrange", xrevrange, -4, "readonly", ONE_KEY, "5.0.0",
+        "Returns entries within a range of IDs, the newest first.", _OF_RETURNED,
+    )),
+]  # fmt: skip

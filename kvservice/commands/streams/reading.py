@@ -1,0 +1,211 @@
+"""XREAD: what came into some streams behind the ids that a client knows, at once or when it comes.
+
+``Reading`` reads the arguments of XREADGROUP as well.
+
+Guarantees: the errors of Redis 7.2, in its order. An entry goes to all who wait for it.
+Leaves to the caller: who waits, and until when (state_machine/tables/blocked_clients).
+Reference: redis/src/t_stream.c, xreadCommand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from typing import Final, cast
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.blocking import TIMEOUT_MS_MAX, blocking
+from kvservice.commands.base.collections import found, read
+from kvservice.commands.base.declare import Family
+from kvservice.commands.streams.ids import answered_after, id_of, shown
+from kvservice.errors import RequestError
+from kvservice.keyspace.pausing import PIECE, pause
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
+from kvservice.protocol.table import NO_KEYS, Args, Blocking
+from kvservice.state_machine.context import Context
+from kvservice.structures import Stream
+from kvservice.structures.id_map import ALL
+
+NEW_IN_GROUP: Final = (
+    "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+)
+LAST: Final = b"$"
+BLOCK: Final = b"BLOCK"
+REMEMBERED_BYTES_MAX: Final = 512
+
+
+class Reading:
+    """The words of an XREAD or XREADGROUP."""
+
+    __slots__ = ("block_ms", "consumer", "count", "group", "ids_at", "keeps_pending", "keys")
+
+    def __init__(self, args: Args) -> None:
+        self.block_ms: int | None = None
+        """How long it waits; 0 = for ever, None = not at all."""
+        self.count = ALL
+        """Most entries of each stream."""
+        self.group: bytes | None = None
+        self.consumer = b""
+        self.keeps_pending = True
+        """Whether the group remembers who got an entry; not with NOACK."""
+        self.keys: Sequence[bytes] = ()
+        self.ids_at = 0
+        """Where the ids begin, one for each key."""
+        of_group = args[0].upper() == b"XREADGROUP"
+        self._read(args, of_group)
+        self._check(of_group)
+
+    def _check(self, of_group: bool) -> None:
+        """Raise RequestError if a word is missing."""
+        if not self.keys:
+            raise RequestError(SYNTAX_ERROR)
+        if of_group and self.group is None:
+            raise RequestError("Missing GROUP option for XREADGROUP")
+
+    def _read(self, args: Args, of_group: bool) -> None:
+        at, last = 1, len(args) - 1
+        while at <= last:
+            word = args[at].upper()
+            if word == b"STREAMS" and at < last:
+                self._read_streams(args, at + 1, of_group)
+                break
+            if word == b"COUNT" and at < last:
+                at += 1
+                self.count = max(0, integer(args[at])) or ALL
+            elif word == BLOCK and at < last:
+                at += 1
+                self.block_ms = _block_ms_of(args[at])
+            elif word == b"GROUP" and at + 1 < last:
+                _check_option(word, of_group)
+                self.group, self.consumer = args[at + 1], args[at + 2]
+                at += 2
+            elif word == b"NOACK":
+                _check_option(word, of_group)
+                self.keeps_pending = False
+            else:
+                raise RequestError(SYNTAX_ERROR)
+            at += 1
+
+    def _read_streams(self, args: Args, first: int, of_group: bool) -> None:
+        count = len(args) - first
+        if count % 2:
+            name, mark = ("xreadgroup", ">") if of_group else ("xread", "$")
+            raise RequestError(
+                f"Unbalanced '{name}' list of streams: for each stream key an ID or '{mark}' must be specified."
+            )
+        self.ids_at = first + count // 2
+        self.keys = args[first : self.ids_at]
+
+
+def reading_of(args: Args) -> Reading:
+    """Return the words of a command. Consumers send the same ones again and again, so short ones are remembered."""
+    return _remembered(tuple(args)) if sum(map(len, args)) <= REMEMBERED_BYTES_MAX else Reading(args)
+
+
+_remembered: Final = lru_cache(1024)(Reading)
+
+
+def _check_option(word: bytes, of_group: bool) -> None:
+    if not of_group:
+        option = word.decode()
+        raise RequestError(f"The {option} option is only supported by XREADGROUP. You called XREAD instead.")
+
+
+def _block_ms_of(text: bytes) -> int:
+    milliseconds = integer(text, "timeout is not an integer or out of range")
+    if milliseconds < 0:
+        raise RequestError("timeout is negative")
+    if milliseconds > TIMEOUT_MS_MAX:
+        raise RequestError("timeout is out of range")
+    return milliseconds
+
+
+def xread(ctx: Context, args: Args) -> Reply:
+    """Answer the entries of some streams behind given ids, or null if there are none."""
+    reading = reading_of(args)
+    behind: list[tuple[bytes, Stream, int]] = []
+    for key, text in zip(reading.keys, args[reading.ids_at :], strict=True):
+        stream = read(ctx, key, Stream)
+        if text == b">":
+            raise RequestError(NEW_IN_GROUP)
+        if text != LAST:
+            known = id_of(text)
+            if stream is not None and (stream.entries.last or 0) > known:
+                behind.append((key, stream, known))
+    reply = MapReply()
+    for key, stream, known in behind:
+        reply += (key, entries_after(ctx, stream, known, reading.count))
+    return reply or NULL_ARRAY
+
+
+def entries_after(ctx: Context, stream: Stream, known: int, count: int) -> list[Reply]:
+    """Return up to ``count`` entries behind an id, for a command that changes nothing. Hot."""
+    return in_pieces(partial(answered_after, stream.entries), known, count, ctx.expect)
+
+
+def in_pieces(
+    read: Callable[[int, int], list[Reply]], behind: int, count: int, expect: Callable[[int], None] | None = None
+) -> list[Reply]:
+    """Return ``read(behind, count)``, up to so many entries behind an id, with a pause between two pieces.
+
+    ``expect`` is told before each pause how many there are by then.
+    """
+    entries = read(behind, min(count, PIECE))
+    got = len(entries)
+    while got == PIECE and len(entries) < count:
+        if expect is not None:
+            expect(len(entries))
+        pause()
+        piece = read(id_of(cast("list[bytes]", entries[-1])[0]), min(count - len(entries), PIECE))
+        entries += piece
+        got = len(piece)
+    return entries
+
+
+def keys_behind_streams(args: Args) -> Sequence[bytes]:
+    """Return the keys of an XREAD or XREADGROUP; none if it has no proper ones."""
+    try:
+        return Reading(args).keys
+    except RequestError:
+        return ()
+
+
+def waits(args: Args) -> bool:
+    """Tell whether an XREAD or XREADGROUP has BLOCK, and no error that shows before any key is looked at."""
+    # Most have no such word, and need no second look.
+    if BLOCK not in [word.upper() for word in args if len(word) == len(BLOCK)]:
+        return False
+    try:
+        return Reading(args).block_ms is not None
+    except RequestError:
+        return False
+
+
+def block_ms_of(args: Args) -> int:
+    """Return how long an XREAD or XREADGROUP waits; 0 = for ever."""
+    return Reading(args).block_ms or 0
+
+
+def _with_ids(ctx: Context, args: Args) -> Args:
+    """Return an XREAD with the last id of each stream in place of ``$``."""
+    reading = Reading(args)
+    ids = [*args[reading.ids_at :]]
+    for position, key in enumerate(reading.keys):
+        if ids[position] == LAST:
+            stream = found(ctx, key, Stream)
+            ids[position] = b"0-0" if stream is None else shown(stream.last_id)
+    return [*args[: reading.ids_at], *ids]
+
+
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+
+ROWS: Final = [
+    blocking(
+        _row(
+            "xread", xread, -4, "readonly blocking", NO_KEYS, "5.0.0", "Returns new entries of streams; may wait.",
+            "O(N) where N is the number of entries returned", find_keys=keys_behind_streams,
+        ),
+        Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, fixed=_with_ids),
+    ),
+]  # fmt: skip

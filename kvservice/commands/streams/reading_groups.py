@@ -1,0 +1,128 @@
+"""XREADGROUP: consumers read what is new to their group, or again what they have not confirmed.
+
+With BLOCK it waits if there is nothing new (state_machine/tables/blocked_clients). Who waits gets each entry that
+nobody else of the group got before, in the order in which the clients came. What a client was given that had left by
+then stays pending for its consumer, as in Redis: another one may claim it.
+
+Guarantees: errors are raised before anything changed.
+Reference: the Redis command page of XREADGROUP; redis/src/t_stream.c, xreadCommand, for the order of the checks.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvservice.commands.base.blocking import blocking
+from kvservice.commands.base.collections import found, opened
+from kvservice.commands.base.declare import Family
+from kvservice.commands.streams.consumers import group_of, noted, seen
+from kvservice.commands.streams.ids import answered, id_of, shown
+from kvservice.commands.streams.progress import note_read
+from kvservice.commands.streams.reading import Reading, block_ms_of, in_pieces, keys_behind_streams, reading_of, waits
+from kvservice.errors import RequestError
+from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
+from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
+from kvservice.protocol.table import NO_KEYS, Args, Blocking
+from kvservice.state_machine.context import LONG_ELEMENTS, Context
+from kvservice.structures import Stream
+from kvservice.structures.streams import ID_MAX, Delivery, Group
+from persistence.compiled import load
+
+NO_END: Final = (
+    "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying "
+    "a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
+)
+NEW: Final = ID_MAX
+"""Stands for ``>``. In Redis it does so as well when it is written as an id."""
+
+
+def xreadgroup(ctx: Context, args: Args) -> Reply:
+    """Answer, for some streams, what is new to a group, or what a consumer has not confirmed behind an id."""
+    reading = reading_of(args)
+    name = reading.group
+    assert name is not None, "an XREADGROUP without a group is refused"
+    places = [_behind(ctx, key, name, text) for key, text in zip(reading.keys, args[reading.ids_at :], strict=True)]
+    if reading.count >= LONG_ELEMENTS:
+        ctx.expect(sum([_left(ctx, reading, *place) for place in zip(reading.keys, places, strict=True)]))
+    answer = MapReply()
+    for key, behind in zip(reading.keys, places, strict=True):
+        stream = opened(ctx, key, Stream)
+        group = stream.groups[name]
+        seen(ctx, key, stream, group, reading.consumer)
+        cost = stream.cost
+        if behind != NEW:
+            entries = in_pieces(partial(_again, ctx, stream, group, reading.consumer), behind, reading.count)
+        elif (stream.entries.last or 0) > group.last_id:
+            entries = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, reading.count)
+        else:
+            continue
+        noted(ctx, stream, cost)
+        answer += [key, entries]
+    return answer or NULL_ARRAY
+
+
+if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_compiled")):
+    compiled.take_xreadgroup(xreadgroup)
+    xreadgroup = compiled.xreadgroup
+
+
+def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
+    """Return the id behind which a consumer wants to read; raise an error if it cannot."""
+    group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
+    if text == b"$":
+        raise RequestError(NO_END)
+    return NEW if text == b">" else id_of(text)
+
+
+def _left(ctx: Context, reading: Reading, key: bytes, behind: int) -> int:
+    """Return how many entries of a stream there are to read, up to what makes a command long."""
+    stream = found(ctx, key, Stream)
+    assert stream is not None, "``_behind`` has found it"
+    group = stream.groups[reading.group or b""]
+    if behind == NEW:
+        return len(stream.entries.between(group.last_id + 1, ID_MAX, LONG_ELEMENTS))
+    consumer = group.consumers.get(reading.consumer)
+    return 0 if consumer is None else len(consumer.pending)
+
+
+def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, behind: int, count: int) -> list[Reply]:
+    """Give out entries that are new to a group. Hot."""
+    entries = stream.entries.between(behind + 1, ID_MAX, count)
+    ids = [entry_id for entry_id, _ in entries]
+    if not ids:
+        return []
+    note_read(stream, group, ids)
+    if reading.keeps_pending:
+        now_ms = ctx.clock.now_ms
+        stream.deliver_all(group, ids, Delivery(reading.consumer, now_ms, 1))
+        group.consumers[reading.consumer].active_ms = now_ms
+    return answered(entries)
+
+
+def _again(ctx: Context, stream: Stream, group: Group, name: bytes, behind: int, count: int) -> list[Reply]:
+    """Return what a consumer has not confirmed; an entry that was deleted has no texts."""
+    ids = [entry_id for entry_id, _ in group.consumers[name].pending.between(behind + 1, ID_MAX, count)]
+    bodies = stream.entries.values_of(ids)
+    there = [(entry_id, body) for entry_id, body in zip(ids, bodies, strict=True) if body is not None]
+    now_ms = ctx.clock.now_ms
+    group.pending.change_all([entry_id for entry_id, _ in there], lambda last: Delivery(name, now_ms, last.times + 1))
+    answers = iter(answered(there))
+    return [
+        [shown(entry_id), NULL_ARRAY] if body is None else next(answers)
+        for entry_id, body in zip(ids, bodies, strict=True)
+    ]
+
+
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+
+ROWS: Final = [
+    blocking(
+        _row(
+            "xreadgroup", xreadgroup, -7, "write blocking", NO_KEYS, "5.0.0",
+            "Gives new entries of streams to a consumer of a group; may wait.",
+            "O(N) where N is the number of entries returned", find_keys=keys_behind_streams,
+        ),
+        Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, needs_key=True),
+    ),
+]  # fmt: skip

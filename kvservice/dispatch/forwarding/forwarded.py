@@ -1,0 +1,353 @@
+"""The leader's side of forwarding: runs calls of other nodes' callers as if the callers were here, and answers each.
+
+Each stream has a session for every caller of the other node that waits for an answer. A stream refuses nothing, or
+everything from some point on: when this node does not lead in the term that the other believes in, or does so no more,
+refuses data commands, or gets a call back that is not applied. So a later call of a caller is never run before an
+earlier one that the other node sends again: on a new stream, when it knows the fate of all that it sent on this one.
+
+Guarantees: every call is answered once: by one reply for each command, or as not applied; those of one caller that are
+run are run in their order. Replies that are long together come in several answers to the same call, in order. Nothing
+is answered once the stream has ended. A reply that is too long, cannot be encoded, or finds no room in the node's
+budget (node/client_buffers) is answered as ``ReplyTooLong``; its size is known before it is encoded.
+Leaves to the caller: carrying requests and responses (dispatch/forwarding/streams). A request whose bytes are no
+commands raises ``CallDamaged``; the stream is to be ended then.
+Reference: Raft thesis, section 6.2.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+from kvservice.dispatch.forwarding.pending_call import NO_TOUCH
+from kvservice.dispatch.service import Service
+from kvservice.errors import Busy, OutcomeUnknownError, RequestError
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.collecting_session import CollectingSession
+from kvservice.protocol.encoding import decode_commands
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply_codec import encode_replies
+from kvservice.protocol.reply_size import HEAD_BYTES, memory_of, size_of
+from kvservice.protocol.table import Args
+from redan.raft.v1 import raft_pb2
+
+RESPONSE_BYTES_MAX: Final = 1024 * 1024
+"""A response is closed when it is so long."""
+REPLY_BYTES_MAX: Final = 1000 * 1024 * 1024
+"""A reply that is longer does not fit into a message between nodes."""
+SHORT_BYTES_MAX: Final = 256
+"""A reply that is no longer than the error in its place is always passed on, as those of most writes are."""
+
+log = Log("forwarding")
+
+
+class CallDamaged(ValueError):  # noqa: N818 - named as the errors of the tree
+    """The bytes of a call are no commands."""
+
+
+class ReplyTooLong(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
+    """The command ran, and its reply does not fit into a message."""
+
+    grpc_status = "RESOURCE_EXHAUSTED"
+    reason = "REPLY_TOO_LARGE"
+    default_text = (
+        "the command was executed, but its reply is too long to be passed on by this node (output-buffer-bytes-max); "
+        "ask for less, or ask the leader"
+    )
+
+
+class LongAnswer:
+    """The replies to a call that take several responses, as far as they are still to be sent."""
+
+    def __init__(self, address: str, replies: list[Reply]) -> None:
+        self.address = address
+        self.replies = replies
+
+    def evict(self) -> None:
+        """Answer with errors in place of the long replies."""
+        self.replies[:] = _within(self.replies, 0, 0)
+
+
+class Backlog(deque[list[Args]]):
+    """What a caller has to wait with, and of which call each part of it is."""
+
+    newest = 0
+    """The call that came last."""
+    taken = 0
+    """The call that is being taken by the service."""
+    _calls: deque[int] | None = None
+    """That of each part; most callers have to wait with nothing."""
+
+    def append(self, commands: list[Args]) -> None:
+        """Let a whole call wait."""
+        self._calls = self._calls or deque()
+        self._calls.append(self.newest)
+        super().append(commands)
+
+    def appendleft(self, commands: list[Args]) -> None:
+        """Let the rest of the call wait that is being taken."""
+        self._calls = self._calls or deque()
+        self._calls.appendleft(self.taken)
+        super().appendleft(commands)
+
+    def popleft(self) -> list[Args]:
+        """Go on with what came first."""
+        assert self._calls is not None
+        self.taken = self._calls.popleft()
+        return super().popleft()
+
+    def clear(self) -> None:
+        """Forget it."""
+        self._calls = None
+        super().clear()
+
+
+class RemoteSession(CollectingSession[int]):
+    """A caller of another node, while it waits for something."""
+
+    kind = "remote"
+    is_stale = False
+    """Its own node would have answered it otherwise."""
+
+    def __init__(self, stream: ForwardedStream, remote_id: int) -> None:
+        super().__init__(stream.service.next_session_id(), stream.peer, "", 0.0)
+        self.is_trusted = True
+        self.remote_id = remote_id
+        """The other node's id of the caller."""
+        self._stream = stream
+        self.backlog: Backlog = Backlog()
+
+    @property
+    def sent_as(self) -> tuple[bytes, int] | None:  # type: ignore[override]
+        """What the log is to say of the call that is being taken."""
+        origin = self._stream.origin
+        return (origin, self.backlog.taken) if origin else None
+
+    @property
+    def first_sent_as(self) -> tuple[bytes, int] | None:  # type: ignore[override]
+        """What the log is to say of the first call that waits for its replies."""
+        origin = self._stream.origin
+        return (origin, self.waiting[0][1]) if origin and self.waiting else None
+
+    def run(self, call: raft_pb2.ForwardCall) -> None:
+        """Run a call. Raises CallDamaged."""
+        try:
+            commands = decode_commands(call.commands)
+        except ValueError as error:
+            raise CallDamaged(str(error)) from error
+        if not commands:
+            raise CallDamaged("a call without commands")
+        # The same for all calls that wait: a caller that changes it waits for their answers before.
+        self.db = call.db
+        self.no_touch = bool(call.flags & NO_TOUCH)
+        self._stream.service.this_node.rights.represent(self, call.user)
+        self.waiting.append((len(commands), call.call_id))
+        self.backlog.newest = call.call_id
+        if not self.held:
+            self.backlog.taken = call.call_id
+        self._stream.service.submit(self, [*commands], call.commands)
+
+    def complete(self, submission: int, replies: list[Reply]) -> None:
+        """Answer a call; hot."""
+        if self.coming_bytes:
+            self._forget_coming()
+        self._stream.answered(submission, replies)
+        if not self.waiting:
+            self._stream.forget(self)
+
+    def count_coming(self, size_bytes: int) -> None:
+        """Count a part of a reply that is being made. Raise ReplyTooLong if there is no room for it."""
+        if self.coming_bytes + size_bytes > self._stream.call_bytes_max:
+            raise ReplyTooLong
+        self.coming_bytes += size_bytes
+        self._stream.service.this_node.buffers.hold(self, self.coming_bytes)
+
+    def evict(self) -> None:
+        """Let no further long reply be made for the call that is being answered."""
+        self.coming_bytes = self._stream.call_bytes_max
+
+    def _forget_coming(self) -> None:
+        self.coming_bytes = 0
+        self._stream.service.this_node.buffers.hold(self, 0)
+
+    def give_back(self) -> None:
+        """Give calls beyond the first ``pending`` ones back to the other node, and take no more."""
+        self._stream.refuse_from_now_on()
+        self.backlog.clear()
+        calls = self.waiting
+        while len(calls) > self.pending:
+            self._stream.returned(calls.pop()[1])
+        if not calls:
+            self.collected.clear()
+            self._forget_coming()
+            self._stream.forget(self)
+
+    def close(self, after_replies: bool = True) -> None:
+        """Answer nothing more; what runs is finished."""
+        self.is_closed = True
+        self._forget_coming()
+        self.backlog.clear()
+
+
+class ForwardedStream:
+    """The calls that come over one stream."""
+
+    def __init__(self, service: Service, peer: str, wake: Callable[[], None]) -> None:
+        self.service = service
+        self.peer = peer
+        self.is_refusing = False
+        """Whether everything that comes is refused, for good."""
+        self.origin = b""
+        """The start of the other node, by which the log names its calls; empty if it is not to."""
+        self._term = 0
+        """The one in which the calls come; no entry of another term gets any of them."""
+        service.on_switched.add(self._leader_changed)
+        self._wake = wake
+        """Told when ``next_response`` has something."""
+        self._sessions: dict[int, RemoteSession] = {}
+        """By the other node's id of the caller: those that wait for something."""
+        self._has_ended = False
+        self._outgoing: deque[tuple[int, list[Reply] | None]] = deque()
+        """(call id, replies) not yet taken; None = not applied. Replies refer to the keyspace's own values."""
+        self._long_answers: dict[int, LongAnswer] = {}
+        """Those of them that count in the node's budget, by call id."""
+
+    @property
+    def call_bytes_max(self) -> int:
+        """How long the replies to one call may be together: the other node keeps them all until the last has come."""
+        return self.service.this_node.buffers.bytes_max // 2
+
+    @property
+    def callers(self) -> int:
+        """Callers that wait for something."""
+        return len(self._sessions)
+
+    def received(self, request: raft_pb2.ForwardRequest) -> None:
+        """Run the calls of a request, or refuse them. Raises CallDamaged."""
+        service = self.service
+        node = service.node
+        is_refused = service.refusal is not None and not isinstance(service.refusal, Busy)
+        if is_refused or service.is_away or not node.is_leader or node.term != request.term:
+            self.refuse_from_now_on()
+        self._term = request.term
+        self.origin = request.origin
+        for call in request.calls:
+            if self.is_refusing:
+                self.returned(call.call_id)
+            elif call.db >= len(service.machine.databases):
+                self.answered(call.call_id, _no_such_database(call))
+            else:
+                session = self._sessions.get(call.session_id)
+                if session is None:
+                    session = self._sessions[call.session_id] = RemoteSession(self, call.session_id)
+                session.run(call)
+
+    def refuse_from_now_on(self) -> None:
+        """Refuse what comes from now on, and give back what was not proposed yet."""
+        if self.is_refusing:
+            return
+        self.is_refusing = True
+        for session in list(self._sessions.values()):
+            session.give_back()
+
+    def _leader_changed(self) -> None:
+        if self._term and (self.service.is_away or self.service.node.term != self._term):
+            self.refuse_from_now_on()
+
+    def next_response(self) -> raft_pb2.ForwardResponse | None:
+        """Return the next response, or None if there is nothing to say."""
+        outgoing = self._outgoing
+        if not outgoing:
+            return None
+        answers: list[raft_pb2.ForwardReply] = []
+        length = 0
+        while outgoing and length < RESPONSE_BYTES_MAX:
+            call_id, replies = outgoing.popleft()
+            if replies is None:
+                answers.append(raft_pb2.ForwardReply(call_id=call_id, not_applied=True))
+                continue
+            if call_id in self._long_answers:
+                replies = self._next_part(call_id, replies)
+            encoded = self._encoded(replies)
+            length += len(encoded)
+            answers.append(raft_pb2.ForwardReply(call_id=call_id, replies=encoded))
+        return raft_pb2.ForwardResponse(replies=answers, term=self.service.node.term, refused=self.is_refusing)
+
+    def _next_part(self, call_id: int, replies: list[Reply]) -> list[Reply]:
+        """Take the replies that go into one response out of a long answer; the rest stays first in line."""
+        count, length = 1, size_of(replies[0])
+        while count < len(replies) and (length := length + size_of(replies[count])) <= RESPONSE_BYTES_MAX:
+            count += 1
+        part = replies[:count]
+        del replies[:count]
+        if replies:
+            self._outgoing.appendleft((call_id, replies))
+        else:
+            self.service.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
+        return part
+
+    def _encoded(self, replies: list[Reply]) -> bytes:
+        try:
+            return encode_replies(replies)
+        except Exception as error:
+            # If the stream ended over this, the other node would send a read again, with the same result.
+            log.error(Event.REPLY_FAILED, address=self.peer, error=repr(error), exc_info=error)
+            return encode_replies([ErrorReply(ReplyTooLong())] * len(replies))
+
+    def ended(self) -> None:
+        """Learn that the other node has gone: nobody is there to be answered."""
+        self._has_ended = True
+        self.service.on_switched.discard(self._leader_changed)
+        self.is_refusing = True
+        for session in self._sessions.values():
+            session.close()
+        self._sessions.clear()
+        self._outgoing.clear()
+        while self._long_answers:
+            self.service.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
+
+    # -- for its sessions ---------------------------------------------------------------------------------------------
+
+    def answered(self, call_id: int, replies: list[Reply]) -> None:
+        """Send the replies of a call."""
+        if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
+            reply_bytes_max = min(REPLY_BYTES_MAX, self.service.config.output_buffer_bytes_max + HEAD_BYTES)
+            replies = _within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
+            answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
+            self.service.this_node.buffers.hold(answer, memory_of(replies))
+        self._put(call_id, replies)
+
+    def returned(self, call_id: int) -> None:
+        """Send that a call was not applied."""
+        self._put(call_id, None)
+
+    def forget(self, session: RemoteSession) -> None:
+        """Drop a caller that waits for nothing."""
+        self._sessions.pop(session.remote_id, None)
+
+    def _put(self, call_id: int, replies: list[Reply] | None) -> None:
+        if self._has_ended:
+            return
+        if not self._outgoing:
+            self._wake()
+        self._outgoing.append((call_id, replies))
+
+
+def _no_such_database(call: raft_pb2.ForwardCall) -> list[Reply]:
+    error = ErrorReply(RequestError("DB index is out of range"))
+    return [error] * len(decode_commands(call.commands))
+
+
+def _within(replies: list[Reply], reply_bytes_max: int, left_bytes: int) -> list[Reply]:
+    """Return the replies with an error in place of each that is too long, by itself or behind those before it."""
+    error = ErrorReply(ReplyTooLong())
+    kept: list[Reply] = []
+    for reply in replies:
+        size_bytes = size_of(reply)
+        if size_bytes <= max(SHORT_BYTES_MAX, min(reply_bytes_max, left_bytes)):
+            left_bytes -= size_bytes
+            kept.append(reply)
+        else:
+            kept.append(error)
+    return kept

@@ -1,0 +1,152 @@
+"""What the log tells a node of the calls that it sent to a leader: which were applied, and with which replies.
+
+An entry with calls of other nodes begins with a mark that names them (protocol/origins). A call of this node that is
+not answered when the entry is applied runs here as on the leader: in its place, with its reads. So its replies are
+known though the leader may be gone. What is not in the log before the first entry of a later term is certainly void:
+terms never step back along a log, and a leader takes a call into entries of one term only
+(dispatch/forwarding/forwarded).
+
+Guarantees: entries change the keys as ``Machine.replay`` does.
+Leaves to the caller: what comes of a call that the log does not have (dispatch/forwarding/forwarder).
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from kvservice.dispatch.batch import Call
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.forwarding.pending_call import Waiting, arrival
+from kvservice.dispatch.runner import Runner
+from kvservice.errors import LeadershipLost
+from kvservice.protocol.encoding import decode_commands
+from kvservice.protocol.origins import MARK_LEVEL, end_of_mark, places_of
+from kvservice.protocol.reply import OK, Reply
+from kvservice.protocol.reply_codec import decode_replies
+from replication.core.messages import Entry, EntryKind
+
+
+class Sent(NamedTuple):
+    """A call of this node in an entry."""
+
+    call_id: int
+    waiting: Waiting
+    where: int | bytes | None
+    length: int
+    """See protocol/origins."""
+
+
+class SentCalls:
+    """The calls of one node's callers, as its log has them."""
+
+    def __init__(self, runner: Runner, forwarder: Forwarder) -> None:
+        self._runner = runner
+        self._machine = runner.machine
+        self._forwarder = forwarder
+        self._replay = runner.replay
+        runner.apply_other = self.apply
+        runner.on_skipped = forwarder.log_skipped
+        self._term = 0
+        """Of the last entry that another node proposed."""
+
+    def apply(self, entry: Entry) -> None:
+        """Apply an entry that has begun and that this node did not propose; answer whose calls it has. Hot."""
+        machine, forwarder = self._machine, self._forwarder
+        if entry.term != self._term:
+            self._term = entry.term
+            forwarder.log_begins(entry.term)
+        if not forwarder.is_marking:
+            self.look_at_level()
+        is_marked = entry.kind == EntryKind.COMMANDS and forwarder.waiting and end_of_mark(entry.payload)
+        sent = self._unanswered(entry.payload) if is_marked else []
+        if sent:
+            answered = self._replay_with(sent, entry.payload[end_of_mark(entry.payload) :])
+            machine.end_entry()
+            forwarder.learnt(answered)
+        else:
+            self._replay(entry)
+
+    def look_at_level(self) -> None:
+        """Have the log name this node's calls if every member can read that by now."""
+        if self._machine.level >= MARK_LEVEL and not self._forwarder.is_marking:
+            self._forwarder.begin_marking()
+
+    def _unanswered(self, payload: bytes) -> list[Sent]:
+        """Return the calls of this node in an entry whose replies are not known, in order; hot."""
+        waiting = self._forwarder.waiting
+        places: list[Any] = places_of(self._forwarder.origin, payload)
+        return [
+            Sent(places[at], call, places[at + 1], places[at + 2])
+            for at in range(0, len(places), 3)
+            if (call := waiting.get(places[at])) is not None and call.link is not None and not call.is_in_doubt
+        ]
+
+    def _sent_before(self, waiting: Waiting) -> list[tuple[int, Waiting]]:
+        """Return, with their ids, the calls that a caller sent before one and that have no replies yet, in order."""
+        session = waiting.call.session
+        if session.away == 1:
+            return []
+        items = [item for item in self._forwarder.waiting.items() if item[1].call.session is session]
+        return sorted(
+            (item for item in items if item[1].replies is None and item[1].since_ns < waiting.since_ns), key=arrival
+        )
+
+    def _replay_with(self, sent: list[Sent], payload: bytes) -> list[tuple[int, Waiting]]:
+        """Apply commands with those of calls that wait for their replies; return the calls that have them now."""
+        machine = self._machine
+        answered: list[tuple[int, Waiting]] = []
+        done = db = 0
+        for call_id, waiting, where, length in sent:
+            if waiting.call.session.away == 1 and length == len(waiting.commands) and _only_sets(waiting.call):
+                # The leader refused none of them, or they would be shorter. They are stored faster with the others.
+                waiting.replies = [OK] * len(waiting.call.commands)
+                answered.append((call_id, waiting))
+                continue
+            start = where if isinstance(where, int) else 0
+            if done < start:
+                db = machine.replay(payload[done:start], db)
+                done = start
+            # What the same caller sent before is not answered either. Reads see what they would have seen there.
+            for earlier_id, earlier in self._sent_before(waiting):
+                call = earlier.call
+                earlier.replies = _unknown(earlier) if call.has_writes or call.has_scripts else self._run(call)
+                answered.append((earlier_id, earlier))
+            call = waiting.call
+            if isinstance(where, bytes) and len(replies := decode_replies(where)) == len(call.admitted()):
+                waiting.replies = call.with_refusals(replies)
+            elif isinstance(where, int) and _is_whole(waiting, payload[start : start + length]):
+                waiting.replies = self._run(call)
+                done += length
+            else:
+                # The leader refused a part of it, or its replies were too long to be kept.
+                waiting.replies = _unknown(waiting)
+            answered.append((call_id, waiting))
+        machine.replay(payload[done:], db)
+        # Those of this node's calls are counted when they are answered.
+        machine.failures.clear()
+        machine.called.clear()
+        return answered
+
+    def _run(self, call: Call) -> list[Reply]:
+        self._runner.running = call
+        self._machine.replies.renew()
+        try:
+            return self._machine.execute(call.db, call.rows, call.commands)
+        finally:
+            self._runner.running = None
+
+
+def _only_sets(call: Call) -> bool:
+    """Tell whether a call has plain SETs only, whose reply is known."""
+    return call.row is not None and call.row.name == "set" and set(map(len, call.commands)) == {3}
+
+
+def _is_whole(waiting: Waiting, payload: bytes) -> bool:
+    """Tell whether an entry has all writes of a call."""
+    return payload == waiting.commands or decode_commands(payload) == [list(args) for args in waiting.call.writes()]
+
+
+def _unknown(waiting: Waiting) -> list[Reply]:
+    """Note that the log cannot tell the replies of a call; return those that it gets if the leader tells none."""
+    waiting.is_in_doubt = True
+    return waiting.call.refused(LeadershipLost()).with_refusals([])

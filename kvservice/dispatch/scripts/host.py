@@ -1,0 +1,241 @@
+"""What scripts get of the node around them: its limits, its commands of the server plane, and its word to others.
+
+Guarantees: a command that a script calls is bounded as one that a client sends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain
+from operator import attrgetter
+from time import perf_counter_ns
+from typing import TYPE_CHECKING, Final, cast
+
+from kvservice.commands.base.lookup import raw_of
+from kvservice.commands.scripting.scripts import Work
+from kvservice.dispatch.admission import CARRIED_BYTES_MAX, QUEUED_BYTES_MAX, too_long
+from kvservice.dispatch.batch import Call
+from kvservice.dispatch.clients.wait_replicas import ASKED, HERE, Question
+from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, Growth
+from kvservice.dispatch.scripts.commands import NOT_ALLOWED
+from kvservice.dispatch.scripts.parts import CallInParts
+from kvservice.dispatch.scripts.scheduler import NotBusy
+from kvservice.dispatch.server_call import ServerCall
+from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.node.cluster_shape import is_clustered
+from kvservice.node.commands.memory import key_bytes
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, Command, are_alike
+from kvservice.scripting.process import ScriptProcess
+from kvservice.state_machine.context import Context
+from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.scripts import script_digest
+
+if TYPE_CHECKING:
+    from kvservice.dispatch.service import Service
+
+NO_ROOM: Final = "allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
+
+_VISIBLE_THRESHOLDS: Final = attrgetter("stream_node_max_bytes", "stream_node_max_entries", "hll_sparse_max_bytes")
+"""These change what a key holds, as with ``XTRIM … ~``, and the process of the scripts knows only their defaults."""
+_DEFAULT_THRESHOLDS: Final = _VISIBLE_THRESHOLDS(Thresholds({}))
+
+log: Final = Log("scripts")
+
+WORDS_MAX: Final = 1_000
+"""A script may log all that it reads: of one line so many letters are kept."""
+
+
+def log_words(level: int, text: bytes) -> None:
+    """Log what a script says, with a level of redis.log."""
+    words = text[:WORDS_MAX].decode(errors="backslashreplace")
+    if level == 3:
+        log.warning(Event.SCRIPT_LOGGED, text=words)
+    elif level == 2:
+        log.info(Event.SCRIPT_LOGGED, text=words)
+    else:
+        log.debug(Event.SCRIPT_LOGGED, text=words)
+
+
+class ScriptHost:
+    """The node, as its scripts know it."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._session = Session(0, "", "", 0.0)
+        service.kill_script = self.kill
+        service.function_stats = self.function_stats
+        scripts = service.router.scripts
+        process = ScriptProcess(service.config.script_memory_max, log_words, scripts.runs.take_writes)
+        scripts.runs.interpreter = process
+        scripts.runs.host = self
+        scripts.on_busy = self._busy
+        service.end_scripts = process.close
+
+    def take(self, session: Session, row: Command, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
+        """Take calls of one script command if admission could find nothing against them; tell whether it did. Hot.
+
+        ``raw`` is their RESP if it is at hand.
+        """
+        service = self._service
+        if (
+            session.pending
+            or not session.is_plain
+            or service.refusal is not None
+            or service.holds.is_paused
+            or service.monitors.sessions
+            or row.level > service.machine.level
+            or (len(commands) > 1 and not are_alike(commands))
+            or not row.arity_min <= len(commands[0]) <= row.plain_max
+            or (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) > service.short_bytes
+            or service.node.bytes_pending > QUEUED_BYTES_MAX
+        ):
+            return False
+        session.last_command = row.name
+        service.router.enqueue_scripts(Call(session, session.db, [row] * len(commands), commands, arrived_ns, row))
+        return True
+
+    @property
+    def replies_bytes_max(self) -> int:
+        """What the replies of commands that run together may take: no client could be sent more at once."""
+        config = self._service.config
+        return max(config.script_memory_max, config.output_buffer_bytes_max)
+
+    def first_part(self, call: Call, count: int) -> Call:
+        """Return the first commands of a call as a call of their own. The others run once these are answered."""
+        session = call.session if isinstance(call.session, CallInParts) else CallInParts(self._service, call)
+        return call._replace(session=session, rows=call.rows[:count], commands=call.commands[:count])
+
+    def kill(self, session: Session, args: Args) -> Reply | Pending:
+        """End the script that runs, wherever that is: only a leader has one. Raise NotBusy."""
+        service = self._service
+        if not service.is_away:
+            service.router.scripts.kill(b" ".join(args).decode().upper())
+            return OK
+        if session.kind == "remote":
+            raise NotBusy
+        return self._ask_leader(args, lambda: ErrorReply(NotBusy()))
+
+    def function_stats(self, session: Session, args: Args) -> Reply | Pending:
+        """Answer which script runs, and how many functions there are, as the leader knows it."""
+        if self._service.is_away and session.kind != "remote":
+            return self._ask_leader(args, self._function_stats)
+        return self._function_stats()
+
+    def _function_stats(self) -> Reply:
+        service = self._service
+        runs, libraries = service.router.scripts.runs, service.machine.tables.of(Libraries)
+        running: Reply = None
+        if (command := runs.running) is not None:
+            is_source = command[0].upper() in (b"EVAL", b"EVAL_RO")
+            running = {
+                b"name": script_digest(command[1]) if is_source else command[1],
+                b"command": [*command],
+                b"duration_ms": (perf_counter_ns() - runs.sent_ns) // 1_000_000,
+            }
+        counts: Reply = {b"libraries_count": len(libraries), b"functions_count": libraries.function_count}
+        return {b"running_script": running, b"engines": {b"LUA": counts}}
+
+    def _ask_leader(self, args: Args, here: Callable[[], Reply]) -> Pending:
+        """Let the leader answer, or ``here`` if that is this node by then."""
+        service = self._service
+        pending = Pending()
+        question = Question(
+            service.next_session_id(), 0, lambda reply: pending.resolve(here() if reply is HERE else reply)
+        )
+        service.router.enqueue(Call(question, 0, [ASKED], [args], perf_counter_ns(), ASKED), b"")
+        return pending
+
+    def _is_short_of_memory(self) -> bool:
+        return bool(self._service.config.maxmemory) and not self._service.make_room((), 0)
+
+    def looks_at_each(self) -> bool:
+        """Tell whether the node has to run every command of a script itself.
+
+        That is so if one may be refused for want of memory, is shown, has its misses told, or depends on a setting.
+        """
+        service = self._service
+        context = service.machine.context
+        return (
+            service.monitors.are_there
+            or context.on_miss is not None
+            or _VISIBLE_THRESHOLDS(context.thresholds) != _DEFAULT_THRESHOLDS
+            or self._is_short_of_memory()
+        )
+
+    def takes_all(self, writes: list[Args], size_bytes: int) -> bool:
+        """Tell whether it is certain that ``refusal`` has nothing against any of some plain writes; hot."""
+        config = self._service.config
+        if size_bytes > config.key_bytes_max and (
+            size_bytes > CARRIED_BYTES_MAX or max(map(len, chain.from_iterable(writes))) > config.key_bytes_max
+        ):
+            return False
+        return not config.maxmemory or self._service.make_room(writes, 0)
+
+    def show(self, db: int, row: Command, args: Args) -> None:
+        """Show a command that a script has called to those who watch this node."""
+        if self._service.monitors.sessions:
+            self._service.monitors.note_of_script(db, row, args)
+
+    def check_flags(self, work: Work) -> None:
+        """Raise RedanError if a script may not run by what it says of itself."""
+        if work.flags and "no-cluster" in work.flags and is_clustered(self._service.this_node):
+            raise RequestError("Can not run script on cluster, 'no-cluster' flag is set.")
+        if work.needs_room and self._is_short_of_memory():
+            raise OutOfMemory(NO_ROOM)
+
+    def refusal(self, row: Command, args: Args, context: Context, allows_oom: bool) -> RedanError | None:
+        """Return why a command may not run, or None; hot."""
+        service = self._service
+        config = service.config
+        if sum(map(len, args)) > config.key_bytes_max:
+            for key in row.keys_of(args):
+                if len(key) > config.key_bytes_max:
+                    return RequestError(f"key is {len(key)} bytes long, allowed are 0..{config.key_bytes_max}")
+            if row.needs_leader and (error := too_long(row, args, is_alone=False)) is not None:
+                return error
+        if row.blocking is not None and row.blocking.waits is not None and row.blocking.waits(args):
+            name = args[0].decode("utf-8", "surrogateescape")
+            return RequestError(f"{name} command is not allowed with BLOCK option from scripts")
+        if row.check_growth is not None:
+            try:
+                row.check_growth(args, lambda key: len(raw_of(context.db.get(key))), config.value_bytes_max)
+            except RequestError as error:
+                return error
+        if row.deny_oom and not allows_oom and config.maxmemory and not service.make_room([args], 0):
+            return OutOfMemory()
+        return None
+
+    def refusal_of_growth(self, added_bytes: int, largest_bytes: int) -> RedanError | None:
+        """Return why the writes of one entry may not add so much memory, by the rule for transactions."""
+        return self._service.coming.refusal(Growth({}, added_bytes, largest_bytes, 0))
+
+    def reserve(self, added_bytes: int) -> None:
+        """Count memory that the entry which is about to be proposed will add, until that is applied."""
+        if added_bytes >= LARGE_BYTES:
+            # It is counted with the open batch, which is proposed right behind that entry.
+            self._service.coming.reserve(added_bytes)
+
+    def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
+        """Run a command of the server plane for a script, which has selected a database of the fork."""
+        try:
+            reply = cast("Reply | Pending", row.run(ServerCall(self._service, self._session), args))
+        except RedanError as error:
+            return ErrorReply(error)
+        if row.name == "memory|usage":
+            # The node has checked the arguments, but its own keys lack what the script has written.
+            return key_bytes(database, args[2], database.clock.now_ms)
+        return NOT_ALLOWED if isinstance(reply, Pending) else reply
+
+    def _busy(self, is_busy: bool) -> None:
+        """Refuse what others send while a script takes long, and what has waited for its end."""
+        service = self._service
+        if is_busy and service.refusal is None:
+            service.refusal = Busy()
+            service.router.refuse_waiting(Busy())
+        elif not is_busy and isinstance(service.refusal, Busy):
+            service.refusal = None

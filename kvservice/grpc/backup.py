@@ -1,0 +1,219 @@
+"""The backup service: snapshots and the committed log of this node, for `redan backup`.
+
+Guarantees: only a user who may do everything is served, and a stream ends when its user loses a right. Only committed
+entries are sent. Files are read in threads, as fast as the client takes them. A snapshot is verified before it is sent.
+Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
+Reference: redan/backup/v1/backup.proto.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import AsyncGenerator, Iterator
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import aiofiles
+import google_crc32c
+
+from kvservice.commands.internal.backups import BEGIN, RECORD
+from kvservice.errors import Loading, NoPermission, RequestError
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.status import InvalidField
+from kvservice.node.starting import StartingNode
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.table import Args
+from persistence.disk import RealDisk
+from persistence.errors import StorageError
+from persistence.snapshot import SnapshotReader, list_snapshots, snapshot_path
+from redan.backup.v1 import backup_pb2
+from replication.core.messages import Entry
+
+if TYPE_CHECKING:
+    from replication.node import Node
+
+PIECE_BYTES_MAX: Final = 1 << 20
+"""Copying so much into a message holds the event loop for less than a millisecond."""
+ENTRIES_MAX: Final = 500
+"""Entries of one read. Their fields take at most 24 KiB, less than half of the smallest grpc_max_message_bytes."""
+TARGET_CHARACTERS_MAX: Final = 1024
+PROGRESS_SECONDS: Final = 0.5
+POLL_SECONDS: Final = 0.005
+
+
+class NotKept(RequestError):  # noqa: N818 - named as the rest of the tree
+    """This node no longer has the snapshot or the log entry that a backup asks for, or cannot read it."""
+
+    grpc_status = "NOT_FOUND"
+    reason = "NOT_KEPT"
+
+
+class BackupService:
+    """Calls of redan.backup.v1.BackupService; methods have the names of the calls."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+        self._service = edge.service
+
+    async def begin_backup(
+        self, _request: backup_pb2.BeginBackupRequest, context: CallContext
+    ) -> backup_pb2.BeginBackupResponse:
+        """Wait until this node has every acknowledged write."""
+        self._authorize(context)
+        index = await self._write(context, [BEGIN])
+        assert isinstance(index, int)
+        while self._readable_index() < index:  # noqa: ASYNC110 - the core tells by its state
+            await asyncio.sleep(POLL_SECONDS)
+        return backup_pb2.BeginBackupResponse(index=index, header=self._edge.header())
+
+    async def record_backup(
+        self, request: backup_pb2.RecordBackupRequest, context: CallContext
+    ) -> backup_pb2.RecordBackupResponse:
+        """Note a backup in the replicated state."""
+        self._authorize(context)
+        if not (0 < len(request.target) <= TARGET_CHARACTERS_MAX and request.target.isprintable()):
+            raise InvalidField("target", f"must have 1 to {TARGET_CHARACTERS_MAX} printable characters")
+        numbers = (request.snapshot_index, request.size_bytes, request.log_index)
+        await self._write(context, [RECORD, request.target.encode(), *(b"%d" % number for number in numbers)])
+        return backup_pb2.RecordBackupResponse(header=self._edge.header())
+
+    async def read_snapshot(
+        self, request: backup_pb2.ReadSnapshotRequest, context: CallContext
+    ) -> AsyncGenerator[backup_pb2.ReadSnapshotResponse, None]:
+        """Send a new snapshot, or the rest of an earlier one."""
+        self._authorize(context)
+        if request.offset > request.resume.size_bytes:
+            raise InvalidField("offset", "is behind the end of the file that is resumed")
+        # A node that still loads may not know its users yet.
+        self._node()
+        respond = partial(backup_pb2.ReadSnapshotResponse, header=self._edge.header())
+        preparing = asyncio.ensure_future(self._prepare(request))
+        try:
+            while not (await asyncio.wait([preparing], timeout=PROGRESS_SECONDS))[0]:
+                yield respond(keys_saved=self._service.this_node.snapshots.keys_saved)
+            path, described = preparing.result()
+            # An open file stays readable when newer snapshots push it out of the directory.
+            async with aiofiles.open(path, "rb") as file:
+                await file.seek(request.offset)
+                yield respond(file=described)
+                while content := await file.read(self._piece_bytes):
+                    self._authorize(context)
+                    yield respond(content=content, crc32c=google_crc32c.value(content))
+        except (OSError, StorageError) as error:
+            raise NotKept(f"the snapshot cannot be read: {error}") from None
+        finally:
+            preparing.cancel()
+
+    async def read_log(
+        self, request: backup_pb2.ReadLogRequest, context: CallContext
+    ) -> AsyncGenerator[backup_pb2.ReadLogResponse, None]:
+        """Send the committed entries from an index on."""
+        self._authorize(context)
+        if not request.first_index:
+            raise InvalidField("first_index", "must be at least 1")
+        index, last_index = request.first_index, self._readable_index()
+        while index <= last_index:
+            entries = await self._read(index, min(last_index, index + ENTRIES_MAX - 1))
+            index += len(entries)
+            for response in _responses(entries, self._piece_bytes):
+                self._authorize(context)
+                response.header.CopyFrom(self._edge.header())
+                yield response
+
+    def _authorize(self, context: CallContext) -> None:
+        with self._edge.session(context) as session:
+            if session.forbids is not None:
+                raise NoPermission("a backup holds everything, so it needs a user with the rules +@all ~* &*")
+
+    @property
+    def _piece_bytes(self) -> int:
+        return min(PIECE_BYTES_MAX, self._edge.config.grpc_max_message_bytes // 2)
+
+    def _node(self) -> Node:
+        """Return the node. Raise Loading while it has no state to give out, and Diverged while that differs."""
+        node = self._service.node
+        if isinstance(node, StartingNode) or node.is_restoring or not node.is_replayed:
+            raise Loading
+        if (refusal := self._service.divergence.refusal) is not None:
+            raise type(refusal)
+        return node
+
+    def _readable_index(self) -> int:
+        """Return the last applied entry that is on this node's disk: a majority may have committed it before."""
+        log = self._node().raft.log
+        return min(log.applied, log.durable)
+
+    async def _write(self, context: CallContext, args: Args) -> Reply:
+        reply = await self._edge.one(context, 0, args)
+        if isinstance(reply, ErrorReply):
+            raise reply.cause
+        return reply
+
+    async def _read(self, first_index: int, last_index: int) -> list[Entry]:
+        results: asyncio.Queue[list[Entry] | StorageError] = asyncio.Queue(1)
+        self._node().reader.read(first_index, last_index, self._piece_bytes, results.put_nowait)
+        found = await results.get()
+        if isinstance(found, StorageError):
+            raise NotKept(f"entry {first_index} can no longer be read from the log")
+        return found
+
+    async def _prepare(self, request: backup_pb2.ReadSnapshotRequest) -> tuple[Path, backup_pb2.SnapshotFile]:
+        """Return the verified file that a request asks for. Raise StorageError, OSError, RedanError."""
+        directory = self._edge.config.data_dir / "snapshots"
+        if request.HasField("resume"):
+            path = snapshot_path(directory, request.resume.index, request.resume.term)
+        else:
+            await self._take_snapshot()
+            path = (await asyncio.to_thread(list_snapshots, directory, RealDisk()))[0].path
+        described = await asyncio.to_thread(_describe, path)
+        if request.HasField("resume") and described != request.resume:
+            raise NotKept("this node's snapshot of that entry is another file")
+        return path, described
+
+    async def _take_snapshot(self) -> None:
+        this_node = self._service.this_node
+        while this_node.snapshots.in_progress:  # noqa: ASYNC110 - it ends by itself
+            await asyncio.sleep(POLL_SECONDS)
+        self._node()
+        replies: asyncio.Queue[Reply] = asyncio.Queue(1)
+        this_node.save().then(replies.put_nowait)
+        if isinstance(reply := await replies.get(), ErrorReply):
+            raise reply.cause
+
+
+def _describe(path: Path) -> backup_pb2.SnapshotFile:
+    """Verify a snapshot and describe it. Blocks."""
+    with SnapshotReader.open(path, RealDisk()) as reader, path.open("rb") as file:
+        return backup_pb2.SnapshotFile(
+            index=reader.meta.last_index,
+            term=reader.meta.last_term,
+            stamp_ms=reader.meta.stamp_ms,
+            keys=reader.verify().item_count,
+            sha256=hashlib.file_digest(file, "sha256").hexdigest(),
+            size_bytes=file.tell(),
+        )
+
+
+def _responses(entries: list[Entry], piece_bytes: int) -> Iterator[backup_pb2.ReadLogResponse]:
+    """Yield entries in responses with at most ``piece_bytes`` of payload each."""
+    response, size_bytes = backup_pb2.ReadLogResponse(), 0
+    for term, index, kind, stamp_ms, payload in entries:
+        for start in range(0, len(payload) or 1, piece_bytes):
+            piece = payload[start : start + piece_bytes]
+            if size_bytes + len(piece) > piece_bytes:
+                yield response
+                response, size_bytes = backup_pb2.ReadLogResponse(), 0
+            size_bytes += len(piece)
+            response.entries.add(
+                index=index,
+                term=term,
+                stamp_ms=stamp_ms,
+                kind=kind,
+                payload=piece,
+                crc32c=google_crc32c.value(piece),
+                continues=start + piece_bytes < len(payload),
+            )
+    yield response

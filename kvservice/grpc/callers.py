@@ -1,0 +1,113 @@
+"""Who makes a gRPC call: the user that its metadata `authorization` shows, and what that user may call.
+
+``Bearer PASSWORD`` is the default user with its password, ``Basic`` and the base64 of ``name:password`` any user. A
+call without either is the default user, if that one needs no password.
+
+Guarantees: whoever may not call is refused before the request is looked at.
+Reference: RFC 6750 (bearer tokens), RFC 7617 (basic authentication).
+"""
+
+from __future__ import annotations
+
+from base64 import b64decode
+from binascii import Error as Base64Error
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote
+
+from google.protobuf.message import Message
+
+from kvservice.errors import NoAuthentication, WrongPassword
+from kvservice.node.acl.checks import denial
+from kvservice.node.acl.users import DEFAULT, Rights
+from kvservice.security.protected_mode import ProtectedMode, denies
+from kvservice.settings.config import Config
+
+if TYPE_CHECKING:
+    from kvservice.dispatch.service import Service
+    from kvservice.grpc.calls import CallContext
+
+NEEDS: Final = {
+    "Status": b"INFO", "ListMembers": b"INFO", "TakeSnapshot": b"SAVE", "AddMember": b"SHUTDOWN",
+    "PromoteMember": b"SHUTDOWN", "RemoveMember": b"SHUTDOWN", "TransferLeadership": b"SHUTDOWN",
+}  # fmt: skip
+"""Calls of ClusterService, and the command whose right each takes."""
+
+
+def user_of(rights: Rights, config: Config, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
+    """Return the name of the user who calls. Raise NoAuthentication, WrongPassword or ProtectedMode.
+
+    ``is_noted`` is false for a first look, so that a wrong password counts once.
+    """
+    if rights.default.needs_no_password and denies(config, address):
+        raise ProtectedMode
+    return authenticated(rights, authorization, address, is_noted=is_noted)
+
+
+def authenticated(rights: Rights, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
+    """Return the same without a look at protected mode. Raise NoAuthentication or WrongPassword."""
+    default = rights.default
+    scheme, _, given = (authorization or "").partition(" ")
+    is_basic = scheme.lower() == "basic"
+    if default.needs_no_password and default.is_on and not is_basic:
+        return DEFAULT
+    if authorization is None:
+        raise NoAuthentication
+    name, password = _named(given) if is_basic else (DEFAULT, given.encode())
+    if not (is_basic or scheme.lower() == "bearer") or not rights.knows(name, password):
+        if is_noted:
+            rights.note_failure(None, address, name)
+        error = WrongPassword()
+        error.delay_seconds = rights.delay_seconds(address)
+        raise error
+    return name
+
+
+def _named(given: str) -> tuple[bytes, bytes]:
+    """Return the name and the password of basic authentication; no user has an empty name."""
+    try:
+        name, _, password = b64decode(given, validate=True).partition(b":")
+    except (Base64Error, ValueError):
+        return b"", b""
+    return name, password
+
+
+def guarded(service: Service, name: str, call: Callable[[Any, CallContext], Awaitable[Message]]) -> Any:
+    """Return a call of ClusterService that only those may make who have the right to it."""
+    rights, table = service.this_node.rights, service.table
+    row = table.find(NEEDS[name])
+    assert row is not None
+
+    async def guard(request: Any, context: CallContext) -> Message:
+        if rights.are_set:
+            caller = user_of(rights, service.config, authorization_of(context), address_of(context))
+            user = rights.find(caller)
+            if user is not None and (found := denial(user, table, row, [NEEDS[name]])) is not None:
+                raise found.error(caller)
+        return await call(request, context)
+
+    return guard
+
+
+def authorization_of(context: CallContext) -> str | None:
+    """Return the metadata that says who calls, None if there is none."""
+    for key, value in context.invocation_metadata() or ():
+        if key == "authorization":
+            return value if isinstance(value, str) else value.decode("utf-8", "replace")
+    return None
+
+
+def address_of(context: CallContext) -> str:
+    """Return where a call comes from, as CLIENT LIST shows it."""
+    return address_in(context.peer())
+
+
+def is_tls(context: CallContext) -> bool:
+    """Tell whether a call came by TLS."""
+    return b"ssl" in context.auth_context().get("transport_security_type", ())
+
+
+def address_in(peer: str) -> str:
+    """Return the address of a peer of gRPC."""
+    kind, _, address = peer.partition(":")
+    return unquote(address) if kind in ("ipv4", "ipv6") else peer

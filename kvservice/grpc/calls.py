@@ -1,0 +1,296 @@
+"""What every call goes through, whatever it asks: admission, decoding, counting, and errors as status.
+
+Order: admission (time left, how many calls there are, password or protected mode, then requests in memory) → decoding →
+the call → encoding → counting.
+Methods are registered with plain bytes on both sides, so that bytes that are no message get a proper error instead of a
+stack trace in the log, and so that the pipeline may write its own wire format.
+
+Two servers run these handlers: grpc.aio and the compiled front (grpc/front_server). So servicers use no more of a
+context than ``peer``, ``time_remaining``, ``invocation_metadata``, ``auth_context``, ``abort_with_status``, and in
+streams ``read``, ``write`` and ``send_initial_metadata``. A call whose client goes, or whose deadline passes, is
+cancelled as a task.
+
+Guarantees: a call ends with a response, or with a status that has details; whatever it held is given back.
+Leaves to the caller: a bound on calls of other services, which do not come through here.
+"""
+
+from __future__ import annotations
+
+from asyncio import CancelledError, sleep
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, contextmanager
+from time import perf_counter_ns
+from typing import Any, Protocol, TypeAlias, TypeVar
+
+import grpc
+from google.protobuf.descriptor import MethodDescriptor
+from google.protobuf.message import DecodeError, Message
+from google.protobuf.message_factory import GetMessageClass
+from grpc_status import rpc_status  # type: ignore[import-untyped]
+
+from kvservice.errors import DeadlinePassed, Overloaded, RedanError, RequestError, WrongPassword
+from kvservice.grpc.callers import address_of, authorization_of, user_of
+from kvservice.grpc.convert import ReplyTooLarge
+from kvservice.grpc.status import status_of
+from kvservice.grpc.transport_errors import UnknownMethod
+from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.node.acl.users import Rights
+from kvservice.observability.latency_buckets import bucket_of, new_histogram
+from kvservice.settings.config import Config
+from kvservice.state_machine.defects import InternalError
+
+CallContext: TypeAlias = grpc.aio.ServicerContext[bytes, bytes]
+Request = TypeVar("Request", bound=Message)
+UnaryCall: TypeAlias = Callable[[Any, CallContext], Awaitable[Message]]
+StreamingCall: TypeAlias = Callable[[Any, CallContext], "AsyncGenerator[Response, None]"]
+BytesCall: TypeAlias = Callable[[CallContext], Awaitable[None]]
+
+
+class Response(Protocol):
+    """A message, or what was encoded before."""
+
+    def SerializeToString(self) -> bytes:  # noqa: N802 - as messages have it
+        """Return it as it is sent."""
+
+
+class NotAMessage(RequestError):  # noqa: N818 - named as the rest of the tree
+    """The bytes of a request are no message of its type."""
+
+    reason = "MALFORMED_MESSAGE"
+
+
+class MethodStats:
+    """Counts of one method."""
+
+    __slots__ = ("buckets", "by_code", "nanoseconds", "running")
+
+    def __init__(self) -> None:
+        self.running = 0
+        """Calls that have begun and not ended."""
+        self.by_code: dict[str, int] = {}
+        """Calls that have ended, by the name of their status code."""
+        self.buckets = new_histogram()
+        """Durations of unary calls (observability/latency_buckets); a stream lasts as long as its client likes."""
+        self.nanoseconds = 0
+        """Sum of these durations."""
+
+    def lasted(self, nanoseconds: int, calls: int = 1) -> None:
+        """Count the duration of a unary call, or of several that began and ended together."""
+        self.nanoseconds += nanoseconds * calls
+        self.buckets[bucket_of(nanoseconds // 1000)] += calls
+
+
+class Gate:
+    """Admission and counts of all calls of a server."""
+
+    def __init__(
+        self, config: Config, rights: Rights, unsent: UnsentAnswers, on_defect: Callable[[str, BaseException], None]
+    ) -> None:
+        self.unsent = unsent
+        self._config = config
+        self._rights = rights
+        self._on_defect = on_defect
+        """Told an exception that no call may raise, with the name of the method."""
+        self.methods: dict[str, MethodStats] = {}
+        """Counts by full name, such as `redan.kv.v1.KVService/Get`."""
+        self.running = 0
+        """Calls that have begun and not ended."""
+        self.request_bytes = 0
+        """Bytes of requests that have not been answered."""
+
+    def stats_of(self, method: MethodDescriptor) -> MethodStats:
+        """Return the counts of a method."""
+        return self.methods.setdefault(f"{method.containing_service.full_name}/{method.name}", MethodStats())
+
+    def admit(self, context: CallContext) -> None:
+        """Let a call in that has begun.
+
+        Raise DeadlinePassed, Overloaded, NoAuthentication, WrongPassword or ProtectedMode.
+        """
+        if context.time_remaining() == 0:
+            raise DeadlinePassed
+        if self.running > self._config.maxclients:
+            raise Overloaded(f"{self.running} calls are under way, allowed are {self._config.maxclients} (maxclients)")
+        user_of(self._rights, self._config, authorization_of(context), address_of(context))
+
+    def take(self, size_bytes: int) -> None:
+        """Count a request in. Raise Overloaded when too much waits already."""
+        if self.request_bytes and self.request_bytes + size_bytes > self._config.query_buffer_bytes_max:
+            allowed = f"{self._config.query_buffer_bytes_max} (query-buffer-bytes-max)"
+            raise Overloaded(f"requests of {self.request_bytes} bytes wait already, allowed are {allowed}")
+        self.request_bytes += size_bytes
+
+    def give_back(self, size_bytes: int) -> None:
+        """Count a request out."""
+        self.request_bytes -= size_bytes
+
+    @property
+    def message_bytes_max(self) -> int:
+        """Longest message that is sent."""
+        return self._config.grpc_max_message_bytes
+
+    def as_error(self, method: str, exception: Exception) -> RedanError:
+        """Return the error to answer for what a call raised; a defect is reported.
+
+        Raises the exception itself if it says that the client has gone.
+        """
+        if isinstance(exception, grpc.aio.InternalError):
+            raise exception
+        if isinstance(exception, RedanError):
+            _free_frames(exception)
+            return exception
+        self._on_defect(method, exception)
+        return InternalError(f"internal error in {method}: {type(exception).__name__}")
+
+
+def _free_frames(exception: BaseException | None) -> None:
+    """Let an exception forget the functions that it has ended.
+
+    Their replies would stay until the next garbage collection, because a task and its exception refer to each other.
+    """
+    while exception is not None:
+        step = exception.__traceback__
+        while step is not None:
+            step.tb_next, step = None, step.tb_next
+        exception = exception.__context__
+
+
+class Outcome:
+    """How a call ended, for its counts."""
+
+    __slots__ = ("code",)
+
+    def __init__(self) -> None:
+        self.code = "OK"
+
+
+@contextmanager
+def counted(gate: Gate, stats: MethodStats) -> Any:
+    """Count one call, whatever way it ends."""
+    outcome = Outcome()
+    stats.running += 1
+    gate.running += 1
+    try:
+        yield outcome
+    except (CancelledError, grpc.aio.InternalError) as gone:
+        # The client went away or its deadline passed; the two look the same here, and a write to a client that has
+        # just gone is an InternalError.
+        outcome.code = "CANCELLED"
+        _free_frames(gone)
+        raise CancelledError from gone
+    finally:
+        stats.running -= 1
+        gate.running -= 1
+        stats.by_code[outcome.code] = stats.by_code.get(outcome.code, 0) + 1
+
+
+async def end_with(context: CallContext, error: RedanError) -> None:
+    """End a call with an error; does not return."""
+    if isinstance(error, WrongPassword) and error.delay_seconds:
+        # The caller should learn the cause before its deadline passes.
+        seconds_left: float | None = context.time_remaining()
+        await sleep(error.delay_seconds if seconds_left is None else min(error.delay_seconds, seconds_left / 2))
+    try:
+        await context.abort_with_status(rpc_status.to_status(status_of(error)))
+    except grpc.aio.InternalError:
+        # The client has gone in this very moment: cancelling is what ends a call that nobody waits for.
+        raise CancelledError from None
+
+
+class AnyMethod(grpc.GenericRpcHandler):
+    """Refuses the calls that no handler before it knows."""
+
+    def service(self, _details: grpc.HandlerCallDetails) -> Any:
+        """Return the handler of a method, whatever its name is."""
+        return grpc.stream_stream_rpc_method_handler(_refuse_method)
+
+
+async def _refuse_method(_requests: AsyncIterator[bytes], context: CallContext) -> None:
+    await end_with(context, UnknownMethod())
+
+
+def decoder(method: MethodDescriptor) -> Callable[[bytes], Message]:
+    """Return what reads the requests of a method. It raises NotAMessage."""
+    parse: Callable[[bytes], Message] = GetMessageClass(method.input_type).FromString
+    name = method.input_type.full_name
+
+    def decode(raw: bytes) -> Message:
+        try:
+            return parse(raw)
+        except DecodeError:
+            raise NotAMessage(f"the request is not a {name}") from None
+
+    return decode
+
+
+def _encoded(gate: Gate, context: CallContext, response: Message) -> bytes:
+    """Return the only response of a call as it is sent. Raise ReplyTooLarge."""
+    encoded = response.SerializeToString()
+    if len(encoded) > gate.message_bytes_max:
+        raise ReplyTooLarge(len(encoded), gate.message_bytes_max)
+    if (sent := gate.unsent.count(context, len(encoded))) is not None:
+        context.add_done_callback(lambda _context: sent())  # type: ignore[arg-type]  # the stubs want a class
+    return encoded
+
+
+def unary(gate: Gate, method: MethodDescriptor, call: UnaryCall) -> Any:
+    """Return the handler of a call with one request and one response."""
+    decode, stats = decoder(method), gate.stats_of(method)
+
+    async def handle(raw: bytes, context: CallContext) -> bytes:
+        started_ns = perf_counter_ns()
+        taken = 0
+        with counted(gate, stats) as outcome:
+            try:
+                gate.admit(context)
+                gate.take(len(raw))
+                taken = len(raw)
+                return _encoded(gate, context, await call(decode(raw), context))
+            except Exception as exception:
+                error = gate.as_error(method.name, exception)
+                outcome.code = error.grpc_status
+            finally:
+                gate.give_back(taken)
+                stats.lasted(perf_counter_ns() - started_ns)
+        await end_with(context, error)
+        raise AssertionError("abort_with_status returned")
+
+    return grpc.unary_unary_rpc_method_handler(handle)
+
+
+def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) -> Any:
+    """Return the handler of a call with one request and a stream of responses."""
+    decode, stats = decoder(method), gate.stats_of(method)
+
+    async def handle(raw: bytes, context: CallContext) -> None:
+        with counted(gate, stats) as outcome:
+            try:
+                gate.admit(context)
+                async with aclosing(call(decode(raw), context)) as responses:
+                    async for response in responses:
+                        await gate.unsent.write(context, response.SerializeToString())
+                return
+            except Exception as exception:
+                error = gate.as_error(method.name, exception)
+                outcome.code = error.grpc_status
+        await end_with(context, error)
+
+    return grpc.unary_stream_rpc_method_handler(handle)
+
+
+def bidirectional(gate: Gate, method: MethodDescriptor, call: BytesCall) -> Any:
+    """Return the handler of a stream that reads and writes bytes by itself."""
+    stats = gate.stats_of(method)
+
+    async def handle(_requests: AsyncIterator[bytes], context: CallContext) -> None:
+        with counted(gate, stats) as outcome:
+            try:
+                gate.admit(context)
+                await call(context)
+                return
+            except Exception as exception:
+                error = gate.as_error(method.name, exception)
+                outcome.code = error.grpc_status
+        await end_with(context, error)
+
+    return grpc.stream_stream_rpc_method_handler(handle)

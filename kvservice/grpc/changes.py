@@ -1,0 +1,66 @@
+"""Changes of keys as a response of Watch has them.
+
+The bytes are the field `changes` of a WatchResponse, so those of several calls may stand behind each other.
+
+Reference: redan/kv/v1/kv.proto, KeyChange.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvservice.keyspace.events import WHOLE
+from kvservice.state_machine.tables.history import Change, Other, Seen
+from persistence.compiled import load
+from redan.kv.v1 import kv_pb2
+
+
+def encoded_in_python(changes: list[Change], with_previous: bool, enough_bytes: int) -> tuple[bytes, int]:
+    """Encode changes up to the one with which there are enough bytes; return these, and how many changes they are."""
+    pieces: list[bytes] = []
+    for change in changes:
+        pieces.append(kv_pb2.WatchResponse(changes=[_message_of(change, with_previous)]).SerializeToString())
+        enough_bytes -= len(pieces[-1])
+        if enough_bytes <= 0:
+            break
+    return b"".join(pieces), len(pieces)
+
+
+def _message_of(change: Change, with_previous: bool) -> kv_pb2.KeyChange:
+    index, place = change.position
+    message = kv_pb2.KeyChange(
+        index=index, place=place, kind=_kind_of(change), event=change.name.decode(), key=change.key,
+        type=_type_of(change.now), value=_text_of(change.now),
+    )  # fmt: skip
+    if with_previous:
+        message.previous_type = _type_of(change.before)
+        if (text := _text_of(change.before)) is not None:
+            message.previous_value = text
+    return message
+
+
+def _kind_of(change: Change) -> kv_pb2.ChangeKind:
+    if change.kind == WHOLE:
+        return kv_pb2.CHANGE_KIND_FLUSHED if change.name == b"flushdb" else kv_pb2.CHANGE_KIND_SWAPPED
+    return kv_pb2.CHANGE_KIND_REMOVED if change.now is None else kv_pb2.CHANGE_KIND_STORED
+
+
+def _type_of(value: Seen) -> str:
+    if value is None:
+        return ""
+    return value.type_name.decode() if isinstance(value, Other) else "string"
+
+
+def _text_of(value: Seen) -> bytes | None:
+    if type(value) is int:
+        return b"%d" % value
+    return value if type(value) is bytes else None
+
+
+_compiled: Final[Any] = load("kvservice.grpc.changes_compiled")
+encoded: Final[Callable[[list[Change], bool, int], tuple[bytes, int]]] = (
+    _compiled.encoded if _compiled else encoded_in_python
+)
+CHANGES_TOGETHER: Final = 2000 if _compiled else 200
+"""So many changes are found and encoded in about 1 ms."""

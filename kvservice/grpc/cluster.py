@@ -1,0 +1,239 @@
+"""The cluster service: what this node is, how the members stand, and changes of them.
+
+Guarantees: Status answers without the log, so also while there is no leader.
+Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls); what a change does
+(kvservice.cluster.admin).
+Reference: redan/cluster/v1/cluster.proto.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from time import time
+from typing import TYPE_CHECKING, Final
+
+from google.protobuf.duration_pb2 import Duration
+
+from kvservice.cluster.admin import CATCH_UP_SECONDS, Administration
+from kvservice.cluster.errors import NotTheLeader
+from kvservice.cluster.members import Members
+from kvservice.dispatch.divergence import Agreement
+from kvservice.dispatch.service import Service
+from kvservice.errors import Loading
+from kvservice.grpc.callers import is_tls
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import check_duration
+from kvservice.grpc.status import InvalidField
+from kvservice.health.answers import ClusterState
+from kvservice.health.monitor import Vitals
+from kvservice.node.health import NodeHealth
+from kvservice.node.info_fields import REDAN_VERSION
+from kvservice.node.starting import StartingNode
+from kvservice.settings.values import parse_member_name, parse_reachable_address
+from redan.cluster.v1 import cluster_pb2
+from redan.kv.v1 import kv_pb2
+from replication.core.progress import Progress, ProgressState
+from replication.core.raft import Role
+
+if TYPE_CHECKING:
+    from replication.node import Node
+
+ROLES: Final = {
+    Role.LEADER: cluster_pb2.ROLE_LEADER,
+    Role.FOLLOWER: cluster_pb2.ROLE_FOLLOWER,
+    Role.CANDIDATE: cluster_pb2.ROLE_CANDIDATE,
+}
+PEER_STATES: Final = {
+    ProgressState.PROBE: cluster_pb2.PEER_STATE_PROBE,
+    ProgressState.REPLICATE: cluster_pb2.PEER_STATE_REPLICATE,
+    ProgressState.SNAPSHOT: cluster_pb2.PEER_STATE_SNAPSHOT,
+}
+DIGEST_STATES: Final = {
+    Agreement.UNKNOWN: cluster_pb2.DIGEST_STATE_UNSPECIFIED,
+    Agreement.EQUAL: cluster_pb2.DIGEST_STATE_EQUAL,
+    Agreement.DIVERGED: cluster_pb2.DIGEST_STATE_DIVERGED,
+}
+CATCH_UP_SECONDS_MAX: Final = 3600
+
+
+class ClusterService:
+    """Calls of redan.cluster.v1.ClusterService; methods have the names of the calls."""
+
+    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None) -> None:
+        self._service = service
+        self._health = health
+        self._members = members
+        self._vitals = vitals
+        self._administration = Administration(members, self._node)
+
+    def _node(self) -> Node:
+        """Return the node. Raise Loading before consensus has begun."""
+        node = self._service.node
+        if isinstance(node, StartingNode):
+            raise Loading
+        return node
+
+    async def status(self, _request: cluster_pb2.StatusRequest, context: CallContext) -> cluster_pb2.StatusResponse:
+        """Describe this node, the members that it knows, and its peers if it leads."""
+        seen = self._service.this_node
+        node = self._node()
+        raft = node.raft
+        return cluster_pb2.StatusResponse(
+            header=self._header(),
+            cluster_id=self._members.cluster_id,
+            node=seen.config.name,
+            version=REDAN_VERSION,
+            uptime=Duration(seconds=int(time() - seen.started_s)),
+            role=cluster_pb2.ROLE_LEARNER if self._members.is_learner else ROLES[raft.role],
+            term=node.term,
+            leader=node.leader_id or "",
+            last_index=node.last_index,
+            commit_index=node.commit_index,
+            applied_index=node.applied_index,
+            members=self._member_rows(context),
+            peers=self._peer_rows(getattr(raft, "progress", {}), node.last_index) if node.is_leader else [],
+            not_ready=self._health.reasons_not_ready(),
+            quarantined=getattr(raft, "is_quarantined", False),
+            snapshot_index=seen.snapshots.last_index,
+            log_bytes=seen.wal_stats.bytes_on_disk,
+            verdict=_verdict(self._vitals.cluster(is_tls(context))) if self._vitals is not None else None,
+        )
+
+    async def list_members(
+        self, _request: cluster_pb2.ListMembersRequest, context: CallContext
+    ) -> cluster_pb2.ListMembersResponse:
+        """List the members of the last configuration that is applied here."""
+        return cluster_pb2.ListMembersResponse(
+            header=self._header(),
+            members=self._member_rows(context),
+            configuration_index=self._members.configuration_index,
+        )
+
+    async def add_member(
+        self, request: cluster_pb2.AddMemberRequest, context: CallContext
+    ) -> cluster_pb2.AddMemberResponse:
+        """Add a learner."""
+        try:
+            address = parse_reachable_address(request.peer_address)
+        except ValueError as error:
+            raise InvalidField("peer_address", str(error)) from error
+        with self._leader_hint(context):
+            await self._administration.add(_checked_name(request.name), str(address))
+        return cluster_pb2.AddMemberResponse(header=self._header(), members=self._member_rows(context))
+
+    async def promote_member(
+        self, request: cluster_pb2.PromoteMemberRequest, context: CallContext
+    ) -> cluster_pb2.PromoteMemberResponse:
+        """Give a learner a vote."""
+        check_duration(request.catch_up_timeout, "catch_up_timeout")
+        seconds = request.catch_up_timeout.seconds + request.catch_up_timeout.nanos / 1e9 or CATCH_UP_SECONDS
+        if not 0 < seconds <= CATCH_UP_SECONDS_MAX:
+            description = f"is {seconds:g} s, allowed are more than 0 and not more than {CATCH_UP_SECONDS_MAX}"
+            raise InvalidField("catch_up_timeout", description)
+        with self._leader_hint(context):
+            await self._administration.promote(_checked_name(request.name), seconds)
+        return cluster_pb2.PromoteMemberResponse(header=self._header(), members=self._member_rows(context))
+
+    async def remove_member(
+        self, request: cluster_pb2.RemoveMemberRequest, context: CallContext
+    ) -> cluster_pb2.RemoveMemberResponse:
+        """Remove a member."""
+        with self._leader_hint(context):
+            await self._administration.remove(_checked_name(request.name), is_forced=request.force)
+        return cluster_pb2.RemoveMemberResponse(header=self._header(), members=self._member_rows(context))
+
+    async def transfer_leadership(
+        self, request: cluster_pb2.TransferLeadershipRequest, context: CallContext
+    ) -> cluster_pb2.TransferLeadershipResponse:
+        """Make another voter the leader."""
+        with self._leader_hint(context):
+            leader = await self._administration.transfer(_checked_name(request.name) if request.name else "")
+        return cluster_pb2.TransferLeadershipResponse(header=self._header(), leader=leader, term=self._node().term)
+
+    async def take_snapshot(
+        self, _request: cluster_pb2.TakeSnapshotRequest, _context: CallContext
+    ) -> cluster_pb2.TakeSnapshotResponse:
+        """Write a snapshot here."""
+        await self._service.this_node.take_snapshot()
+        snapshots = self._service.this_node.snapshots
+        return cluster_pb2.TakeSnapshotResponse(
+            header=self._header(), last_index=snapshots.taken_index, bytes=snapshots.last_bytes
+        )
+
+    def _header(self) -> kv_pb2.ResponseHeader:
+        service, members = self._service, self._members
+        return kv_pb2.ResponseHeader(
+            cluster_id=members.cluster_id, node=members.name, term=service.node.term, index=service.machine.index
+        )
+
+    @contextmanager
+    def _leader_hint(self, context: CallContext) -> Iterator[None]:
+        """Send a caller that came by TLS to the leader's TLS port."""
+        try:
+            yield
+        except NotTheLeader as error:
+            if not is_tls(context):
+                raise
+            leader = error.metadata["leader"]
+            raise NotTheLeader(leader, self._members.addresses_of(leader).grpc_tls) from error
+
+    def _member_rows(self, context: CallContext) -> list[cluster_pb2.Member]:
+        node, by_tls = self._node(), is_tls(context)
+        return [
+            cluster_pb2.Member(
+                name=row.name,
+                voter=row.is_voter,
+                peer_address=row.addresses.peer,
+                resp_address=row.addresses.for_caller(is_tls=by_tls).resp,
+                grpc_address=row.addresses.for_caller(is_tls=by_tls).grpc,
+                leader=row.name == node.leader_id,
+            )
+            for row in self._members.rows()
+        ]
+
+    def _peer_rows(self, progress: Mapping[str, Progress], last_index: int) -> list[cluster_pb2.Peer]:
+        compared = self._service.divergence.with_peer
+        return [
+            cluster_pb2.Peer(
+                name=name,
+                match_index=peer.match,
+                lag_entries=max(0, last_index - peer.match),
+                state=PEER_STATES[peer.state],
+                active=peer.is_heard,
+                digest=DIGEST_STATES[compared(name).agreement],
+                digest_index=compared(name).index,
+            )
+            for name, peer in sorted(progress.items())
+            if name != self._members.name
+        ]
+
+
+def _verdict(state: ClusterState) -> cluster_pb2.Verdict:
+    alarms = [
+        cluster_pb2.Alarm(
+            kind=alarm.kind,
+            node=alarm.node,
+            level=alarm.level,
+            title=alarm.title,
+            text=alarm.text,
+            commands=alarm.commands,
+            since_seconds=alarm.since,
+        )
+        for alarm in state.alarms
+    ]
+    return cluster_pb2.Verdict(
+        state=state.state,
+        headline=state.headline,
+        spare=state.spare,
+        speed=state.speed,
+        may_fail=state.may_fail,
+        alarms=alarms,
+    )
+
+
+def _checked_name(name: str) -> str:
+    try:
+        return parse_member_name(name)
+    except ValueError as error:
+        raise InvalidField("name", str(error)) from error

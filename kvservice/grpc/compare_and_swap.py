@@ -1,0 +1,55 @@
+"""The call CompareAndSwap: a transaction of one comparison and one command.
+
+Guarantees: who is told that nothing was swapped is told in the same step which string is there instead.
+Leaves to the caller: running the command, once for its request id (grpc/edge).
+Reference: commands/internal/txn.
+"""
+
+from __future__ import annotations
+
+from kvservice.commands.internal.txn import ABSENT, EQUAL, Comparison, composed
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import check_key, check_named, check_value, expiring, succeeded
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.status import InvalidField
+from kvservice.protocol.table import Args
+from redan.kv.v1 import kv_pb2
+
+
+class CompareAndSwap:
+    """The call at one node."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+
+    async def __call__(
+        self, request: kv_pb2.CompareAndSwapRequest, context: CallContext
+    ) -> kv_pb2.CompareAndSwapResponse:
+        """SET or DEL if the key is as expected, and GET if not."""
+        reply = succeeded(await self._edge.once(context, request, self._command_of(request)))
+        assert isinstance(reply, list)
+        has_held, answers = reply
+        assert isinstance(answers, list)
+        if has_held:
+            succeeded(answers[0])
+            return kv_pb2.CompareAndSwapResponse(header=self._edge.header(), swapped=True)
+        # GET fails where the key holds no string.
+        current = answers[0] if isinstance(answers[0], bytes) else None
+        return kv_pb2.CompareAndSwapResponse(header=self._edge.header(), current=current)
+
+    def _command_of(self, request: kv_pb2.CompareAndSwapRequest) -> Args:
+        """Return the command that does what a request asks for. Raise InvalidField."""
+        config, row_for = self._edge.config, self._edge.service.table.row_for
+        check_named(request, "key")
+        key = check_key(request.key, "key", config)
+        expected = Comparison(ABSENT, key)
+        if request.HasField("expected"):
+            expected = Comparison(EQUAL, key, check_value(request.expected, "expected", config))
+        if request.HasField("value"):
+            change = expiring([b"SET", key, check_value(request.value, "value", config)], request)
+        elif request.WhichOneof("expiry") is not None:
+            raise InvalidField("expiry", "goes with value only: without one the key is removed")
+        else:
+            change = [b"DEL", key]
+        look = [b"GET", key]
+        return composed([expected], [row_for(change), row_for(look)], [change], [look])

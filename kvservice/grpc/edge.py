@@ -1,0 +1,157 @@
+"""Where gRPC calls meet the service: sessions for calls, the header of responses, and the end of both.
+
+Guarantees: a call whose session is ended by others fails as ABORTED with outcome `unknown`, never as UNAVAILABLE, which
+retry policies repeat; what it had submitted may still be applied.
+Leaves to the caller: checking what is submitted (kvservice.grpc.commands).
+"""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop, CancelledError, current_task
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Protocol
+
+from kvservice.cluster.members import Members
+from kvservice.dispatch.service import Service
+from kvservice.errors import OutcomeUnknownError
+from kvservice.grpc.callers import address_of, authorization_of, is_tls, user_of
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import check_database
+from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
+from kvservice.grpc.once import once
+from kvservice.grpc.session import ApiSession
+from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply_size import size_of
+from kvservice.protocol.table import Args
+from redan.kv.v1 import kv_pb2
+
+
+class SessionEnded(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
+    """The node stops, or CLIENT KILL ended the stream."""
+
+    reason = "SESSION_ENDED"
+    default_text = "outcome: the node ended the call, and what it asked for may still be applied"
+
+
+class Write(Protocol):
+    """A request that may carry a request id."""
+
+    @property
+    def database(self) -> int:
+        """The number of the database."""
+
+    @property
+    def request_id(self) -> str:
+        """The identity of the write, empty if it has none."""
+
+
+class Read(Protocol):
+    """A request that reads."""
+
+    @property
+    def database(self) -> int:
+        """The number of the database."""
+
+    @property
+    def read_mode(self) -> kv_pb2.ReadMode:
+        """How fresh the answer must be."""
+
+
+class Edge:
+    """The service as the gRPC servicers see it."""
+
+    def __init__(self, service: Service, members: Members, unsent: UnsentAnswers, loop: AbstractEventLoop) -> None:
+        self.service = service
+        self.config = service.config
+        self._members = members
+        self._unsent = unsent
+        self._loop = loop
+        self._open: set[ApiSession] = set()
+
+    @property
+    def cluster_id(self) -> str:
+        """The name of the cluster."""
+        return self._members.cluster_id
+
+    def header(self) -> kv_pb2.ResponseHeader:
+        """Return the header of a response that is made now."""
+        service = self.service
+        return kv_pb2.ResponseHeader(
+            cluster_id=self.cluster_id,
+            node=self.config.name,
+            term=service.node.term,
+            index=service.machine.index,
+        )
+
+    async def read(self, context: CallContext, request: Read, args: Args) -> Reply:
+        """Run the read that a request asks for, as fresh as it asks. Raise InvalidField, SessionEnded."""
+        return await self.one(context, request.database, args, request.read_mode)
+
+    async def once(self, context: CallContext, request: Write, args: Args) -> Reply:
+        """Run the write that a request asks for, once for its request id. Raise InvalidField, SessionEnded."""
+        return await self.one(context, request.database, once(self.service.table, args, request.request_id))
+
+    async def one(
+        self,
+        context: CallContext,
+        database: int,
+        args: Args,
+        read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED,
+    ) -> Reply:
+        """Run one command for a unary call and return its reply. Raise InvalidField, SessionEnded, ReplyDropped."""
+        check_database(database, self.config)
+        with self.session(context, read_mode) as session:
+            session.db = database
+            [reply] = await session.run([args])
+            if (size_bytes := size_of(reply)) <= self.config.grpc_max_message_bytes:
+                await self._unsent.wait_to_encode(context, size_bytes)
+            if session.is_evicted:
+                raise ReplyDropped
+            return reply
+
+    def check_size(self, reply: Reply) -> None:
+        """Refuse to encode a reply that cannot be sent: it would cost its size in memory once more."""
+        size_bytes, size_bytes_max = size_of(reply), self.config.grpc_max_message_bytes
+        if size_bytes > size_bytes_max:
+            raise ReplyTooLarge(size_bytes, size_bytes_max)
+
+    @contextmanager
+    def session(
+        self, context: CallContext, read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED
+    ) -> Iterator[ApiSession]:
+        """Give a call a session, for as long as the block runs.
+
+        Raise InvalidField for a read mode that is none, SessionEnded when others end the session meanwhile, and
+        ReplyDropped when its replies find no room.
+        """
+        session = ApiSession(self.service, address_of(context), self._loop)
+        session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)
+        rights = self.service.this_node.rights
+        if rights.are_set:
+            authorization = authorization_of(context)
+            rights.represent(session, user_of(rights, self.config, authorization, address_of(context)))
+        rights.note_early(session)
+        seconds: float | None = context.time_remaining()
+        if seconds is not None:
+            session.end_in(seconds)
+        if read_mode:
+            session.read_as(read_mode)
+        self._open.add(session)
+        try:
+            yield session
+        except CancelledError:
+            if not session.is_killed:
+                raise
+            if (task := current_task()) is not None:
+                task.uncancel()
+            raise (ReplyDropped if session.is_evicted else SessionEnded) from None
+        finally:
+            self._open.discard(session)
+            session.forget()
+
+    def end_all(self) -> None:
+        """End every session."""
+        for session in list(self._open):
+            session.close()

@@ -1,0 +1,470 @@
+# cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
+"""The sockets of gRPC clients, so that a turn of the event loop costs one Python call and not one for each call.
+
+libnghttp2 has the protocol: frames, compressed headers, windows, floods, GOAWAY. This file has sockets and connections.
+Two more are compiled with it: front_calls.pxi has what a stream of HTTP/2 is to gRPC, and front_plain.pxi the calls that
+need no servicer of their own. A ``Front`` has an epoll set of its own, which is one reader of the event loop.
+
+States of a connection::
+
+    GREETING ── the client's settings ──► SERVING ── GOAWAY, a wrong frame ──► PARTING ── the client closes ──► closed
+        └───────────── nothing for HANDSHAKE_TICKS, or silence, also to a ping ────────────────────────────────────▲
+
+Guarantees: ``on_calls`` gets, once a turn, all calls whose request is complete and all streams that have begun. What is
+answered while it runs leaves with one system call for each connection. No client has more than a slice of a turn.
+What clients may have in memory before anybody takes it is bounded: headers, requests and their number. So are
+the answers that a client does not read; a stream that has begun is bounded by ``write`` instead. Unsent answers are
+reported to ``hold``. The calls that have some are reset when their connection is evicted, or is beyond its limit and
+reads nothing for a whole tick.
+Leaves to the caller: what a call does, deadlines, ``tick`` every few seconds, and ``flush`` after answers that are given
+outside of a turn. What is called from a turn must not raise.
+Reference: RFC 9113; gRPC over HTTP/2; epoll(7).
+"""
+
+from zlib import MAX_WBITS, decompressobj
+from zlib import error as ZlibError
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from libc.errno cimport errno
+from libc.stdint cimport int32_t, uint8_t, uint32_t
+from libc.stdlib cimport free, realloc
+from libc.string cimport memcmp, memcpy, memmove
+
+from kvservice.grpc.nghttp2 cimport *
+
+from kvservice.grpc.front_context import refused
+
+cdef extern from "<sys/epoll.h>" nogil:
+    ctypedef union epoll_data_t:
+        void* ptr
+    struct epoll_event:
+        uint32_t events
+        epoll_data_t data
+    int epoll_create1(int flags)
+    int epoll_ctl(int epoll, int operation, int descriptor, epoll_event* event)
+    int epoll_wait(int epoll, epoll_event* events, int most, int timeout_ms)
+    enum:
+        EPOLL_CLOEXEC, EPOLL_CTL_ADD, EPOLL_CTL_MOD, EPOLLIN, EPOLLOUT
+
+cdef extern from "<sys/socket.h>" nogil:
+    int shutdown(int descriptor, int how)
+    enum:
+        SHUT_WR
+
+include "../sockets/transfer.pxi"
+
+cdef extern from "<unistd.h>" nogil:
+    int close(int descriptor)
+
+cdef enum:
+    # Clients are asked for in so many at a time, which the kernel then puts behind the others that are ready.
+    EVENTS = 16
+    ROUNDS_MAX = 16
+    # With so much to do the others of the event loop have their turn: some 2,000 short calls, or a dozen batches of 100.
+    TURN_BYTES = 128 * 1024
+    # What is read of a client in one turn: some 300 short calls.
+    SLICE_BYTES = 32 * 1024
+    # The same while nothing but a part of a long message comes.
+    READ_BYTES = 256 * 1024
+    # Of a connection; clients open another one, or wait.
+    STREAMS_MAX = 1000
+    WINDOW_BYTES = 1024 * 1024
+    # What is announced, and what is kept. gRPC's own libraries have the same limit.
+    HEADER_BYTES_MAX = 16 * 1024
+    # A message that a stream may have waiting before `write` asks to wait.
+    QUEUED_BYTES = 64 * 1024
+    # gRPC: whether a message is compressed, and four bytes of its length.
+    PREFIX_BYTES = 5
+
+TICK_SECONDS = 5.0
+"""How often ``tick`` is due."""
+HANDSHAKE_TICKS = 4
+"""So long a client has for its first words: 20 s."""
+KEEPALIVE_TICKS = 12
+"""Who was silent for so long is asked whether it is there: 60 s."""
+ANSWER_TICKS = 4
+"""So long it has for the answer: 20 s."""
+PARTING_TICKS = 2
+"""So long a client that was told to go may take to read that."""
+
+cdef char[READ_BYTES] _received
+cdef nghttp2_session_callbacks* _callbacks
+cdef nghttp2_option* _option
+
+
+cdef class Connection:
+    """One client."""
+
+    cdef Front _front
+    cdef readonly str peer
+    """Its address, as gRPC writes it."""
+    cdef object _socket
+    cdef object _tls
+    cdef int _descriptor
+    cdef nghttp2_session* _session
+    """NULL once nothing is said any more: what still comes is thrown away."""
+    cdef set _calls
+    cdef bytes _last_path
+    cdef bytes _last_authorization
+    cdef object _last_method
+    cdef object _known
+    cdef bytes _known_by
+    """What the caller of ``Call.let_in`` has given, and the header `authorization` by which the client was let in."""
+    cdef bint _last_is_stream
+    cdef char* _out
+    cdef size_t _size
+    cdef size_t _room
+    cdef size_t _slice
+    cdef Py_ssize_t _unsent_bytes
+    """Of the messages of all its calls."""
+    cdef Py_ssize_t _counted_bytes
+    """What ``Front.hold`` was last told of them."""
+    cdef long long _sent_bytes
+    cdef long long _sent_at_tick
+    """``_sent_bytes`` at the last tick, if it was beyond its limit then."""
+    cdef bint _was_backed_up
+    cdef long long _heard
+    """Tick at which something came last."""
+    cdef bint _has_spoken
+    cdef bint _is_touched
+    cdef bint _waits_for_room
+
+    def __dealloc__(self):
+        if self._session != NULL:
+            nghttp2_session_del(self._session)
+        free(self._out)
+
+    @property
+    def address(self) -> str:
+        """Where the client is, for the log."""
+        return self.peer.partition(":")[2]
+
+    def evict(self) -> None:
+        """Reset the calls whose answers wait to be read. The others go on."""
+        cdef Call call
+        for call in self._calls:
+            if call._sending is not None:
+                call._reset()
+        self._count()
+        self._touch()
+        self._front.flush_soon()
+
+    cdef int _count(self) except -1:
+        if self._counted_bytes != self._unsent_bytes:
+            self._counted_bytes = self._unsent_bytes
+            self._front.hold(self, self._unsent_bytes)
+        return 0
+
+    cdef int _touch(self) except -1:
+        """Have the next flush send what there is to say."""
+        if not self._is_touched:
+            self._is_touched = True
+            self._front._touched.append(self)
+        return 0
+
+    cdef Py_ssize_t _read(self) except -1:
+        """Take a slice of what has arrived; return how much that was."""
+        cdef size_t ready = len(self._front._ready)
+        cdef ssize_t size = receive(self._descriptor, self._tls, _received, self._slice)
+        if size <= 0:
+            if size != NOT_NOW:
+                self._close()
+            return 0
+        if self._session == NULL:
+            return 0
+        self._heard = self._front._tick
+        if redan_h2_receive(self._session, <const uint8_t*>_received, size) < 0:
+            self._part()
+            return size
+        self._slice = READ_BYTES if <size_t>len(self._front._ready) == ready else SLICE_BYTES
+        self._touch()
+        return size
+
+    cdef int _flush(self) except -1:
+        """Write what there is to say with one system call."""
+        cdef const uint8_t* part = NULL
+        cdef char* out
+        cdef ssize_t size
+        self._is_touched = False
+        if self._session == NULL:
+            return 0
+        while self._size < READ_BYTES:
+            size = redan_h2_send(self._session, &part)
+            if size < 0:
+                return self._close()
+            if size == 0:
+                break
+            if self._size + size > self._room:
+                out = <char*>realloc(self._out, 2 * (self._size + size) + 1024)
+                if out == NULL:
+                    return self._close()
+                self._out = out
+                self._room = 2 * (self._size + size) + 1024
+            memcpy(self._out + self._size, part, size)
+            self._size += size
+        if self._size:
+            size = transmit(self._descriptor, self._tls, self._out, self._size)
+            if size == BROKEN:
+                return self._close()
+            self._size -= size
+            if self._size:
+                memmove(self._out, self._out + size, self._size)
+        if self._counted_bytes > self._unsent_bytes:
+            self._count()
+        cdef bint wants_write = nghttp2_session_want_write(self._session) != 0
+        if not self._size and not wants_write and not nghttp2_session_want_read(self._session):
+            return self._part()
+        self._watch(self._size > 0 or wants_write)
+        return 0
+
+    cdef void _watch(self, bint for_room) noexcept:
+        cdef epoll_event event
+        if for_room != self._waits_for_room:
+            self._waits_for_room = for_room
+            event.events = EPOLLIN | (EPOLLOUT if for_room else 0)
+            event.data.ptr = <void*>self
+            epoll_ctl(self._front._epoll, EPOLL_CTL_MOD, self._descriptor, &event)
+
+    cdef int _end_calls(self) except -1:
+        """Forget all calls, and the session with them."""
+        cdef Call call
+        calls, self._calls = self._calls, set()
+        for call in calls:
+            call._end()
+        self._count()
+        if self._session != NULL:
+            nghttp2_session_del(self._session)
+            self._session = NULL
+        return 0
+
+    cdef int _part(self) except -1:
+        """Say that nothing more comes. A socket that is closed with bytes unread would lose what was said last."""
+        self._end_calls()
+        self._heard = self._front._tick
+        self._slice = READ_BYTES
+        self._watch(False)
+        shutdown(self._descriptor, SHUT_WR)
+        return 0
+
+    cdef int _close(self) except -1:
+        if self._descriptor >= 0:
+            self._end_calls()
+            close_socket(self._socket)
+            self._descriptor = -1
+            self._front._connections.discard(self)
+            if not self._front._connections and self._front.on_empty is not None:
+                self._front._roomy.append(self._front.on_empty)
+        return 0
+
+    cdef int _look(self) except -1:
+        """Do what a tick asks for: say goodbye to who is not there, ask who is silent, give back unused memory."""
+        cdef long long silent = self._front._tick - self._heard
+        cdef bint is_backed_up = self._unsent_bytes >= self._front.unsent_bytes_max > 0
+        if is_backed_up and self._was_backed_up and self._sent_bytes == self._sent_at_tick:
+            self._front.on_stalled(self.address, self._unsent_bytes)
+            self.evict()
+            is_backed_up = False
+        self._was_backed_up, self._sent_at_tick = is_backed_up, self._sent_bytes
+        if self._session == NULL:
+            if silent >= PARTING_TICKS:
+                self._close()
+        elif silent >= (KEEPALIVE_TICKS + ANSWER_TICKS if self._has_spoken else HANDSHAKE_TICKS):
+            self._close()
+        elif silent == KEEPALIVE_TICKS:
+            nghttp2_submit_ping(self._session, NGHTTP2_FLAG_NONE, NULL)
+            self._touch()
+        elif silent and not self._size and self._room:
+            free(self._out)
+            self._out = NULL
+            self._room = 0
+        return 0
+
+
+cdef class Front:
+    """All gRPC clients of a node."""
+
+    cdef int _epoll
+    cdef object _on_calls
+    cdef object _find
+    cdef set _connections
+    cdef list _ready
+    cdef list _heard
+    cdef list _gone
+    cdef list _touched
+    cdef list _roomy
+    cdef long long _tick
+    cdef Py_ssize_t _held_bytes
+    cdef Py_ssize_t _waiting
+    cdef public Py_ssize_t message_bytes_max
+    """Longest message that is taken."""
+    cdef public Py_ssize_t request_bytes_max
+    """Most bytes of requests that nobody has taken yet."""
+    cdef public Py_ssize_t requests_max
+    """Most calls whose request is not complete."""
+    cdef public object on_empty
+    """Called when the last connection has closed, if it is not None."""
+    cdef public tuple overloaded
+    """Arguments of ``finish`` for a call that is beyond the two."""
+    cdef public Py_ssize_t unsent_bytes_max
+    """With so many bytes of answers that wait, a connection begins no call, and no call begins with a long answer."""
+    cdef public tuple unread
+    cdef public tuple dropped
+    """Arguments of ``finish`` for a call that is not begun then, and for one whose answer is not kept."""
+    cdef public object hold
+    """Told a connection and the bytes of its unsent answers; it may ``evict`` any connection."""
+    cdef public object on_stalled
+    """Told the address and the unsent bytes of a connection whose calls are reset because it does not read."""
+    cdef public object flush_soon
+    """Asks for a ``flush``."""
+
+    def __cinit__(self, on_calls, find):
+        # find(path) returns the method of a path, an object with `is_stream`; None if there is none.
+        self._on_calls = on_calls
+        self._find = find
+        self._connections = set()
+        self._ready, self._heard, self._gone, self._touched, self._roomy = [], [], [], [], []
+        self.message_bytes_max = 4 * 1024 * 1024
+        self.request_bytes_max = 1024 * 1024 * 1024
+        self.requests_max = 10_000
+        self.unsent_bytes_max = 256 * 1024 * 1024
+        self.overloaded = self.unread = self.dropped = (8, b"overloaded", [])
+        self.hold = self.on_stalled = self.flush_soon = lambda *_arguments: None
+        self._epoll = epoll_create1(EPOLL_CLOEXEC)
+        if self._epoll < 0:
+            raise OSError(errno, "the front cannot be made")
+
+    def __dealloc__(self):
+        if self._epoll >= 0:
+            close(self._epoll)
+
+    def fileno(self) -> int:
+        """Return the descriptor that is readable when a turn has something to do."""
+        return self._epoll
+
+    @property
+    def connections(self) -> int:
+        """How many connections there are."""
+        return len(self._connections)
+
+    @property
+    def held_bytes(self) -> int:
+        """Bytes of requests that nobody has taken yet."""
+        return self._held_bytes
+
+    def add(self, connected, peer: str) -> None:
+        """Take over a connected socket that does not block and has finished its handshake, if it has TLS."""
+        cdef Connection connection = Connection.__new__(Connection)
+        cdef epoll_event event
+        cdef nghttp2_settings_entry[3] settings
+        connection._front, connection._descriptor, connection.peer = self, connected.fileno(), peer
+        connection._socket, connection._tls = connected, connected if isinstance(connected, SSLSocket) else None
+        connection._calls, connection._heard, connection._slice = set(), self._tick, SLICE_BYTES
+        event.events, event.data.ptr = EPOLLIN, <void*>connection
+        if (
+            nghttp2_session_server_new2(&connection._session, _callbacks, <void*>connection, _option)
+            or epoll_ctl(self._epoll, EPOLL_CTL_ADD, connection._descriptor, &event) < 0
+        ):
+            connected.close()
+            return
+        self._connections.add(connection)
+        settings[0].settings_id, settings[0].value = NGHTTP2_SETTINGS_MAX_CONCURRENT_STREAMS, STREAMS_MAX
+        settings[1].settings_id, settings[1].value = NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, WINDOW_BYTES
+        settings[2].settings_id, settings[2].value = NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX
+        nghttp2_submit_settings(connection._session, NGHTTP2_FLAG_NONE, settings, 3)
+        nghttp2_session_set_local_window_size(connection._session, NGHTTP2_FLAG_NONE, 0, 16 * WINDOW_BYTES)
+        connection._flush()
+
+    def turn(self) -> None:
+        """Read from all that are ready, have their calls answered, and write; hot."""
+        cdef epoll_event[EVENTS] events
+        cdef int count, place
+        cdef Py_ssize_t taken = 0
+        cdef Connection connection
+        cdef Call call
+        for _ in range(ROUNDS_MAX):
+            count = epoll_wait(self._epoll, events, EVENTS, 0)
+            # Nothing in this loop ends another connection than its own, so that the others' pointers stay good.
+            for place in range(count):
+                connection = <Connection>events[place].data.ptr
+                if events[place].events & EPOLLOUT:
+                    connection._touch()
+                if events[place].events & ~<uint32_t>EPOLLOUT:
+                    taken += connection._read()
+            if count < EVENTS or taken >= TURN_BYTES:
+                break
+        if self._ready:
+            calls, self._ready = self._ready, []
+            self._on_calls(calls)
+        if self._heard:
+            calls, self._heard = self._heard, []
+            for call in calls:
+                call._tell()
+        self.flush()
+
+    def flush(self) -> None:
+        """Write whatever has been answered, and tell those whom it concerns."""
+        cdef Connection connection
+        cdef Call call
+        while self._touched or self._roomy or self._gone:
+            touched, self._touched = self._touched, []
+            for connection in touched:
+                if connection._descriptor >= 0:
+                    connection._flush()
+            told, self._roomy = self._roomy, []
+            for on_room in told:
+                on_room()
+            calls, self._gone = self._gone, []
+            for call in calls:
+                if call.on_closed is not None:
+                    call.on_closed()
+
+    def tick(self) -> None:
+        """Look after connections that say nothing; every TICK_SECONDS."""
+        cdef Connection connection
+        self._tick += 1
+        for connection in [*self._connections]:
+            connection._look()
+        self.flush()
+
+    def leave(self) -> None:
+        """Tell all clients that no new calls are taken here (GOAWAY); those under way go on."""
+        cdef Connection connection
+        for connection in [*self._connections]:
+            if connection._session != NULL:
+                nghttp2_submit_goaway(
+                    connection._session,
+                    NGHTTP2_FLAG_NONE,
+                    nghttp2_session_get_last_proc_stream_id(connection._session),
+                    NGHTTP2_NO_ERROR,
+                    NULL,
+                    0,
+                )
+                connection._touch()
+        self.flush()
+
+    def close(self) -> None:
+        """Close all connections."""
+        cdef Connection connection
+        for connection in [*self._connections]:
+            connection._close()
+        self.flush()
+
+
+include "front_calls.pxi"
+include "front_plain.pxi"
+
+
+nghttp2_option_new(&_option)
+# A window is given back when its bytes were taken, and not when they have come.
+nghttp2_option_set_no_auto_window_update(_option, 1)
+# To remember a connection's last thousand streams takes 230 kB, only to scold a client that goes on with one.
+nghttp2_option_set_no_closed_streams(_option, 1)
+# Some clients send metadata with blanks at their ends, such as a token that is empty.
+redan_h2_allow_blanks(_option)
+nghttp2_session_callbacks_new(&_callbacks)
+nghttp2_session_callbacks_set_on_begin_headers_callback(_callbacks, _on_begin_headers)
+nghttp2_session_callbacks_set_on_header_callback(_callbacks, _on_header)
+nghttp2_session_callbacks_set_on_data_chunk_recv_callback(_callbacks, _on_data)
+nghttp2_session_callbacks_set_on_frame_recv_callback(_callbacks, _on_frame)
+nghttp2_session_callbacks_set_on_frame_send_callback(_callbacks, _on_sent)
+nghttp2_session_callbacks_set_on_stream_close_callback(_callbacks, _on_close)

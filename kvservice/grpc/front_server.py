@@ -1,0 +1,260 @@
+"""A gRPC server on the compiled front, with the face of grpc.aio's: the same handlers and servicers run on it.
+
+Each call that ``take_plain`` leaves is a task with its servicer, as with grpc.aio. The twin, where the module was not
+built or is not wanted, is grpc.aio itself (grpc/server).
+
+Guarantees: deadlines, cancellation and status reach servicers and clients as they do by grpc.aio. Connections are
+bounded: one more is closed at once. Who is told to go may finish: GOAWAY, some time for calls that run, and the status
+CANCELLED for those that take longer.
+Leaves to the caller: the sockets to listen at, limits (``front``), certificates.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, NamedTuple, cast
+
+import grpc
+
+from kvservice.grpc.edge import SessionEnded
+from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
+from kvservice.observability.logs import Event, Log
+from kvservice.security.client_tls import ClientTls
+from kvservice.security.handshakes import Handshakes, secured
+from kvservice.state_machine.defects import InternalError
+from persistence.compiled import load
+
+_front: Final[Any] = load("kvservice.grpc.front")
+
+BACKLOG: Final = 4096
+"""Connections that the kernel may hold for us."""
+ACCEPTS_MAX: Final = 100
+"""Connections taken in one turn of the event loop."""
+ACCEPT_AGAIN_SECONDS: Final = 0.1
+PARTING_SECONDS: Final = 0.5
+"""What clients get to read their last answers, beside the time that calls have."""
+
+log = Log("grpc")
+
+
+def is_built() -> bool:
+    """Tell whether there is a compiled front."""
+    return _front is not None
+
+
+class Asked(NamedTuple):
+    """What a generic handler is asked with."""
+
+    method: str
+    invocation_metadata: tuple[Any, ...] = ()
+
+
+class Method:
+    """A method with its handler."""
+
+    __slots__ = ("handler", "is_stream", "parse", "path")
+
+    def __init__(self, path: str, handler: Any) -> None:
+        self.path = path
+        self.handler = handler
+        self.is_stream: bool = handler.request_streaming
+        self.parse: Callable[[bytes], Any] = handler.request_deserializer or bytes
+
+
+class FrontServer:
+    """Listens and runs calls."""
+
+    def __init__(self, connections_max: int) -> None:
+        self.front: Any = _front.Front(self._begin, self.find)
+        """The compiled part; its limits may be set."""
+        self.front.flush_soon = self.flush_soon
+        self.front.on_stalled = lambda address, size: log.warning(Event.CLIENT_TOO_SLOW, address=address, bytes=size)
+        self.take_plain: Callable[[list[Call]], list[Call]] | None = None
+        """Gets all calls of a turn that have come whole, and returns those that need their servicers."""
+        self._connections_max = connections_max
+        self._handlers: list[Any] = []
+        self._methods: dict[bytes, Method] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._listeners: list[socket.socket] = []
+        self._handshakes: Handshakes | None = None
+        self._loop = asyncio.get_running_loop()
+        self._ticks: asyncio.TimerHandle | None = None
+        self._is_flush_due = False
+
+    # -- what generated code and our own registers services with
+
+    def add_generic_rpc_handlers(self, handlers: Iterable[Any]) -> None:
+        """Add services."""
+        self._handlers += handlers
+
+    def add_registered_method_handlers(self, service: str, handlers: Mapping[str, Any]) -> None:
+        """Do nothing: generated code adds the same methods by the other call too."""
+
+    def find(self, path: bytes) -> Method | None:
+        """Return the method of a path, for each the same object."""
+        if path in self._methods:
+            return self._methods[path]
+        asked = Asked(path.decode("latin-1"))
+        for generic in self._handlers:
+            if (handler := generic.service(asked)) is not None:
+                return self._methods.setdefault(path, Method(asked.method, handler))
+        return None
+
+    # -- connections
+
+    def start(self, listeners: list[socket.socket]) -> None:
+        """Serve whoever connects to these bound sockets."""
+        self._listeners = listeners
+        self._loop.add_reader(self.front.fileno(), self.front.turn)
+        for listener in listeners:
+            listener.listen(BACKLOG)
+            self._loop.add_reader(listener, self._accept_all, listener)
+        self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
+
+    def start_tls(self, listeners: list[socket.socket], tls: ClientTls) -> None:
+        """Serve by TLS too, at these bound sockets."""
+
+        async def secure(connected: socket.socket) -> None:
+            address = connected.getpeername()
+            self._serve(await secured(tls.context("grpc"), connected), address)
+
+        self._handshakes = Handshakes(
+            secure,
+            lambda: self._connections_max - self.front.connections,
+            lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane="grpc_tls", address=host, error=error),
+        )
+        self._handshakes.listen(listeners, BACKLOG)
+
+    def _accept_all(self, listener: socket.socket) -> None:
+        for _ in range(ACCEPTS_MAX):
+            try:
+                connected, address = listener.accept()
+            except (BlockingIOError, ConnectionAbortedError):
+                return
+            except OSError as error:
+                # No file is left for this client; the kernel keeps it until one is.
+                log.warning(Event.ACCEPT_FAILED, error=str(error))
+                self._loop.remove_reader(listener)
+                self._loop.call_later(ACCEPT_AGAIN_SECONDS, self._listen_again, listener)
+                return
+            connected.setblocking(False)
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._serve(connected, address)
+
+    def _serve(self, connected: socket.socket, address: tuple[str, int]) -> None:
+        if self.front.connections >= self._connections_max:
+            connected.close()
+            return
+        is_ipv6 = connected.family == socket.AF_INET6
+        peer = f"ipv6:[{address[0]}]:{address[1]}" if is_ipv6 else f"ipv4:{address[0]}:{address[1]}"
+        self.front.add(connected, peer)
+
+    def _listen_again(self, listener: socket.socket) -> None:
+        if listener in self._listeners:
+            self._loop.add_reader(listener, self._accept_all, listener)
+
+    def _tick(self) -> None:
+        self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
+        self.front.tick()
+
+    async def stop(self, grace: float | None) -> None:
+        """Take no new calls, give those that run some seconds, and close."""
+        listeners, self._listeners = self._listeners, []
+        for listener in listeners:
+            self._loop.remove_reader(listener)
+            listener.close()
+        if self._handshakes is not None:
+            await self._handshakes.close()
+        if self._ticks is not None:
+            self._ticks.cancel()
+        self.front.leave()
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=grace)
+        running = [*self._tasks]
+        for task in running:
+            task.cancel()
+        await asyncio.gather(*running, return_exceptions=True)
+        self.front.flush()
+        # A connection without calls ends by itself now, once its client has read what there is.
+        if self.front.connections:
+            empty = asyncio.Event()
+            self.front.on_empty = empty.set
+            with suppress(TimeoutError):
+                await asyncio.wait_for(empty.wait(), PARTING_SECONDS)
+        self._loop.remove_reader(self.front.fileno())
+        self.front.close()
+
+    # -- calls
+
+    def _begin(self, calls: list[Call]) -> None:
+        """Begin the calls of a turn."""
+        for call in calls if self.take_plain is None else self.take_plain(calls):
+            method: Method = call.method
+            context = FrontContext(call, method.handler.response_serializer, self._loop, self.flush_soon)
+            if method.is_stream:
+                context.receive()
+            task = self._loop.create_task(self._run(method, call, context))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
+            call.on_closed = task.cancel
+            if (seconds := seconds_of(call.timeout)) is not None:
+                context.deadline_s = self._loop.time() + seconds
+                timer = self._loop.call_later(seconds, self._expire, call, task)
+                task.add_done_callback(partial(_cancel, timer))
+
+    def _expire(self, call: Call, task: asyncio.Task[None]) -> None:
+        """End a call whose client has given up."""
+        call.finish(*DEADLINE_EXCEEDED)
+        task.cancel()
+        self.flush_soon()
+
+    async def _run(self, method: Method, call: Call, context: FrontContext) -> None:
+        """Run the servicer of a call, and end the call in any case."""
+        handler = method.handler
+        try:
+            request = context.requests(method.parse) if method.is_stream else method.parse(call.request)
+            if handler.response_streaming:
+                responses = (handler.stream_stream if method.is_stream else handler.unary_stream)(request, context)
+                if hasattr(responses, "__aiter__"):
+                    async for response in responses:
+                        await context.write(response)
+                else:
+                    await responses
+                context.end()
+            else:
+                respond = handler.stream_unary if method.is_stream else handler.unary_unary
+                context.respond(await respond(request, context))
+        except grpc.aio.AbortError:
+            pass
+        except asyncio.CancelledError:
+            call.finish(*ending_of(SessionEnded()))
+            raise
+        except Exception as error:
+            call.finish(*ending_of(InternalError(f"unexpected {type(error).__name__}")))
+            self._loop.call_exception_handler({"message": f"{method.path} failed", "exception": error})
+        finally:
+            call.on_message = call.on_closed = None
+            self.flush_soon()
+
+    def flush_soon(self) -> None:
+        """Write once for all calls that this turn of the event loop answers."""
+        if not self._is_flush_due:
+            self._is_flush_due = True
+            self._loop.call_soon(self._flush)
+
+    def _flush(self) -> None:
+        self._is_flush_due = False
+        self.front.flush()
+
+
+def _cancel(timer: asyncio.TimerHandle, _task: object) -> None:
+    timer.cancel()
+
+
+def as_server(server: FrontServer) -> grpc.aio.Server:
+    """Return a server as code for grpc.aio takes it."""
+    return cast(grpc.aio.Server, server)

@@ -1,0 +1,115 @@
+"""Calls about leases as commands.
+
+Guarantees: as kvservice.grpc.kv.
+Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls). Keys are attached by Set (grpc/kv).
+Reference: redan/kv/v1/kv.proto; commands/internal/leases.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from google.protobuf.duration_pb2 import Duration
+
+from kvservice.commands.internal.leases import GET, GRANT, KEEP, LIST, REVOKE
+from kvservice.errors import LeaseNotFound
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import integer_of, lease_number, list_of, ttl_ms
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.once import once
+from kvservice.grpc.scan import cursor_in, token_at
+from kvservice.grpc.status import InvalidField
+from kvservice.protocol.reply import ErrorReply
+from kvservice.protocol.table import Args
+from redan.kv.v1 import kv_pb2
+
+TTL_MS: Final = range(1_000, 30 * 86_400_000 + 1)
+"""A shorter lease would end with every failover; a longer one is a key with a deadline."""
+ASKED: Final = b"leases"
+"""What page tokens of LeaseList are tied to."""
+PAGE_MAX: Final = 10_000
+PAGE_DEFAULT: Final = 1_000
+
+
+def duration_of(milliseconds: int) -> Duration:
+    """Return a duration."""
+    duration = Duration()
+    duration.FromMilliseconds(milliseconds)
+    return duration
+
+
+class LeaseCalls:
+    """The calls of KVService whose names begin with Lease."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+
+    async def _write(self, context: CallContext, request_id: str, args: Args) -> int:
+        """Run a write, once for its request id, that answers a number."""
+        return integer_of(await self._edge.one(context, 0, once(self._edge.service.table, args, request_id)))
+
+    async def _check_keys(self, context: CallContext, lease_id: int, name: bytes, *arguments: bytes) -> None:
+        """Raise NoPermission unless the caller may run a command on every key of a lease, as in etcd."""
+        service = self._edge.service
+        with self._edge.session(context) as session:
+            if (forbids := session.forbids) is None:
+                return
+            session.forbids = None  # the node asks for the keys, and the caller does not see them
+            session.read_as(kv_pb2.READ_MODE_LINEARIZABLE)
+            [reply] = await session.run([[GET, lease_number(lease_id), b"1"]])
+        # The call itself tells of a lease that is gone: with a request id it may have its first answer.
+        if isinstance(reply, ErrorReply) and reply.cause.reason == LeaseNotFound.reason:
+            return
+        for _database, key in list_of(reply)[2]:
+            if (error := forbids(service.table.by_name[name], [name, key, *arguments])) is not None:
+                raise error
+
+    async def grant(self, request: kv_pb2.LeaseGrantRequest, context: CallContext) -> kv_pb2.LeaseGrantResponse:
+        """REDAN.LEASE.GRANT."""
+        if not request.HasField("ttl"):
+            raise InvalidField("ttl", "is required")
+        milliseconds = ttl_ms(request.ttl, "ttl")
+        if milliseconds not in TTL_MS:
+            raise InvalidField("ttl", f"is {milliseconds} ms, allowed are a second to 30 days")
+        number = await self._write(context, request.request_id, [GRANT, b"%d" % milliseconds])
+        return kv_pb2.LeaseGrantResponse(header=self._edge.header(), lease_id=number, ttl=duration_of(milliseconds))
+
+    async def keep_alive(
+        self, request: kv_pb2.LeaseKeepAliveRequest, context: CallContext
+    ) -> kv_pb2.LeaseKeepAliveResponse:
+        """REDAN.LEASE.KEEP."""
+        await self._check_keys(context, request.lease_id, b"SET", b"")
+        milliseconds = await self._write(context, "", [KEEP, lease_number(request.lease_id)])
+        return kv_pb2.LeaseKeepAliveResponse(header=self._edge.header(), ttl=duration_of(milliseconds))
+
+    async def revoke(self, request: kv_pb2.LeaseRevokeRequest, context: CallContext) -> kv_pb2.LeaseRevokeResponse:
+        """REDAN.LEASE.REVOKE."""
+        await self._check_keys(context, request.lease_id, b"SET", b"")
+        deleted = await self._write(context, request.request_id, [REVOKE, lease_number(request.lease_id)])
+        return kv_pb2.LeaseRevokeResponse(header=self._edge.header(), deleted=deleted)
+
+    async def get(self, request: kv_pb2.LeaseGetRequest, context: CallContext) -> kv_pb2.LeaseGetResponse:
+        """REDAN.LEASE.GET."""
+        if request.with_attached:
+            await self._check_keys(context, request.lease_id, b"GET")
+        args = [GET, lease_number(request.lease_id), b"%d" % request.with_attached]
+        remaining_ms, milliseconds, keys, locks = list_of(await self._edge.one(context, 0, args, request.read_mode))
+        self._edge.check_size([keys, locks])
+        return kv_pb2.LeaseGetResponse(
+            header=self._edge.header(),
+            remaining=duration_of(remaining_ms),
+            ttl=duration_of(milliseconds),
+            keys=[kv_pb2.KeyPlace(database=database, key=key) for database, key in keys],
+            locks=locks,
+        )
+
+    async def list(self, request: kv_pb2.LeaseListRequest, context: CallContext) -> kv_pb2.LeaseListResponse:
+        """REDAN.LEASE.LIST."""
+        if request.page_size > PAGE_MAX:
+            raise InvalidField("page_size", f"is {request.page_size}, allowed are 0..{PAGE_MAX}")
+        last = cursor_in(self._edge, request.page_token, ASKED)
+        count = request.page_size or PAGE_DEFAULT
+        args = [LIST, b"%d" % last, b"%d" % count]
+        numbers = list_of(await self._edge.one(context, 0, args, request.read_mode))
+        token = token_at(self._edge, ASKED, numbers[-1]) if len(numbers) == count else ""
+        return kv_pb2.LeaseListResponse(header=self._edge.header(), lease_ids=numbers, next_page_token=token)

@@ -1,0 +1,101 @@
+"""Calls about lists as commands.
+
+Guarantees: as kvservice.grpc.kv.
+Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
+Reference: redan/kv/v1/kv.proto; the Redis command that each call runs has its name in the code.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import (
+    bytes_of,
+    check_key,
+    check_keys,
+    check_named,
+    check_values,
+    integer_of,
+    known,
+    list_of,
+    succeeded,
+)
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.waits import seconds_of
+from redan.kv.v1 import kv_pb2
+
+INTO: Final = {
+    kv_pb2.LIST_END_UNSPECIFIED: b"RIGHT",
+    kv_pb2.LIST_END_HEAD: b"LEFT",
+    kv_pb2.LIST_END_TAIL: b"RIGHT",
+}
+"""Redis's names of the ends, for what comes in."""
+OUT_OF: Final = {**INTO, kv_pb2.LIST_END_UNSPECIFIED: b"LEFT"}
+"""For what goes out."""
+
+
+class ListCalls:
+    """The calls of KVService whose names begin with List."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+        self._config = edge.config
+
+    async def push(self, request: kv_pb2.ListPushRequest, context: CallContext) -> kv_pb2.ListPushResponse:
+        """RPUSH, LPUSH, RPUSHX or LPUSHX."""
+        key = check_key(request.key, "key", self._config)
+        command = b"RPUSH" if known(INTO, request.end, "end") == b"RIGHT" else b"LPUSH"
+        if request.if_present:
+            command += b"X"
+        args = [command, key, *check_values(request.values[:], "values", self._config)]
+        length = integer_of(await self._edge.once(context, request, args))
+        return kv_pb2.ListPushResponse(header=self._edge.header(), length=length)
+
+    async def pop(self, request: kv_pb2.ListPopRequest, context: CallContext) -> kv_pb2.ListPopResponse:
+        """LMPOP or BLMPOP."""
+        keys = check_keys(request.keys[:], self._config)
+        end = known(OUT_OF, request.end, "end")
+        args = [b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % (request.count or 1)]
+        args = [b"BLMPOP", seconds_of(request.wait), *args] if request.HasField("wait") else [b"LMPOP", *args]
+        popped = list_of(await self._edge.once(context, request, args))
+        self._edge.check_size(popped)
+        key, values = popped or (None, [])
+        return kv_pb2.ListPopResponse(header=self._edge.header(), key=key, values=values)
+
+    async def move(self, request: kv_pb2.ListMoveRequest, context: CallContext) -> kv_pb2.ListMoveResponse:
+        """LMOVE or BLMOVE."""
+        check_named(request, "source")
+        args = [
+            check_key(request.source, "source", self._config),
+            check_key(request.destination, "destination", self._config),
+            known(OUT_OF, request.source_end, "source_end"),
+            known(INTO, request.destination_end, "destination_end"),
+        ]
+        args = [b"BLMOVE", *args, seconds_of(request.wait)] if request.HasField("wait") else [b"LMOVE", *args]
+        value = bytes_of(await self._edge.once(context, request, args))
+        return kv_pb2.ListMoveResponse(header=self._edge.header(), value=value)
+
+    async def range(self, request: kv_pb2.ListRangeRequest, context: CallContext) -> kv_pb2.ListRangeResponse:
+        """LRANGE."""
+        args = [b"LRANGE", check_key(request.key, "key", self._config), *_bounds(request)]
+        values = list_of(await self._edge.read(context, request, args))
+        self._edge.check_size(values)
+        return kv_pb2.ListRangeResponse(header=self._edge.header(), values=values)
+
+    async def length(self, request: kv_pb2.ListLengthRequest, context: CallContext) -> kv_pb2.ListLengthResponse:
+        """LLEN."""
+        key = check_key(request.key, "key", self._config)
+        length = integer_of(await self._edge.read(context, request, [b"LLEN", key]))
+        return kv_pb2.ListLengthResponse(header=self._edge.header(), length=length)
+
+    async def trim(self, request: kv_pb2.ListTrimRequest, context: CallContext) -> kv_pb2.ListTrimResponse:
+        """LTRIM."""
+        check_named(request, "key")
+        args = [b"LTRIM", check_key(request.key, "key", self._config), *_bounds(request)]
+        succeeded(await self._edge.once(context, request, args))
+        return kv_pb2.ListTrimResponse(header=self._edge.header())
+
+
+def _bounds(request: kv_pb2.ListRangeRequest | kv_pb2.ListTrimRequest) -> list[bytes]:
+    return [b"%d" % request.start, b"%d" % (request.stop if request.HasField("stop") else -1)]

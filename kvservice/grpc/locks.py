@@ -1,0 +1,67 @@
+"""Calls about locks as commands.
+
+Guarantees: as kvservice.grpc.kv. A call that waits ends with its deadline, and takes its place back.
+Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
+Reference: redan/kv/v1/kv.proto; commands/internal/locks, dispatch/clients/lock_calls.
+"""
+
+from __future__ import annotations
+
+from asyncio import get_running_loop
+
+from kvservice.commands.internal.locks import GET, LOCK, UNLOCK
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import check_key, integer_of, lease_number, list_of, ttl_ms
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.session import ApiSession
+from kvservice.grpc.status import InvalidField
+from kvservice.node.commands.lock_waits import WAIT
+from redan.kv.v1 import kv_pb2
+
+
+def _give_up(session: ApiSession) -> None:
+    """End the wait of a call whose time is over."""
+    if session.awaited is not None and session.awaited.give_up is not None:
+        session.awaited.give_up()
+
+
+class LockCalls:
+    """Lock, Unlock and LockGet."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+
+    def _name(self, name: bytes) -> bytes:
+        if not name:
+            raise InvalidField("name", "is required")
+        return check_key(name, "name", self._edge.config)
+
+    async def lock(self, request: kv_pb2.LockRequest, context: CallContext) -> kv_pb2.LockResponse:
+        """REDAN.LOCK, or REDAN.LOCK.WAIT."""
+        name, lease = self._name(request.name), lease_number(request.lease_id)
+        if request.HasField("wait") and request.wait.ToNanoseconds():
+            token = await self._wait(context, name, lease, ttl_ms(request.wait, "wait"))
+        else:
+            token = integer_of(await self._edge.one(context, 0, [LOCK, name, lease, b""]))
+        return kv_pb2.LockResponse(header=self._edge.header(), acquired=token > 0, token=token)
+
+    async def _wait(self, context: CallContext, name: bytes, lease: bytes, milliseconds: int) -> int:
+        with self._edge.session(context) as session:
+            timer = get_running_loop().call_later(milliseconds / 1000, _give_up, session)
+            try:
+                [reply] = await session.run([[WAIT, name, lease]])
+            finally:
+                timer.cancel()
+        return integer_of(reply)
+
+    async def unlock(self, request: kv_pb2.UnlockRequest, context: CallContext) -> kv_pb2.UnlockResponse:
+        """REDAN.UNLOCK."""
+        args = [UNLOCK, self._name(request.name), lease_number(request.lease_id)]
+        released = integer_of(await self._edge.one(context, 0, args)) == 1
+        return kv_pb2.UnlockResponse(header=self._edge.header(), released=released)
+
+    async def get(self, request: kv_pb2.LockGetRequest, context: CallContext) -> kv_pb2.LockGetResponse:
+        """REDAN.LOCK.GET."""
+        args = [GET, self._name(request.name)]
+        lease_id, token, waiting = list_of(await self._edge.one(context, 0, args, request.read_mode))
+        return kv_pb2.LockGetResponse(header=self._edge.header(), lease_id=lease_id, token=token, waiting=waiting)

@@ -1,0 +1,133 @@
+"""The calls of MigrationService as commands.
+
+Guarantees: as kvservice.grpc.kv. A replayed command that cannot run is reported and does not stop the others.
+Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
+Reference: redan/migration/v1/migration.proto; commands/internal/importing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import partial
+from typing import Any, Final
+
+from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE
+from kvservice.commands.internal.transactions import composed
+from kvservice.errors import RequestError
+from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
+from kvservice.grpc.commands import check_database, integer_of, list_of, refusal
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.once import once
+from kvservice.grpc.status import InvalidField
+from kvservice.grpc.txn import PARTS_MAX
+from kvservice.keyspace.slots import SLOTS
+from kvservice.protocol.reply import ErrorReply
+from kvservice.protocol.table import QUOTED_BYTES_MAX, Args, Command
+from redan.migration.v1 import migration_pb2 as pb
+
+SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
+
+
+def migration_calls(gate: Gate, edge: Edge) -> Mapping[str, Any]:
+    """Return what makes the handler of each method."""
+    service = MigrationService(edge)
+    calls: dict[str, UnaryCall] = {
+        "ImportKeys": service.import_keys,
+        "ImportPiece": service.import_piece,
+        "Replay": service.replay,
+        "ReleaseDeadlines": service.release_deadlines,
+    }
+    return {name: partial(unary, gate, call=call) for name, call in calls.items()}
+
+
+class MigrationService:
+    """ImportKeys, ImportPiece, Replay and ReleaseDeadlines."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+        self._table = edge.service.table
+
+    async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
+        """REDAN.IMPORT.KEYS."""
+        expired, refusals = await self._store(request, context, KEYS, 0, request.records)
+        return pb.ImportKeysResponse(expired=expired, refusals=refusals)
+
+    async def import_piece(self, request: pb.ImportPieceRequest, context: CallContext) -> pb.ImportPieceResponse:
+        """REDAN.IMPORT.PIECE."""
+        flags = FIRST * request.first | LAST * request.last
+        expired, refusals = await self._store(request, context, PIECE, flags, request.record)
+        return pb.ImportPieceResponse(expired=expired, refusals=refusals)
+
+    async def _store(
+        self,
+        request: pb.ImportKeysRequest | pb.ImportPieceRequest,
+        context: CallContext,
+        name: bytes,
+        flags: int,
+        records: bytes,
+    ) -> tuple[int, list[pb.Refusal]]:
+        config = self._edge.config
+        flags |= REPLACE * request.replace | HOLD * request.hold_deadlines
+        args = [name, b"%d" % flags, b"%d" % config.key_bytes_max, b"%d" % config.value_bytes_max, records]
+        expired, refused = list_of(await self._edge.once(context, request, args))
+        return expired, [pb.Refusal(database=request.database, key=key, reason=why.decode()) for key, why in refused]
+
+    async def replay(self, request: pb.ReplayRequest, context: CallContext) -> pb.ReplayResponse:
+        """REDAN.EXEC."""
+        if len(request.commands) > PARTS_MAX:
+            raise InvalidField("commands", f"has {len(request.commands)} elements, allowed are 0..{PARTS_MAX}")
+        if not request.request_id:
+            raise InvalidField("request_id", "is required")
+        refusals: list[pb.Refusal] = []
+        rows: set[Command] = set()
+        placed: list[tuple[int, Args]] = []
+        for command in request.commands:
+            database, args = command.database, command.args[:]
+            try:
+                check_database(database, self._edge.config)
+                rows.add(self._row_for(args))
+            except RequestError as error:
+                refusals.append(self._refusal(database, args, error.text))
+                continue
+            if placed and database != placed[-1][0]:
+                placed.append((database, [b"SELECT", b"%d" % database]))
+            placed.append((database, args))
+        if placed:
+            whole = once(self._table, composed(b"", rows, [args for _, args in placed]).args, request.request_id)
+            replies = list_of(await self._edge.one(context, placed[0][0], whole))
+            refusals += [
+                self._refusal(*place, reply.cause.text)
+                for place, reply in zip(placed, replies, strict=True)
+                if isinstance(reply, ErrorReply)
+            ]
+        return pb.ReplayResponse(refusals=refusals)
+
+    def _row_for(self, args: Args) -> Command:
+        """Return the row of a command that may be replayed. Raise RequestError."""
+        # The usual error would quote the arguments, which are the user's values.
+        if args and self._table.find(args[0]) is None:
+            raise RequestError("Redan does not have this command")
+        if (error := refusal(args, self._edge.config, self._table)) is not None:
+            raise error
+        row = self._table.row_for(args)
+        if not row.is_data or "no_multi" in row.flags:
+            raise RequestError("the command is about one node")
+        return row
+
+    def _refusal(self, database: int, args: Args, text: str) -> pb.Refusal:
+        try:
+            keys = self._table.row_for(args).keys_of(args) if args and self._table.find(args[0]) else ()
+        except RequestError:
+            keys = ()
+        name = b"".join(args[:1])[:QUOTED_BYTES_MAX].upper().decode("utf-8", "replace")
+        reason = f"{name}: {text}".encode("utf-8", "replace").decode()
+        return pb.Refusal(database=database, key=b"".join(keys[:1] or args[1:2]), reason=reason)
+
+    async def release_deadlines(
+        self, request: pb.ReleaseDeadlinesRequest, context: CallContext
+    ) -> pb.ReleaseDeadlinesResponse:
+        """REDAN.IMPORT.RELEASE."""
+        if request.slot >= SLOTS:
+            raise InvalidField("slot", f"is {request.slot}, allowed are 0..{SLOTS - 1}")
+        reply = await self._edge.one(context, request.database, [RELEASE, b"%d" % request.slot])
+        return pb.ReleaseDeadlinesResponse(next_slot=integer_of(reply))

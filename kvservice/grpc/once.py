@@ -1,0 +1,36 @@
+"""Request ids of calls: how a write becomes one that runs once.
+
+Guarantees: what no request id helps (reads, commands that the service will refuse) passes as it is.
+Leaves to the caller: nothing; the answer, first or remembered, is an answer like any other.
+Reference: commands/internal/request_ids, commands/internal/blocked_request_ids, state_machine/tables/request_ids;
+google.aip.dev/155 (request identification).
+"""
+
+from __future__ import annotations
+
+from kvservice.commands.internal import blocked_request_ids as waiting_once
+from kvservice.commands.internal.request_ids import wrapped
+from kvservice.errors import RequestError
+from kvservice.grpc.status import InvalidField
+from kvservice.protocol.table import Args, CommandTable, leaf
+from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
+
+
+def once(table: CommandTable, command: Args, request_id: str, field: str = "request_id") -> Args:
+    """Return a command that runs once for a request id; the command itself if it needs none. Raise InvalidField."""
+    if not request_id:
+        return command
+    encoded = request_id.encode()
+    if len(encoded) > ID_BYTES_MAX:
+        raise InvalidField(field, f"is {len(encoded)} bytes long, allowed are 0..{ID_BYTES_MAX}")
+    row = table.find_any(command[0])
+    if row is None:
+        return command
+    try:
+        row = leaf(row, command)
+    except RequestError:
+        return command
+    if not (row.is_write and row.is_data):
+        return command
+    may_wait = row.blocking is not None and row.blocking.may_wait(command)
+    return (waiting_once.wrapped if may_wait else wrapped)(encoded, row, command)

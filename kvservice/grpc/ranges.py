@@ -1,0 +1,129 @@
+"""The calls Range and DeleteRange: keys in the order of their bytes.
+
+The place in a page token (grpc/page_tokens) is the last key that was looked at.
+
+Guarantees: a key that is there from the first page to the last is on one of them, and on no other. What a DeleteRange
+removes was put in order before, on every node, so that nobody is held up.
+Leaves to the caller: nothing.
+Reference: commands/internal/key_ranges.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from kvservice.commands.internal.key_ranges import (
+    AT_ONCE_KEYS,
+    DELETE_RANGE,
+    DELETED_MAX,
+    DOWN,
+    IN_ORDER,
+    KEYS,
+    ORDERED,
+    RANGE,
+    TOO_LONG,
+    UP,
+    VALUES,
+    behind_prefix,
+)
+from kvservice.grpc.calls import CallContext
+from kvservice.grpc.commands import check_database, check_key, check_range, integer_of, list_of, succeeded
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.page_tokens import new_token, place_in
+from kvservice.grpc.scan import PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX
+from kvservice.grpc.status import InvalidField
+from kvservice.settings.config import Config
+from redan.kv.v1 import kv_pb2
+
+RENEWED_MS: Final = 600_000
+"""How often the log says that the order is in use: nodes drop it after an hour."""
+
+
+class Listing(NamedTuple):
+    """Which keys are asked for."""
+
+    database: int
+    first: bytes
+    end: bytes | None
+    """The key behind the last one; None for no end."""
+    reverse: bool = False
+
+    @property
+    def asked(self) -> bytes:
+        """What a token is tied to."""
+        end = b"-" if self.end is None else self.end
+        return b"range:%d:%d:%d:%b:%b" % (self.database, self.reverse, len(self.first), self.first, end)
+
+    def behind(self, place: bytes) -> Listing:
+        """Return what is left behind a key."""
+        return self._replace(end=place) if self.reverse else self._replace(first=place + b"\0")
+
+
+class RangeCalls:
+    """The calls at one node."""
+
+    def __init__(self, edge: Edge) -> None:
+        self._edge = edge
+
+    async def range(self, request: kv_pb2.RangeRequest, context: CallContext) -> kv_pb2.RangeResponse:
+        """Return a page of keys."""
+        if request.limit > PAGE_SIZE_MAX:
+            raise InvalidField("limit", f"is {request.limit}, allowed are 0..{PAGE_SIZE_MAX}")
+        listing = _listing_of(request, self._edge.config)._replace(reverse=request.reverse)
+        left = listing
+        if request.page_token:
+            left = listing.behind(place_in(self._edge, request.page_token, listing.asked))
+        args = [
+            RANGE,
+            left.first,
+            left.end or b"",
+            b"%d" % (request.limit or PAGE_SIZE_DEFAULT),
+            KEYS if request.keys_only else VALUES,
+            DOWN if request.reverse else UP,
+        ]
+        place, *page = list_of(await self._edge.read(context, request, args))
+        return kv_pb2.RangeResponse(
+            header=self._edge.header(),
+            entries=[_entry_of(*page[at : at + 3]) for at in range(0, len(page), 3)],
+            next_page_token="" if place is None else new_token(self._edge, listing.asked, place),
+        )
+
+    async def delete_range(
+        self, request: kv_pb2.DeleteRangeRequest, context: CallContext
+    ) -> kv_pb2.DeleteRangeResponse:
+        """Remove the keys of a range."""
+        if request.limit > DELETED_MAX:
+            raise InvalidField("limit", f"is {request.limit}, allowed are 0..{DELETED_MAX}")
+        if request.WhichOneof("keys") is None:
+            raise InvalidField("keys", "one of prefix and range is required")
+        listing = _listing_of(request, self._edge.config)
+        await self._put_in_order(context, listing)
+        args = [DELETE_RANGE, listing.first, listing.end or b"", b"%d" % request.limit]
+        deleted = integer_of(await self._edge.once(context, request, args))
+        return kv_pb2.DeleteRangeResponse(header=self._edge.header(), deleted=deleted)
+
+    async def _put_in_order(self, context: CallContext, listing: Listing) -> None:
+        """Let every node put its keys in order, unless they are, and wait for the leader."""
+        machine = self._edge.service.machine
+        db = machine.databases[listing.database]
+        if db.range_logged_ms > machine.clock.stamp_ms - RENEWED_MS or db.key_count <= AT_ONCE_KEYS:
+            return
+        for command in (IN_ORDER, ORDERED):
+            args = [command, listing.first, listing.end or b""]
+            succeeded(await self._edge.one(context, listing.database, args))
+
+
+def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, config: Config) -> Listing:
+    """Return which keys a request asks for, all if it does not say. Raise InvalidField."""
+    database = check_database(request.database, config)
+    if request.WhichOneof("keys") == "range":
+        return Listing(database, *check_range(request.range, config))
+    prefix = check_key(request.prefix, "prefix", config)
+    return Listing(database, prefix, behind_prefix(prefix))
+
+
+def _entry_of(type_name: Any, key: Any, value: Any) -> kv_pb2.RangeEntry:
+    is_omitted = value == TOO_LONG
+    return kv_pb2.RangeEntry(
+        key=key, type=type_name.decode(), value=None if is_omitted else value, value_omitted=is_omitted
+    )

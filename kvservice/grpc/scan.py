@@ -1,0 +1,119 @@
+"""Pages of keys. The place in a token (grpc/page_tokens) is the cursor of SCAN, which depends on names of keys only.
+
+Guarantees: a key that exists from the first page to the last is on one of them. Keys and values of a page together stay
+below what a client takes by default.
+Leaves to the caller: sending.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from kvservice.grpc.commands import bytes_of, check_database, check_key, succeeded
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.page_tokens import new_token, place_in
+from kvservice.grpc.session import ApiSession
+from kvservice.grpc.status import InvalidField
+from redan.kv.v1 import kv_pb2
+
+PAGE_SIZE_DEFAULT: Final = 1000
+PAGE_SIZE_MAX: Final = 10_000
+PAGE_BYTES: Final = 2 * 1024 * 1024
+"""Keys, and again values, of a page: with both a page stays under 4 MiB, the longest message clients take by default,
+unless a single key is longer."""
+CURSOR_BYTES: Final = 8
+
+
+class Walk(NamedTuple):
+    """What a scan asks for, and where it stands."""
+
+    database: int
+    match: bytes
+    page_size: int
+    with_values: bool
+    cursor: int
+
+
+class Page(NamedTuple):
+    """Keys found, and where to go on; cursor 0 is the end."""
+
+    entries: list[kv_pb2.ScanEntry]
+    cursor: int
+
+
+def read_walk(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, edge: Edge) -> Walk:
+    """Return what a request asks for. Raise InvalidField."""
+    database = check_database(request.database, edge.config)
+    match = check_key(request.match, "match", edge.config)
+    cursor = cursor_in(edge, request.page_token, _asked(database, match))
+    return Walk(database, match, page_size_of(request.page_size), request.with_values, cursor)
+
+
+def page_size_of(asked: int) -> int:
+    """Return how many elements a page is to have. Raise InvalidField."""
+    if asked > PAGE_SIZE_MAX:
+        raise InvalidField("page_size", f"is {asked}, allowed are 0..{PAGE_SIZE_MAX}")
+    return asked or PAGE_SIZE_DEFAULT
+
+
+def token_of(edge: Edge, walk: Walk, cursor: int) -> str:
+    """Return the token of the page of keys that begins at a cursor; empty at the end."""
+    return token_at(edge, _asked(walk.database, walk.match), cursor)
+
+
+def token_at(edge: Edge, asked: bytes, cursor: int) -> str:
+    """Return a token for a cursor of what is asked for, empty for 0."""
+    return new_token(edge, asked, cursor.to_bytes(CURSOR_BYTES)) if cursor else ""
+
+
+def cursor_in(edge: Edge, token: str, asked: bytes) -> int:
+    """Return the cursor of a token, 0 of an empty one. Raise InvalidField."""
+    if not token:
+        return 0
+    place = place_in(edge, token, asked)
+    if len(place) != CURSOR_BYTES:
+        raise InvalidField("page_token", "is not a page token")
+    return int.from_bytes(place)
+
+
+async def read_page(session: ApiSession, walk: Walk) -> Page:
+    """Return the page at the walk's cursor; the session stands at the walk's database."""
+    cursor, keys = await _scan(session, walk, walk.page_size)
+    size = walk.page_size
+    while size > 1 and sum(map(len, keys)) > PAGE_BYTES:
+        # Keys are long here: look at fewer. The walk is read-only, so that the first look costs nothing but its time.
+        size //= min(8, size)
+        cursor, keys = await _scan(session, walk, max(1, size))
+    if not walk.with_values or not keys:
+        return Page([kv_pb2.ScanEntry(key=key) for key in keys], cursor)
+    [reply] = await session.run([[b"MGET", *keys]])
+    values = succeeded(reply)
+    assert isinstance(values, list)
+    entries: list[kv_pb2.ScanEntry] = []
+    total = 0
+    for key, item in zip(keys, values, strict=True):
+        value = bytes_of(item)
+        total += len(value or b"")
+        if value is not None and total > PAGE_BYTES:
+            total -= len(value)
+            entries.append(kv_pb2.ScanEntry(key=key, value_omitted=True))
+        else:
+            entries.append(kv_pb2.ScanEntry(key=key, value=value))
+    return Page(entries, cursor)
+
+
+async def _scan(session: ApiSession, walk: Walk, count: int) -> tuple[int, list[bytes]]:
+    args = [b"SCAN", b"%d" % walk.cursor, b"COUNT", b"%d" % count]
+    if walk.match:
+        args += [b"MATCH", walk.match]
+    [reply] = await session.run([args])
+    pair = succeeded(reply)
+    assert isinstance(pair, list)
+    cursor, keys = pair
+    assert isinstance(cursor, bytes)
+    assert isinstance(keys, list)
+    return int(cursor), keys  # type: ignore[return-value]  # SCAN answers keys
+
+
+def _asked(database: int, match: bytes) -> bytes:
+    return b"%d:%b" % (database, match)

@@ -1,0 +1,375 @@
+"""The gRPC server of clients: key-value, cluster, backup, migration, repair, health and reflection on one port.
+
+The compiled front serves them (grpc/front_server), and grpc.aio where that was not built or is not wanted. Then it
+takes several servers of grpc.aio, which share the port. One of them takes one call, or one new stream, a
+turn of the event loop; a turn of a busy node has thousands of commands. Measured here, three nodes, a connection for
+each client: of 1,000 streams opened at once 480 had had no answer after 18 s with one server, all had with 8; 50
+clients made 1,250 unary Sets a second with one server (3 an entry), 2,450 with 8, 3,150 with 32 and 3,200 with 64.
+
+Guarantees: an address that is taken is an OSError before anything is served, also when the process that has it is one
+of ours. Clients that ping every ten seconds stay connected. A connection has no age limit: it would cut the streams of
+pipelines. When the server stops, no call that may have been applied ends as UNAVAILABLE.
+Health checks and reflection need no password: load balancers have none, and both say nothing of the data.
+Leaves to the caller: what ready means, and stopping the service before the server.
+Reference: gRPC core, grpc_types.h (channel arguments).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import cache
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any, Final
+
+import grpc
+from google.protobuf import descriptor_pb2, descriptor_pool, text_format
+from google.protobuf.descriptor import ServiceDescriptor
+from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-untyped]
+from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[import-untyped]
+
+from kvservice.cluster.members import Members
+from kvservice.dispatch.service import Service
+from kvservice.errors import Overloaded
+from kvservice.grpc import migration, repair
+from kvservice.grpc.backup import BackupService
+from kvservice.grpc.callers import guarded
+from kvservice.grpc.calls import AnyMethod, Gate, bidirectional, server_streaming, unary
+from kvservice.grpc.cluster import ClusterService
+from kvservice.grpc.compare_and_swap import CompareAndSwap
+from kvservice.grpc.convert import UNREAD, ReplyDropped
+from kvservice.grpc.edge import Edge
+from kvservice.grpc.front_context import ending_of
+from kvservice.grpc.front_server import FrontServer, as_server, is_built
+from kvservice.grpc.hashes import HashCalls
+from kvservice.grpc.health import HealthService, NodeHealth
+from kvservice.grpc.kv import KeyValueService
+from kvservice.grpc.leases import LeaseCalls
+from kvservice.grpc.lists import ListCalls
+from kvservice.grpc.locks import LockCalls
+from kvservice.grpc.ranges import RangeCalls
+from kvservice.grpc.sets import SetCalls
+from kvservice.grpc.sorted_sets import SortedSetCalls
+from kvservice.grpc.turn import Turn
+from kvservice.grpc.unsent import UnsentAnswers
+from kvservice.grpc.watching import Watching
+from kvservice.observability.logs import Event, Log
+from kvservice.settings.config import Config
+from kvservice.settings.values import HostPort
+from kvservice.sockets.listening import bound, grpc_addresses
+from kvservice.sockets.open_files import grpc_connections_max
+from redan.backup.v1 import backup_pb2
+from redan.cluster.v1 import cluster_pb2
+from redan.kv.v1 import kv_pb2
+from replication.peer_server import open_port
+
+if TYPE_CHECKING:
+    from kvservice.health.monitor import Vitals
+
+SERVERS: Final = 32
+"""That share the port; the kernel gives each its part of the connections."""
+CONNECTIONS_A_SERVER: Final = 32
+"""Each has room for so many at least: with few files there are fewer servers, as their parts differ in size."""
+HANDSHAKE_MS: Final = 20_000
+"""Who connects and says nothing is cut off after it."""
+STOP_SECONDS: Final = 2.0
+"""What calls get to end by themselves, after they were told to."""
+REFLECTION_V1: Final = "grpc.reflection.v1.ServerReflection"
+
+log = Log("grpc")
+
+
+def options(config: Config, connections_max: int) -> list[tuple[str, int]]:
+    """Return the options of the server."""
+    return [
+        ("grpc.so_reuseport", 1),
+        ("grpc.max_receive_message_length", config.grpc_max_message_bytes),
+        ("grpc.max_send_message_length", config.grpc_max_message_bytes),
+        ("grpc.max_allowed_incoming_connections", connections_max),
+        ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
+        ("grpc.keepalive_time_ms", 60_000),
+        ("grpc.keepalive_timeout_ms", 20_000),
+        # What a ping waits for its answer is this one; without it, a minute whatever the time-out above says.
+        ("grpc.http2.ping_timeout_ms", 20_000),
+        ("grpc.keepalive_permit_without_calls", 1),
+        # Clients often ping every 10 to 30 s; the default of 5 minutes answers that with GOAWAY too_many_pings.
+        ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
+    ]
+
+
+class ApiServer:
+    """The server and its services."""
+
+    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None = None) -> None:
+        self.address: HostPort = service.config.grpc_addr
+        """Where it listens; the port is the true one once it has started."""
+        self.tls_address: HostPort | None = None
+        """Where it listens with TLS, once it has started."""
+        unsent = UnsentAnswers(service.config, service.this_node.buffers)
+        self.gate = Gate(service.config, service.this_node.rights, unsent, _log_defect)
+        """Counts of calls, by method."""
+        self._service = service
+        self._node_health = health
+        self._health = HealthService(health, lambda: service.node.is_leader)
+        self._members = members
+        self._vitals = vitals
+        self._servers: list[grpc.aio.Server | FrontServer] = []
+        self._edge: Edge | None = None
+        self._turn: Turn | None = None
+
+    async def start(self) -> None:
+        """Bind and serve. Raise OSError when the address cannot be had."""
+        config = self._service.config
+        loop = asyncio.get_running_loop()
+        edge = self._edge = Edge(self._service, self._members, self.gate.unsent, loop)
+        key_value = KeyValueService(edge, self.gate, loop)
+        watching = Watching(edge, loop)
+        cluster = ClusterService(self._service, self._node_health, self._members, self._vitals)
+
+        def register(server: grpc.aio.Server) -> None:
+            self._register_all(server, edge, key_value, watching, cluster)
+
+        served_by = self._service.this_node.grpc_server = "compiled" if config.grpc_front and is_built() else "grpc.aio"
+        port = await (self._start_front(register) if served_by == "compiled" else self._start_servers(register))
+        self.address = config.grpc_addr._replace(port=port)
+        log.info(Event.LISTENING, plane="grpc", address=str(self.address), server=served_by)
+        tls = self._service.this_node.client_tls
+        if config.grpc_tls_addr is not None and tls is not None:
+
+            def opener(server: grpc.aio.Server) -> Callable[[str], int]:
+                return lambda address: server.add_secure_port(address, tls.credentials())
+
+            if isinstance(front := self._servers[0], FrontServer):
+                listeners = await bound("grpc_tls_addr", config.grpc_tls_addr)
+                front.start_tls(listeners, tls)
+                port = listeners[0].getsockname()[1]
+            else:
+                port = await self._start_servers(register, "grpc_tls_addr", opener)
+            self.tls_address = config.grpc_tls_addr._replace(port=port)
+            log.info(Event.LISTENING, plane="grpc_tls", address=str(self.tls_address))
+
+    async def _start_front(self, register: Callable[[grpc.aio.Server], None]) -> int:
+        """Serve by the compiled front; return the port."""
+        listeners = await bound("grpc_addr", self._service.config.grpc_addr)
+        server = FrontServer(grpc_connections_max())
+        register(as_server(server))
+        assert self._edge is not None
+        self._turn = Turn(self._edge, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
+        server.take_plain = self._turn.take
+        server.front.hold = self._service.this_node.buffers.hold
+        self._limit(server)
+        self._service.this_node.on_config_changed.append(lambda _fields: self._limit(server))
+        server.start(listeners)
+        self._servers.append(server)
+        return int(listeners[0].getsockname()[1])
+
+    def _limit(self, server: FrontServer) -> None:
+        """Give the front the bounds of what the gate lets in, for requests that are not complete, and of answers."""
+        config, front = self._service.config, server.front
+        front.message_bytes_max = config.grpc_max_message_bytes
+        front.request_bytes_max = config.query_buffer_bytes_max
+        front.requests_max = config.maxclients
+        front.overloaded = ending_of(Overloaded("too much is on its way already (maxclients, query-buffer-bytes-max)"))
+        front.unsent_bytes_max = config.output_buffer_bytes_max
+        front.unread = ending_of(Overloaded(UNREAD))
+        front.dropped = ending_of(ReplyDropped())
+
+    async def _start_servers(
+        self,
+        register: Callable[[grpc.aio.Server], None],
+        setting: str = "grpc_addr",
+        opens: Callable[[grpc.aio.Server], Callable[[str], int]] = attrgetter("add_insecure_port"),
+    ) -> int:
+        """Serve the address of a setting by grpc.aio; return the port."""
+        config = self._service.config
+        address: HostPort = getattr(config, setting)
+        addresses = await grpc_addresses(setting, address)
+        # The plain port and the TLS port share the open files.
+        connections_max = max(1, grpc_connections_max() // (1 if config.grpc_tls_addr is None else 2))
+        servers = min(SERVERS, max(1, connections_max // CONNECTIONS_A_SERVER))
+        port = address.port
+        for _ in range(servers):
+            server = grpc.aio.server(
+                options=options(config, connections_max // servers),
+                # The gate has the bound itself, and says more when it refuses; this one is for calls that pass it by.
+                maximum_concurrent_rpcs=2 * config.maxclients,
+            )
+            register(server)
+            server.add_generic_rpc_handlers((AnyMethod(),))
+            port = open_port(opens(server), addresses, port)
+            await server.start()
+            self._servers.append(server)
+        return port
+
+    def _register_all(
+        self,
+        server: grpc.aio.Server,
+        edge: Edge,
+        key_value: KeyValueService,
+        watching: Watching,
+        cluster: ClusterService,
+    ) -> None:
+        names = [
+            _register(
+                server,
+                kv_pb2.DESCRIPTOR.services_by_name["KVService"],
+                _key_value_calls(self.gate, key_value, watching, edge),
+            ),
+            _register(
+                server,
+                cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
+                _cluster_calls(self.gate, cluster, self._service),
+            ),
+            _register(
+                server,
+                backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
+                _backup_calls(self.gate, BackupService(edge)),
+            ),
+            _register(server, migration.SERVICE, migration.migration_calls(self.gate, edge)),
+            _register(server, repair.SERVICE, repair.repair_calls(self.gate, edge, self._vitals)),
+        ]
+        health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
+        names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)
+        if self._service.config.grpc_reflection:
+            _register_reflection(server, names)
+
+    async def stop(self) -> None:
+        """End every call and close; may be called twice, and without a start."""
+        servers, self._servers = self._servers, []
+        if not servers:
+            return
+        self._health.stop()
+        assert self._edge is not None
+        stopped = asyncio.gather(*(server.stop(STOP_SECONDS) for server in servers))
+        self._edge.end_all()
+        if self._turn is not None:
+            self._turn.end_all()
+        await stopped
+
+
+def _key_value_calls(gate: Gate, service: KeyValueService, watching: Watching, edge: Edge) -> Mapping[str, Any]:
+    """Return what makes the handler of each method of KVService."""
+    hashes, lists, sets, sorted_sets = HashCalls(edge), ListCalls(edge), SetCalls(edge), SortedSetCalls(edge)
+    ranges = RangeCalls(edge)
+    leases, locks = LeaseCalls(edge), LockCalls(edge)
+    calls = {
+        "Get": service.get,
+        "Set": service.set,
+        "Delete": service.delete,
+        "Exists": service.exists,
+        "Expire": service.expire,
+        "Ttl": service.ttl,
+        "Increment": service.increment,
+        "MultiGet": service.multi_get,
+        "MultiSet": service.multi_set,
+        "Scan": service.scan,
+        "HashSet": hashes.set,
+        "HashGet": hashes.get,
+        "HashGetAll": hashes.get_all,
+        "HashDelete": hashes.delete,
+        "HashIncrement": hashes.increment,
+        "HashScan": hashes.scan,
+        "ListPush": lists.push,
+        "ListPop": lists.pop,
+        "ListMove": lists.move,
+        "ListRange": lists.range,
+        "ListLength": lists.length,
+        "ListTrim": lists.trim,
+        "SetAdd": sets.add,
+        "SetRemove": sets.remove,
+        "SetContains": sets.contains,
+        "SetMembers": sets.members,
+        "SetScan": sets.scan,
+        "SetPop": sets.pop,
+        "SetCombine": sets.combine,
+        "SortedSetAdd": sorted_sets.add,
+        "SortedSetIncrement": sorted_sets.increment,
+        "SortedSetRemove": sorted_sets.remove,
+        "SortedSetScore": sorted_sets.score,
+        "SortedSetRank": sorted_sets.rank,
+        "SortedSetRange": sorted_sets.range,
+        "SortedSetCount": sorted_sets.count,
+        "SortedSetPop": sorted_sets.pop,
+        "LeaseGrant": leases.grant,
+        "LeaseKeepAlive": leases.keep_alive,
+        "LeaseRevoke": leases.revoke,
+        "LeaseGet": leases.get,
+        "LeaseList": leases.list,
+        "Lock": locks.lock,
+        "Unlock": locks.unlock,
+        "LockGet": locks.get,
+        "Execute": service.execute,
+        "Txn": service.txn,
+        "CompareAndSwap": CompareAndSwap(edge),
+        "Range": ranges.range,
+        "DeleteRange": ranges.delete_range,
+    }
+    handlers: dict[str, Any] = {
+        name: lambda method, call=call: unary(gate, method, call) for name, call in calls.items()
+    }
+    handlers["ScanStream"] = lambda method: server_streaming(gate, method, service.scan_stream)
+    handlers["Watch"] = lambda method: server_streaming(gate, method, watching.watch)
+    handlers["Pipeline"] = lambda method: bidirectional(gate, method, service.pipeline)
+    return handlers
+
+
+def _cluster_calls(gate: Gate, service: ClusterService, node: Service) -> Mapping[str, Any]:
+    """Return what makes the handler of each method of ClusterService."""
+    calls = {
+        "Status": service.status,
+        "ListMembers": service.list_members,
+        "AddMember": service.add_member,
+        "PromoteMember": service.promote_member,
+        "RemoveMember": service.remove_member,
+        "TransferLeadership": service.transfer_leadership,
+        "TakeSnapshot": service.take_snapshot,
+    }
+    return {
+        name: lambda method, call=call: unary(gate, method, guarded(node, method.name, call))
+        for name, call in calls.items()
+    }
+
+
+def _backup_calls(gate: Gate, service: BackupService) -> Mapping[str, Any]:
+    """Return what makes the handler of each method of BackupService."""
+    return {
+        "BeginBackup": lambda method: unary(gate, method, service.begin_backup),
+        "ReadSnapshot": lambda method: server_streaming(gate, method, service.read_snapshot),
+        "ReadLog": lambda method: server_streaming(gate, method, service.read_log),
+        "RecordBackup": lambda method: unary(gate, method, service.record_backup),
+    }
+
+
+def _register(server: grpc.aio.Server, service: ServiceDescriptor, handlers: Mapping[str, Any]) -> str:
+    """Add a service, every method of it; return its name."""
+    by_name = {method.name: handlers[method.name](method) for method in service.methods if method.name in handlers}
+    server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, by_name),))
+    return service.full_name
+
+
+@cache
+def _describe_reflection_v1() -> None:
+    """Describe reflection by the name v1, once for all servers: it takes 5 ms."""
+    v1alpha = descriptor_pb2.FileDescriptorProto()
+    reflection_pb2.DESCRIPTOR.CopyToProto(v1alpha)
+    described = text_format.MessageToString(v1alpha).replace("v1alpha", "v1")
+    v1 = text_format.Parse(described, descriptor_pb2.FileDescriptorProto())
+    descriptor_pool.Default().AddSerializedFile(v1.SerializeToString())
+
+
+def _register_reflection(server: grpc.aio.Server, names: list[str]) -> None:
+    """Add reflection under both of its names: v1 has the messages of v1alpha, and new clients ask for v1 only."""
+    _describe_reflection_v1()
+    servicer = reflection.aio.ReflectionServicer([*names, reflection.SERVICE_NAME, REFLECTION_V1])
+    for name in (reflection.SERVICE_NAME, REFLECTION_V1):
+        handler = grpc.stream_stream_rpc_method_handler(
+            servicer.ServerReflectionInfo,
+            request_deserializer=reflection_pb2.ServerReflectionRequest.FromString,
+            response_serializer=reflection_pb2.ServerReflectionResponse.SerializeToString,
+        )
+        by_name = {"ServerReflectionInfo": handler}
+        server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(name, by_name),))
+
+
+def _log_defect(method: str, error: BaseException) -> None:
+    log.error(Event.COMMAND_DEFECT, command=method, error=repr(error), exc_info=error)

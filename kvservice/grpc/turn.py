@@ -1,0 +1,330 @@
+"""Plain Gets and Sets of all clients in a turn of the event loop, as two groups of commands.
+
+With its servicer a call is a task, a session, a future, and messages that generated code reads and makes. A group has
+one session for all of its calls, and nothing else for each of them but its command and its answer.
+
+Order: is a call plain, and its client let in (grpc/front_plain.pxi) → are there too many calls, or too many bytes of
+them → the service, as for the commands of any caller → responses → counts. A call that is not let through here goes to
+its servicer, which says why it is refused.
+
+What waits for a leader ends when the first of its callers gives up: nothing was done for any of them, so the others are
+run again.
+
+Guarantees: a call does, answers and counts what it would with its servicer (grpc/kv, grpc/calls).
+Leaves to the caller: writing, after ``take``, what was answered at once.
+"""
+
+from __future__ import annotations
+
+from asyncio import AbstractEventLoop, TimerHandle
+from collections.abc import Callable
+from math import inf
+from time import perf_counter_ns
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.descriptor import MethodDescriptor
+
+from kvservice.errors import DeadlinePassed, Overloaded, RedanError
+from kvservice.grpc.callers import address_in, user_of
+from kvservice.grpc.calls import Gate
+from kvservice.grpc.convert import ReplyTooLarge
+from kvservice.grpc.edge import Edge, SessionEnded
+from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, ending_of, seconds_of, text_of
+from kvservice.grpc.session import patience
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.collecting_session import CollectingSession
+from kvservice.protocol.reply import ErrorReply, Reply
+from persistence.compiled import load
+from redan.kv.v1 import kv_pb2
+
+_front: Final[Any] = load("kvservice.grpc.front")
+
+SERVICE: Final = kv_pb2.DESCRIPTOR.services_by_name["KVService"]
+GET: Final[MethodDescriptor] = SERVICE.methods_by_name["Get"]
+SET: Final[MethodDescriptor] = SERVICE.methods_by_name["Set"]
+VALUE_HEAD_BYTES: Final = 6
+"""What precedes a value in a response: its tag and its length."""
+
+log = Log("grpc")
+
+
+def path_of(method: MethodDescriptor) -> bytes:
+    """Return the path by which clients call a method."""
+    return f"/{method.containing_service.full_name}/{method.name}".encode()
+
+
+class Others(NamedTuple):
+    """Plain calls that are run again; as the front's own, but made and answered one by one."""
+
+    calls: list[Call]
+    commands: list[list[bytes]]
+    size_bytes: int
+    has_timeouts: bool
+
+    def answer(self, message: bytes) -> int:
+        """Answer all calls with one message; return how many were there to get it."""
+        there = [call for call in self.calls if not call.is_over]
+        for call in there:
+            call.answer(message)
+        return len(there)
+
+    def answer_each(self, replies: list[Reply], _head: bytes, _bytes_max: int) -> tuple[int, list[tuple[Call, Reply]]]:
+        """Return each call with its reply, to be answered one by one."""
+        return 0, [(call, reply) for call, reply in zip(self.calls, replies, strict=True) if not call.is_over]
+
+
+class Group(CollectingSession[None]):
+    """The plain calls of one method, and their caller as the service sees it."""
+
+    def __init__(self, turn: Turn, method: MethodDescriptor, plain: Any, started_ns: int) -> None:
+        edge = turn.edge
+        address, now_s = address_in(plain.calls[0].peer), turn.loop.time()
+        super().__init__(edge.service.next_session_id(), address, str(edge.config.grpc_addr.first), now_s)
+        self.protocol = 3
+        self._turn = turn
+        self._method = method
+        self._is_read = method is GET
+        self._plain = plain
+        self._uncounted = len(plain.calls)
+        """Calls that have not ended with a status yet, or whose clients have gone."""
+        self._run_again = 0
+        """Calls that another group has now."""
+        self._timer: TimerHandle | None = None
+        self._stats = turn.gate.stats_of(method)
+        self._stats.running += self._uncounted
+        turn.gate.running += self._uncounted
+        self._started_ns = started_ns
+        self._watches_clients = False
+
+    def run(self) -> None:
+        """Submit the commands; hot."""
+        if self._turn.edge.service.is_away:
+            self.watch_clients()
+        self.waiting.append((len(self._plain.calls), None))
+        self._turn.edge.service.submit(self, self._plain.commands, None, alike=True)
+        if not self.is_closed:
+            self._turn.open.add(self)
+            if self._plain.has_timeouts:
+                self._expire()
+
+    def complete(self, _submission: None, replies: list[Reply]) -> None:
+        """Answer the calls; hot."""
+        if type(replies[0]) is ErrorReply and type(replies[0].cause) is DeadlinePassed:
+            self._run_others()
+        else:
+            try:
+                (self._answer_reads if self._is_read else self._answer_writes)(replies)
+            except Exception as error:
+                # An entry may be being applied, and it is not at fault.
+                log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
+                self._refuse(self._plain.calls, SessionEnded())
+        self._end()
+
+    def close(self, after_replies: bool = True) -> None:
+        """End the calls from outside; what they asked for may still be applied."""
+        if not self.is_closed:
+            self._refuse(self._plain.calls, SessionEnded())
+            self.waiting.clear()
+            self.backlog.clear()
+            self._turn.edge.service.left(self)
+            self._end()
+
+    def watch_clients(self) -> None:
+        """Learn who goes: what waits for a leader can still be kept from being done."""
+        if self._is_read or self._watches_clients:
+            return
+        self._watches_clients = True
+        for call in self._plain.calls:
+            call.on_closed = self._part
+        if any(call.is_over for call in self._plain.calls):
+            self._part()
+
+    def _part(self) -> None:
+        """Have the service give back what it has not sent on."""
+        self.due_s = 0.0
+
+    def _run_others(self) -> None:
+        """Refuse those who have given up, and run the others again."""
+        waited_s = (perf_counter_ns() - self._started_ns) / 1e9
+        given_up: list[Call] = []
+        others = Others([], [], 0, self._plain.has_timeouts)
+        for call, command in zip(self._plain.calls, self._plain.commands, strict=True):
+            seconds = seconds_of(call.timeout)
+            if call.is_over or (seconds is not None and patience(seconds) <= waited_s):
+                given_up.append(call)
+                continue
+            others.calls.append(call)
+            others.commands.append(command)
+        self._refuse(given_up, DeadlinePassed())
+        if others.calls:
+            self._run_again = len(others.calls)
+            self._uncounted -= self._run_again
+            size_bytes = sum(len(call.request) for call in others.calls)
+            self._turn.run_again(self._method, others._replace(size_bytes=size_bytes), self._started_ns)
+
+    def _answer_reads(self, replies: list[Reply]) -> None:
+        header, limit_bytes = self._turn.edge.header(), self._turn.gate.message_bytes_max
+        head = kv_pb2.GetResponse(header=header).SerializeToString()
+        answered, others = self._plain.answer_each(replies, head, limit_bytes - len(head) - VALUE_HEAD_BYTES)
+        self._count("OK", answered)
+        for call, reply in others:
+            if isinstance(reply, ErrorReply):
+                self._refuse([call], reply.cause)
+                continue
+            message = kv_pb2.GetResponse(header=header, value=reply).SerializeToString()
+            if len(message) > limit_bytes:
+                self._refuse([call], ReplyTooLarge(len(message), limit_bytes))
+            else:
+                self._count("OK" if call.answer(message) else ReplyTooLarge.grpc_status, 1)
+
+    def _answer_writes(self, replies: list[Reply]) -> None:
+        message = kv_pb2.SetResponse(header=self._turn.edge.header(), applied=True).SerializeToString()
+        if ErrorReply in set(map(type, replies)):
+            refused: dict[RedanError, list[Call]] = {}
+            for call, reply in zip(self._plain.calls, replies, strict=True):
+                if isinstance(reply, ErrorReply):
+                    refused.setdefault(reply.cause, []).append(call)
+            for error, calls in refused.items():
+                self._refuse(calls, error)
+        # Those that were refused are over.
+        self._count("OK", self._plain.answer(message))
+
+    def _refuse(self, calls: list[Call], error: RedanError) -> None:
+        """End calls with an error, but for those that are over."""
+        ending = ending_of(error)
+        calls = [call for call in calls if not call.is_over]
+        for call in calls:
+            call.finish(*ending)
+        self._count(error.grpc_status, len(calls))
+
+    def _expire(self) -> None:
+        """End the calls whose clients have given up, and look again when the next one will have."""
+        waited_s = (perf_counter_ns() - self._started_ns) / 1e9
+        left_s: list[float] = []
+        first_s = inf
+        for call in self._plain.calls:
+            seconds = seconds_of(call.timeout)
+            if seconds is None or call.is_over:
+                continue
+            if seconds > waited_s:
+                left_s.append(seconds - waited_s)
+                first_s = min(first_s, patience(seconds) - waited_s)
+            else:
+                call.finish(*DEADLINE_EXCEEDED)
+                self._turn.flush_soon()
+        self.due_s = min(self.due_s, self._turn.edge.service.forwarder.now() + first_s)
+        self._timer = self._turn.loop.call_later(min(left_s), self._expire) if left_s else None
+
+    def _count(self, code: str, calls: int) -> None:
+        if calls:
+            self._uncounted -= calls
+            self._stats.by_code[code] = self._stats.by_code.get(code, 0) + calls
+
+    def _end(self) -> None:
+        """Count all calls out."""
+        self.is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        # As with a servicer: the client has gone, or its deadline has passed.
+        self._count("CANCELLED", self._uncounted)
+        if self._watches_clients:
+            for call in self._plain.calls:
+                if call.on_closed == self._part:
+                    call.on_closed = None
+        turn, calls = self._turn, len(self._plain.calls)
+        turn.open.discard(self)
+        turn.gate.running -= calls
+        turn.gate.give_back(self._plain.size_bytes)
+        self._stats.running -= calls
+        self._stats.lasted(perf_counter_ns() - self._started_ns, calls - self._run_again)
+        if not turn.is_taking:
+            turn.flush_soon()
+
+
+class Turn:
+    """Takes the plain calls of each turn."""
+
+    def __init__(
+        self,
+        edge: Edge,
+        gate: Gate,
+        loop: AbstractEventLoop,
+        find: Callable[[bytes], object],
+        flush_soon: Callable[[], None],
+    ) -> None:
+        # find: returns the method of a path, as calls have it.
+        self.edge = edge
+        self.gate = gate
+        self.loop = loop
+        self.flush_soon = flush_soon
+        self.open: set[Group] = set()
+        """Groups that wait for their replies."""
+        self.is_taking = False
+        """Whether what is answered now will be written without ``flush_soon``."""
+        self._get, self._set = find(path_of(GET)), find(path_of(SET))
+        self._rules = ("", False, 0)
+        edge.service.on_switched.add(self._leader_changed)
+        self._known = object()
+        """Stands for the rules by which clients were let in: others, another object."""
+
+    def _leader_changed(self) -> None:
+        if self.edge.service.is_away:
+            for group in self.open:
+                group.watch_clients()
+
+    def take(self, calls: list[Call]) -> list[Call]:
+        """Begin what is plain, and return the other calls; hot."""
+        config = self.edge.config
+        if self.edge.service.looks_at_each:
+            return calls
+        rules = (config.requirepass, config.protected_mode, self.edge.service.this_node.rights.version)
+        if rules != self._rules:
+            self._rules, self._known = rules, object()
+        others: list[Call]
+        gets, sets, strangers, others = _front.sort_calls(
+            calls, self._get, self._set, self._known, config.key_bytes_max, config.value_bytes_max
+        )
+        for call in strangers:
+            if self._lets_in(call):
+                call.let_in(self._known)
+        others += strangers
+        self.is_taking = True
+        try:
+            # Reads first: a client that waits for its answers cannot tell, and they need not wait for the others.
+            for method, plain in ((GET, gets), (SET, sets)):
+                if plain.calls and not self._begin(method, plain):
+                    others += plain.calls
+        finally:
+            self.is_taking = False
+        return others
+
+    def end_all(self) -> None:
+        """End every call that waits for its reply."""
+        for group in [*self.open]:
+            group.close()
+
+    def _begin(self, method: MethodDescriptor, plain: Any) -> bool:
+        """Run a group, unless clients have too much under way."""
+        if self.gate.running + len(plain.calls) > self.edge.config.maxclients:
+            return False
+        try:
+            self.gate.take(plain.size_bytes)
+        except Overloaded:
+            return False
+        Group(self, method, plain, perf_counter_ns()).run()
+        return True
+
+    def run_again(self, method: MethodDescriptor, plain: Others, started_ns: int) -> None:
+        """Run calls that nothing was done for, though others have come since."""
+        self.gate.request_bytes += plain.size_bytes
+        self.loop.call_soon(Group(self, method, plain, started_ns).run)
+
+    def _lets_in(self, call: Call) -> bool:
+        """Tell whether a client may call whatever it likes; who is refused is told so by the servicer."""
+        rights = self.edge.service.this_node.rights
+        authorization = None if call.authorization is None else text_of(call.authorization)
+        try:
+            user = rights.find(user_of(rights, self.edge.config, authorization, address_in(call.peer), is_noted=False))
+        except RedanError:
+            return False
+        return user is not None and user.is_unlimited

@@ -1,0 +1,108 @@
+"""The call Txn as one command: what it compares, and the commands that it may run.
+
+Guarantees: what cannot run inside others is refused by the name of its field, and nothing of the call runs.
+Leaves to the caller: running the command (grpc/kv), once for its request id (grpc/once).
+Reference: commands/internal/txn.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvservice.commands.internal.txn import (
+    ABSENT,
+    EQUAL,
+    GREATER,
+    HELD,
+    LESS,
+    OTHER,
+    OTHER_VERSION,
+    PRESENT,
+    VERSION,
+    Comparison,
+    composed,
+)
+from kvservice.errors import RequestError
+from kvservice.grpc.commands import check_key, check_value, refusal
+from kvservice.grpc.status import InvalidField
+from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.settings.config import Config
+from redan.kv.v1 import kv_pb2
+
+PARTS_MAX: Final = 10_000
+"""Comparisons, and commands of each kind: as many as a batch of Pipeline has."""
+WORDS: Final = {
+    kv_pb2.COMPARE_RESULT_UNSPECIFIED: EQUAL,
+    kv_pb2.COMPARE_RESULT_NOT_EQUAL: OTHER,
+    kv_pb2.COMPARE_RESULT_GREATER: GREATER,
+    kv_pb2.COMPARE_RESULT_LESS: LESS,
+}
+VERSION_WORDS: Final = {kv_pb2.COMPARE_RESULT_UNSPECIFIED: VERSION, kv_pb2.COMPARE_RESULT_NOT_EQUAL: OTHER_VERSION}
+"""A key gets its version when it is read, not when it changes. So greater and less would say nothing about changes."""
+
+
+def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable) -> Args:
+    """Return the command that does what a request asks for. Raise InvalidField."""
+    for field, count in (
+        ("compare", len(request.compare)),
+        ("success", len(request.success)),
+        ("failure", len(request.failure)),
+    ):
+        if count > PARTS_MAX:
+            raise InvalidField(field, f"has {count} elements, allowed are 0..{PARTS_MAX}")
+    comparisons = [
+        _comparison(compare, f"compare[{position}]", config) for position, compare in enumerate(request.compare)
+    ]
+    rows: list[Command] = []
+    branches = [
+        _commands(commands, field, config, table, rows)
+        for field, commands in (("success", request.success), ("failure", request.failure))
+    ]
+    return composed(comparisons, rows, *branches)
+
+
+def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparison:
+    key = check_key(compare.key, f"{field}.key", config)
+    match compare.WhichOneof("target"):
+        case "exists":
+            if compare.result != kv_pb2.COMPARE_RESULT_UNSPECIFIED:
+                raise InvalidField(f"{field}.result", "goes with value and version only")
+            return Comparison(PRESENT if compare.exists else ABSENT, key)
+        case "value":
+            if compare.result not in WORDS:
+                raise InvalidField(f"{field}.result", f"{compare.result} is not known to this node")
+            return Comparison(WORDS[compare.result], key, check_value(compare.value, f"{field}.value", config))
+        case "lock_token":
+            if compare.result != kv_pb2.COMPARE_RESULT_UNSPECIFIED:
+                raise InvalidField(f"{field}.result", "goes with value and version only")
+            return Comparison(HELD, key, b"%d" % compare.lock_token)
+        case "version":
+            if compare.result not in VERSION_WORDS:
+                raise InvalidField(f"{field}.result", "must be equal or not equal where versions are compared")
+            return Comparison(VERSION_WORDS[compare.result], key, b"%d" % compare.version)
+    raise InvalidField(f"{field}.target", "one of exists, value, version and lock_token is required")
+
+
+def _commands(
+    commands: Sequence[kv_pb2.Command], field: str, config: Config, table: CommandTable, rows: list[Command]
+) -> list[Args]:
+    """Return the commands of one field, and add their rows to ``rows``."""
+    found: list[Args] = []
+    for position, command in enumerate(commands):
+        args = command.args[:]
+        if command.request_id:
+            raise InvalidField(f"{field}[{position}].request_id", "must be empty: the call has one for all")
+        error = refusal(args, config, table)
+        try:
+            row = None if error is not None else table.row_for(args)
+        except RequestError as unknown:
+            row, error = None, unknown
+        if row is None or not row.is_data or "no_multi" in row.flags:
+            text = error.text if error is not None else f"'{args[0].decode('utf-8', 'replace')}' is about one node"
+            raise InvalidField(f"{field}[{position}].args", text)
+        for key in row.keys_of(args):
+            check_key(key, f"{field}[{position}].args", config)
+        rows.append(row)
+        found.append(args)
+    return found

@@ -1,0 +1,95 @@
+"""Large answers of gRPC calls between their command and their client: when they are encoded, and what they may hold.
+
+The compiled front counts what it was given itself, and can drop it (grpc/front.pyx). grpc.aio cannot take a message
+back, so its messages are counted here until it has sent them, and a new one is refused if there is no room.
+
+Guarantees: large answers are encoded about TURN_BYTES a turn of the event loop, so that other clients are served in
+between and a call that was cancelled meanwhile costs nothing.
+Leaves to the caller: counting replies that are not encoded yet (grpc/session).
+"""
+
+from __future__ import annotations
+
+from asyncio import get_running_loop, sleep
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import grpc
+
+from kvservice.grpc.convert import ReplyDropped
+from kvservice.grpc.front_context import FrontContext
+from kvservice.node.client_buffers import ClientBuffers
+from kvservice.settings.config import Config
+
+SHORT_BYTES_MAX: Final = 4096
+"""Shorter answers are bounded by the number of calls."""
+TURN_BYTES: Final = 4 * 1024 * 1024
+LOOK_SECONDS: Final = 0.02
+"""Between two looks at a client that is beyond its limit."""
+
+
+class UnsentAnswers:
+    """Those of all calls of one server."""
+
+    def __init__(self, config: Config, buffers: ClientBuffers) -> None:
+        self._config = config
+        self._buffers = buffers
+        self._turn_bytes = 0
+        self._by_peer: dict[str, int] = {}
+        """What grpc.aio has not sent yet, by connection."""
+
+    async def wait_to_encode(
+        self, context: grpc.aio.ServicerContext[bytes, bytes], size_bytes: int, *, is_stream: bool = False
+    ) -> None:
+        """Return when an answer may be encoded. Raise ReplyDropped if it would find no room.
+
+        A stream waits for a client that is beyond its limit; the only answer of a call is refused then.
+        """
+        if size_bytes <= SHORT_BYTES_MAX:
+            return
+        while True:
+            if is_stream and self._is_backed_up(context):
+                await sleep(LOOK_SECONDS)
+            elif self._turn_bytes >= TURN_BYTES:
+                await sleep(0)
+            else:
+                break
+        if self._is_backed_up(context) or not (isinstance(context, FrontContext) or self._buffers.may_pin(size_bytes)):
+            raise ReplyDropped
+        if not self._turn_bytes:
+            get_running_loop().call_soon(self._begin_turn)
+        self._turn_bytes += size_bytes
+
+    def count(self, context: grpc.aio.ServicerContext[bytes, bytes], size_bytes: int) -> Callable[[], None] | None:
+        """Count a message that grpc.aio is about to get; return what to call once it has left. Raise ReplyDropped."""
+        if size_bytes <= SHORT_BYTES_MAX or isinstance(context, FrontContext):
+            return None
+        if not self._buffers.may_pin(size_bytes):
+            raise ReplyDropped
+        peer = context.peer()
+        self._by_peer[peer] = self._by_peer.get(peer, 0) + size_bytes
+        self._buffers.pin(size_bytes)
+        return partial(self._sent, peer, size_bytes)
+
+    async def write(self, context: grpc.aio.ServicerContext[bytes, bytes], message: bytes) -> None:
+        """Send one message of a stream. Raise ReplyDropped."""
+        sent = self.count(context, len(message))
+        try:
+            await context.write(message)
+        finally:
+            if sent is not None:
+                sent()
+
+    def _is_backed_up(self, context: grpc.aio.ServicerContext[bytes, bytes]) -> bool:
+        unsent = context.unsent_bytes if isinstance(context, FrontContext) else self._by_peer.get(context.peer(), 0)
+        return unsent >= self._config.output_buffer_bytes_max
+
+    def _sent(self, peer: str, size_bytes: int) -> None:
+        self._buffers.unpin(size_bytes)
+        self._by_peer[peer] -= size_bytes
+        if not self._by_peer[peer]:
+            del self._by_peer[peer]
+
+    def _begin_turn(self) -> None:
+        self._turn_bytes = 0

@@ -1,0 +1,70 @@
+"""Reading a key with its version, for gRPC and HTTP.
+
+Guarantees: version and content are of one moment. Reading a version that was read shortly before writes nothing to the
+log. The content is read by the usual command of its type, so the caller needs the right to that command.
+Leaves to the caller: the session with its database, and checking the key.
+Reference: commands/internal/versions.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from kvservice.commands.internal.txn import composed
+from kvservice.commands.internal.versions import GIVE, LOOK, NO_KEY
+from kvservice.errors import Overloaded
+from kvservice.grpc.commands import list_of, succeeded
+from kvservice.grpc.session import ApiSession
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, CommandTable
+
+READS: Final[dict[bytes, list[bytes]]] = {
+    b"string": [b"GET"],
+    b"hash": [b"HGETALL"],
+    b"list": [b"LRANGE", b"0", b"-1"],
+    b"set": [b"SMEMBERS"],
+    b"zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
+    b"stream": [b"XRANGE", b"-", b"+"],
+}
+"""For each type, the command that reads all of a key, and what stands behind the key."""
+TRIES_MAX: Final = 8
+"""One try may find that the key has lost its version. Each further one is for a key that has got another type."""
+
+
+class Versioned(NamedTuple):
+    """A key at one moment."""
+
+    version: int
+    type_name: bytes
+    content: Reply
+
+
+async def read_version(session: ApiSession, key: bytes) -> Versioned:
+    """Return the version and the type of a key, without its content."""
+    version, type_name = await _run(session, [LOOK, key])
+    if version is None:
+        version, type_name = await _run(session, [GIVE, key])
+    return Versioned(version, type_name, None)
+
+
+async def read_with_version(session: ApiSession, table: CommandTable, key: bytes) -> Versioned:
+    """Return a key of any type with its version. Raise Overloaded if its type changes all the time."""
+    version, type_name = await _run(session, [LOOK, key])
+    ask = LOOK
+    for _ in range(TRIES_MAX):
+        if version == NO_KEY:
+            return Versioned(version, type_name, None)
+        ask = GIVE if version is None else ask
+        read_as = type_name
+        name, *rest = READS[read_as]
+        commands: list[Args] = [[ask, key], [name, key, *rest]]
+        _has_held, (found, content) = await _run(session, composed([], [*map(table.row_for, commands)], commands, []))
+        version, type_name = list_of(found)
+        if version is not None and type_name == read_as:
+            return Versioned(version, type_name, succeeded(content))
+    raise Overloaded("the key changes its type faster than it can be read")
+
+
+async def _run(session: ApiSession, command: Args) -> list[Any]:
+    [reply] = await session.run([command])
+    return list_of(reply)

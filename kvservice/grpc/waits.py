@@ -1,0 +1,17 @@
+"""How long a call waits for a value.
+
+Guarantees: a wait has an end.
+Leaves to the caller: the deadline of the call, which ends it too.
+"""
+
+from __future__ import annotations
+
+from google.protobuf.duration_pb2 import Duration
+
+from kvservice.grpc.commands import ttl_ms
+
+
+def seconds_of(wait: Duration) -> bytes:
+    """Return a wait as the time-out of a command, in seconds. Raise InvalidField unless it is greater than zero."""
+    milliseconds = ttl_ms(wait, "wait")
+    return b"%d.%03d" % divmod(milliseconds, 1000)

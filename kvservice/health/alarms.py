@@ -1,0 +1,203 @@
+"""What needs an operator, what to do about it, and since when. Pure.
+
+Guarantees: an alarm is raised when its cause has lasted for the delay of its kind, so a restart or an election raises
+none. It ends with its cause. Its words name no key, client, path or secret.
+Leaves to the caller: the facts, every few seconds, and every second while an alarm is pending.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from kvservice.health.answers import Alarm, Level
+from kvservice.health.facts import Facts
+from kvservice.health.report import Report
+from kvservice.health.speed import slowness_of
+from kvservice.node.info_sample import human_size
+
+DAY_SECONDS: Final = 86_400
+CERTIFICATE_SECONDS: Final = 30 * DAY_SECONDS
+BACKUP_SECONDS: Final = 26 * 3600
+"""A daily backup, and two hours for it to run."""
+MEMORY_SHARE: Final = 0.9
+DISK_MARGIN: Final = 2
+START: Final = "systemctl start redan"
+
+
+class Kind(NamedTuple):
+    """What all alarms of a kind share."""
+
+    delay_s: int
+    section: str
+    """Of docs/trouble.md."""
+    meaning: str
+
+
+KINDS: Final = {
+    "no_majority": Kind(2, "the-majority-is-lost", "This node reaches too few voters."),
+    "no_leader": Kind(8, "what-you-see", "Enough voters answer, and none is elected."),
+    "removed": Kind(8, "a-node-is-not-ready", "This node is no member any more."),
+    "member_down": Kind(8, "one-node-is-down", "A member does not answer."),
+    "member_not_ready": Kind(60, "a-node-is-not-ready", "A member answers, and is not ready for clients."),
+    "diverged": Kind(0, "divergence", "A member holds other data than the rest."),
+    "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
+    "memory": Kind(0, "clients-see-oom", "90 % of `maxmemory` are used, keys are evicted, or writes refused."),
+    "disk": Kind(0, "disk-full", "Free space is below twice `redan_disk_needed_bytes`."),
+    "snapshot_failed": Kind(0, "disk-full", "A member could not write its last snapshot."),
+    "client_certificate": Kind(0, "a-certificate-ends", "A certificate for clients ends within 30 days."),
+    "peer_certificate": Kind(0, "a-certificate-ends", "A certificate between nodes ends within 30 days."),
+    "backup_old": Kind(0, "the-last-backup-is-old", "There was a backup, and none in the last 26 hours."),
+}
+_CERTIFICATES: Final = {
+    "clients": ("client_certificate", "tls_cert and tls_key"),
+    "peers": ("peer_certificate", "peer_tls_cert and peer_tls_key"),
+}
+
+
+class Alarms:
+    """Remembers since when each cause is there."""
+
+    def __init__(self) -> None:
+        self.is_pending = False
+        """Whether there is a cause that has not lasted long enough yet."""
+        self._since: dict[tuple[str, str], float] = {}
+
+    def update(self, facts: Facts) -> list[Alarm]:
+        """Return the alarms that are raised now, the gravest first."""
+        before, self._since = self._since, {}
+        raised = []
+        for alarm in causes(facts):
+            key = alarm.kind, alarm.node
+            since_s = self._since[key] = min(facts.now_s, before.get(key, alarm.since or facts.now_s))
+            if facts.now_s - since_s >= KINDS[alarm.kind].delay_s:
+                raised.append(replace(alarm, since=int(since_s)))
+        self.is_pending = len(raised) < len(self._since)
+        return sorted(raised, key=lambda alarm: alarm.level != "down")
+
+
+def causes(facts: Facts) -> Iterator[Alarm]:
+    """Yield an alarm for everything that is wrong now, however briefly. ``since`` is 0 unless the facts tell it."""
+    if facts.can_judge:
+        yield from _of_members(facts)
+        yield from _of_service(facts)
+    elif "not a member" in facts.own.not_ready:
+        text = "Stop it, and send its clients to a member."
+        yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, "systemctl disable --now redan")
+    for name, report in facts.reports.items():
+        yield from _of_files(name, report, facts)
+
+
+def _alarm(kind: str, node: str, title: str, text: str, *commands: str, level: Level = "attention") -> Alarm:
+    return Alarm(KINDS[kind].section, kind, node, level, title, text, list(commands))
+
+
+def _of_members(facts: Facts) -> Iterator[Alarm]:
+    may_fail, status = facts.may_fail, f"redan ctl status {facts.ctl_options}"
+    if may_fail < 0:
+        yield _no_majority(facts)
+    elif facts.leader is None:
+        text = "Enough nodes answer. Look for a network that works one way only, a stalled disk or a lack of CPU."
+        yield _alarm("no_leader", "", "No leader: nothing is written", text, status, level="down")
+    for member in facts.members:
+        name = member.name
+        if not member.is_up and may_fail >= 0:
+            text = (
+                "The others serve. Start it again as it was, and it catches up by itself. If its machine is lost for "
+                "good, remove it and add another."
+            )
+            remove = f"redan ctl remove {name} {facts.ctl_options}"
+            alarm = _alarm("member_down", name, f"{name} does not answer", text, START, remove)
+            yield replace(alarm, since=int(facts.now_s - member.silent_s))
+        elif member.not_ready and facts.leader is not None and name not in facts.diverged:
+            text = f"It says: {', '.join(member.not_ready)}. If it makes no progress, look at its disk and its network."
+            yield _alarm("member_not_ready", name, f"{name} is not ready", text, status)
+    for name in facts.diverged:
+        yield _diverged(name, facts)
+
+
+def _diverged(name: str, facts: Facts) -> Alarm:
+    report = facts.reports.get(name, Report())
+    text = "It applied the same log as the others and holds other data. "
+    if "diverged" in report.not_ready:
+        text += "It has stopped serving. "
+        text += f"It does not repair itself: {report.repair_obstacle}. " if report.repair_obstacle else ""
+    if "diverged" in report.not_ready and not report.repair_obstacle:
+        text += "It loads the data of another member. If that does not end, "
+    else:
+        text += "A majority can be wrong too, so "
+    text += "look at the keys that differ, and name the member to trust. Delete nothing."
+    commands = f"redan ctl diff {facts.ctl_options}", f"redan ctl repair --trust NAME {facts.ctl_options}"
+    return _alarm("diverged", name, f"The data of {name} differs", text, *commands, level="down")
+
+
+def _no_majority(facts: Facts) -> Alarm:
+    gone = [voter.name for voter in facts.voters if not voter.is_up]
+    missing = -facts.may_fail
+    text = f"{facts.majority} of {len(facts.voters)} nodes are needed. "
+    if len(gone) >= missing:
+        which = " or ".join(gone) if missing == 1 else f"{missing} of {', '.join(gone)}"
+        text += f"Start {which} with the old data, and delete nothing. If they run, {facts.node} is cut off from them."
+        commands = [START]
+    else:
+        text += "Too many have lost their data and cannot vote. Bring their old disks back, or recover from one node."
+        commands = ["redan recover --help"]
+    return _alarm("no_majority", "", "No majority: nothing is written", text, *commands, level="down")
+
+
+def _of_service(facts: Facts) -> Iterator[Alarm]:
+    if facts.leader is not None and (slow := slowness_of(facts)) is not None:
+        yield _alarm("slow", "", f"Slow: {slow.symptom}", f"{slow.cause}. {slow.advice}", *slow.commands)
+    if (memory := _of_memory(facts)) is not None:
+        yield memory
+    if facts.backup_s is not None and (age_s := facts.now_s - facts.backup_s) >= BACKUP_SECONDS:
+        text = "If all disks are lost, so is what was written since. See why the job that makes backups fails."
+        backup = f"redan backup TARGET {facts.ctl_options}"
+        alarm = _alarm("backup_old", "", f"The last backup is {_span(age_s)} old", text, backup)
+        yield replace(alarm, since=int(facts.backup_s + BACKUP_SECONDS))
+
+
+def _of_memory(facts: Facts) -> Alarm | None:
+    # The leader decides by its own limit what is evicted or refused.
+    report = facts.reports.get(facts.leader or "", facts.own)
+    used, limit = report.memory_bytes, report.memory_bytes_max
+    if not limit or used < MEMORY_SHARE * limit:
+        return None
+    text = (
+        f"{human_size(used)} of {human_size(limit)} are used (policy {report.policy}). Delete keys, give more of them "
+        "a time to live, or raise maxmemory if the machines have room."
+    )
+    command = f"redis-cli {facts.cli_options} CONFIG SET maxmemory {(max(used, limit) * 5 // 4 >> 20) + 1}mb"
+    if facts.recent.refused:
+        return _alarm("memory", "", "Memory is full: writes are refused", text, command, level="down")
+    title = "Memory is full: keys are evicted" if facts.recent.evicted else "Memory is nearly full"
+    return _alarm("memory", "", title, text, command)
+
+
+def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:
+    if (disk := report.disk) is not None and disk.free_bytes < DISK_MARGIN * disk.needed_bytes:
+        text = (
+            f"{human_size(disk.free_bytes)} are free, and log and next snapshot need {human_size(disk.needed_bytes)}. "
+            "A full disk stops the node. Make room, but delete nothing in wal/ or snapshots/."
+        )
+        yield _alarm("disk", name, f"The disk of {name} is nearly full", text, "df -h")
+    if report.snapshot_failed:
+        text = "Nothing is lost, but the log grows until one succeeds. The line snapshot_failed in its log says why."
+        yield _alarm("snapshot_failed", name, f"{name} cannot write snapshots", text, "journalctl -u redan -g snapshot")
+    for purpose, end_s in report.certificate_ends.items():
+        left_s = end_s - facts.now_s
+        if purpose in _CERTIFICATES and left_s < CERTIFICATE_SECONDS:
+            kind, settings = _CERTIFICATES[purpose]
+            title = f"The certificate of {name} for {purpose} " + (
+                f"ends in {_span(left_s)}" if left_s > 0 else "has ended"
+            )
+            text = f"After its end no new connection succeeds. Replace the files of {settings}; no restart is needed."
+            yield _alarm(kind, name, title, text, level="attention" if left_s > 0 else "down")
+
+
+def _span(seconds: float) -> str:
+    if seconds >= 2 * DAY_SECONDS:
+        return f"{int(seconds // DAY_SECONDS)} days"
+    return f"{int(seconds // 3600)} hours" if seconds >= 2 * 3600 else "less than 2 hours"

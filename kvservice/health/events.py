@@ -1,0 +1,66 @@
+"""What happened in the cluster, found by comparing the facts with those of a moment ago. Pure.
+
+Guarantees: the last EVENTS_MAX are kept, in memory. A change that is undone between two looks is not seen, except for a
+restart and an election.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import Final
+
+from kvservice.health.answers import ClusterEvent
+from kvservice.health.facts import Facts, MemberFacts
+
+EVENTS_MAX: Final = 50
+
+
+class Events:
+    """What one node has seen since its start."""
+
+    def __init__(self) -> None:
+        self.newest: deque[ClusterEvent] = deque(maxlen=EVENTS_MAX)
+        self._before: Facts | None = None
+
+    def add(self, now_s: float, text: str) -> None:
+        """Note an event."""
+        self.newest.appendleft(ClusterEvent(int(now_s), text))
+
+    def update(self, facts: Facts) -> None:
+        """Note what has changed."""
+        if not facts.can_judge:
+            return
+        before, self._before = self._before, facts
+        if before is not None and before.members != facts.members:
+            for text in _member_changes(before, facts):
+                self.add(facts.now_s, text)
+        if facts.leader and (before is None or (before.leader, before.own.term) != (facts.leader, facts.own.term)):
+            self.add(facts.now_s, f"{facts.leader} leads in term {facts.own.term}")
+
+
+def _member_changes(before: Facts, facts: Facts) -> Iterator[str]:
+    known = {member.name: member for member in before.members}
+    for member in facts.members:
+        old = known.pop(member.name, None)
+        if old is None:
+            yield f"{member.name} was added"
+        else:
+            yield from _changes(old, member, was_leader=member.name == before.leader)
+    for name in known:
+        yield f"{name} was removed"
+
+
+def _changes(old: MemberFacts, new: MemberFacts, *, was_leader: bool) -> Iterator[str]:
+    name = new.name
+    if old.is_up and not new.is_up:
+        yield f"{name} stopped answering" + "; it was the leader" * was_leader
+    elif new.is_up and not old.is_up:
+        yield f"{name} answers"
+    elif old.report is not None and new.report is not None:
+        if old.report.started_s != new.report.started_s:
+            yield f"{name} was restarted"
+        elif set(old.not_ready) - {"no leader"} and not new.not_ready:
+            yield f"{name} is ready"
+    if new.is_voter and not old.is_voter:
+        yield f"{name} has a vote now"

@@ -1,0 +1,82 @@
+"""What one node knows of its cluster at one moment. Alarms, events and the verdict are pure functions of it."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from kvservice.health.report import Report
+from kvservice.health.traffic import NO_TRAFFIC, Traffic
+
+
+class MemberFacts(Struct, frozen=True):
+    """One member."""
+
+    name: str
+    is_voter: bool = True
+    is_up: bool = True
+    silent_s: float = 0.0
+    report: Report | None = None
+    """None of a member that this node does not hear, or whose version sends none."""
+
+    @property
+    def not_ready(self) -> list[str]:
+        """Why clients should not be sent there, as far as it has said."""
+        return self.report.not_ready if self.report is not None else []
+
+
+class Facts(Struct, frozen=True):
+    """The cluster."""
+
+    now_s: float
+    node: str
+    own: Report
+    members: list[MemberFacts]
+    leader: str | None
+    ctl_options: str
+    """The options with which `redan ctl` reaches this node."""
+    cli_options: str
+    """The same for redis-cli."""
+    recent: Traffic = NO_TRAFFIC
+    usual_ms: float | None = None
+    backup_s: float | None = None
+    """When a backup was last reported; None if there never was one."""
+
+    @property
+    def can_judge(self) -> bool:
+        """Whether this node knows who is there: it does not while it starts, or after its removal."""
+        return "loading" not in self.own.not_ready and "not a member" not in self.own.not_ready
+
+    @property
+    def reports(self) -> dict[str, Report]:
+        """The reports at hand, by the name of the member."""
+        return {member.name: member.report for member in self.members if member.report is not None}
+
+    @property
+    def voters(self) -> list[MemberFacts]:
+        """The members with a vote."""
+        return [member for member in self.members if member.is_voter]
+
+    @property
+    def majority(self) -> int:
+        """How many voters are needed."""
+        return len(self.voters) // 2 + 1
+
+    @property
+    def may_fail(self) -> int:
+        """How many more voters may fail; negative without a majority."""
+        able = [voter for voter in self.voters if voter.is_up and "quarantined" not in voter.not_ready]
+        if self.leader is None:
+            return len(able) - self.majority
+        # A voter that is cut off from the leader acknowledges nothing. A leader steps down without a majority.
+        return max(0, sum("no leader" not in voter.not_ready for voter in able) - self.majority)
+
+    @property
+    def diverged(self) -> list[str]:
+        """The members that have stopped serving for it; else those that differ from the most others, both of two."""
+        if contained := [member.name for member in self.members if "diverged" in member.not_ready]:
+            return contained
+        pairs = {frozenset((name, other)) for name, report in self.reports.items() for other in report.differs_from}
+        if not pairs:
+            return []
+        counts = {member.name: sum(member.name in pair for pair in pairs) for member in self.members}
+        return [name for name, count in counts.items() if count == max(counts.values())]

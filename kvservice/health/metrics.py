@@ -1,0 +1,61 @@
+"""The vitals in /metrics: the same facts and alarms that the console shows.
+
+Guarantees: a figure that is not known is left out. Scrapes do no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.metrics_core import Metric
+from prometheus_client.registry import Collector
+
+from kvservice.health.alarms import KINDS
+from kvservice.health.monitor import Vitals
+
+
+class VitalsMetrics(Collector):
+    """Metrics of members, disk, backups and alarms."""
+
+    def __init__(self, vitals: Vitals) -> None:
+        self._vitals = vitals
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield every family."""
+        facts, alarms = self._vitals.look()
+        raised = GaugeMetricFamily("redan_alarms", "Alarms of each kind that this node has raised.", labels=["alarm"])
+        for kind in KINDS:
+            raised.add_metric([kind], sum(alarm.kind == kind for alarm in alarms))
+        yield raised
+        if facts.can_judge:
+            yield GaugeMetricFamily(
+                "redan_cluster_may_fail", "Voters that may still fail; negative without a majority.", facts.may_fail
+            )
+            silent = GaugeMetricFamily(
+                "redan_member_silent_seconds",
+                "For how long another member has not answered; 0 while it does.",
+                labels=["peer"],
+            )
+            for member in facts.members:
+                if member.name != facts.node:
+                    silent.add_metric([member.name], member.silent_s)
+            yield silent
+            yield GaugeMetricFamily(
+                "redan_backup_last_time_seconds",
+                "When a backup was last reported, since the epoch; 0 = never.",
+                facts.backup_s or 0,
+            )
+        if (disk := facts.own.disk) is not None:
+            yield GaugeMetricFamily("redan_disk_free_bytes", "Free space for the data directory.", disk.free_bytes)
+            yield GaugeMetricFamily(
+                "redan_disk_size_bytes", "Size of the file system of the data directory.", disk.total_bytes
+            )
+            yield GaugeMetricFamily(
+                "redan_disk_needed_bytes", "Space for the next snapshot, and for the log until then.", disk.needed_bytes
+            )
+        yield GaugeMetricFamily(
+            "redan_peer_tls_certificate_end_seconds",
+            "End of the certificate between nodes, since the epoch; 0 = none.",
+            facts.own.certificate_ends.get("peers", 0),
+        )

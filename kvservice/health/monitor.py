@@ -1,0 +1,246 @@
+"""The vitals of one node: gathers the facts, has them judged, and answers the console, gRPC and /metrics.
+
+Guarantees: it answers from memory, also while the node loads and while there is no leader. It has no timer and sends no
+message of its own: it looks when digests are exchanged, once a second, and when somebody asks. A defect in such
+a look is logged and does not reach consensus.
+Leaves to the caller: the rights to what it answers (health/answers).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from shlex import quote
+from time import monotonic, time
+from typing import Final
+
+from msgspec import msgpack
+
+from kvservice.cluster.group import Repairs
+from kvservice.cluster.liveness import SILENT_SECONDS
+from kvservice.cluster.members import Members
+from kvservice.cluster.peer_plane import PeerPlane
+from kvservice.health.alarms import Alarms
+from kvservice.health.answers import (
+    Activity,
+    Alarm,
+    ClusterName,
+    ClusterState,
+    History,
+    KeySurvey,
+    MemberState,
+    SnapshotList,
+)
+from kvservice.health.events import Events
+from kvservice.health.facts import Facts, MemberFacts
+from kvservice.health.inspection import Inspection
+from kvservice.health.report import Report
+from kvservice.health.reporter import Reporter
+from kvservice.health.roster import Roster
+from kvservice.health.samples import STEP_SECONDS, Samples
+from kvservice.health.summary import verdict_of
+from kvservice.health.survey import Survey
+from kvservice.health.traffic import NO_TRAFFIC, growth
+from kvservice.node.cluster_shape import endpoint_of
+from kvservice.node.health import NodeHealth
+from kvservice.node.this_node import ThisNode
+from kvservice.observability.logs import Event, Log
+from kvservice.observability.loop_lag import LoopLag
+from kvservice.state_machine.tables.backups import BackupTable
+from persistence.disk import Disk
+
+STANDSTILL_SECONDS: Final = SILENT_SECONDS - 1
+"""After so long a gap between its own reports, the last ones of others may look too old."""
+REST_TURNS: Final = 5
+"""When nothing has happened for so many turns, it looks only once in as many: a look costs an idle node 0.3 ms."""
+
+log = Log("vitals")
+
+
+class Vitals:
+    """The health of the cluster, as one node knows it."""
+
+    def __init__(
+        self,
+        node: ThisNode,
+        health: NodeHealth,
+        members: Members,
+        peers: PeerPlane,
+        lag: LoopLag,
+        snapshots: Path,
+        disk: Disk,
+    ) -> None:
+        self._node = node
+        self._members = members
+        self._hears = peers.hearing.hears
+        self._roster = Roster(members.name, node.started_s, peers.hearing.hears)
+        self.repairs: Callable[[], Repairs | None] = lambda: None
+        """Returns who compares and repairs members; None until the node has loaded its state."""
+        self._reporter = Reporter(node, health, members, lag, snapshots)
+        self._reporter.repair_obstacle = lambda: repairs.repair.obstacle() if (repairs := self.repairs()) else ""
+        self._inspection = Inspection(node, members, peers, snapshots, disk)
+        self._survey = Survey(node.machine)
+        self._samples = Samples(time())
+        self._alarms = Alarms()
+        self._raised: dict[tuple[str, str], Alarm] = {}
+        self._events = Events()
+        self._events.add(node.started_s, f"{members.name} started")
+        self._reported_s = monotonic()
+        self._content = b""
+        """The last report of this node."""
+        self._signs: tuple[object, ...] = ()
+        self._quiet_turns = 0
+        self._counted = NO_TRAFFIC
+        """The part of this node's traffic that is in the samples."""
+        peers.own_report, peers.on_report = self._own_report, self._report_received
+
+    # -- answers ------------------------------------------------------------------------------------------------------
+
+    def cluster(self, is_tls: bool = False) -> ClusterState:
+        """Return the state of the cluster, with the addresses for a caller that came by TLS or not."""
+        facts, alarms = self.look(is_tls)
+        verdict, identity = verdict_of(facts, alarms), self._members.cluster_id
+        return ClusterState(
+            cluster=ClusterName(identity, self._node.config.cluster_name or identity),
+            node=facts.node,
+            time=int(facts.now_s),
+            state=verdict.state,
+            headline=verdict.headline,
+            spare=verdict.spare,
+            speed=verdict.speed,
+            majority=facts.majority,
+            may_fail=facts.may_fail,
+            leader=facts.leader,
+            term=facts.own.term,
+            members=[self._state_of(member, facts, is_tls) for member in facts.members],
+            keys=sum(database.key_count for database in self._node.machine.databases),
+            alarms=alarms,
+            events=list(self._events.newest),
+        )
+
+    def history(self) -> History:
+        """Return the samples of the last hour."""
+        own = self.look()[0].own
+        start, series = self._samples.series()
+        return History(start, STEP_SECONDS, own.memory_bytes_max, own.policy, series)
+
+    async def activity(self) -> Activity:
+        """Return the slow logs and the clients of all members."""
+        return await self._inspection.activity()
+
+    async def survey(self) -> KeySurvey:
+        """Return the largest keys and the most frequent prefixes."""
+        return await self._survey.look()
+
+    async def snapshots(self) -> SnapshotList:
+        """Return the snapshots of all members."""
+        return await self._inspection.snapshots()
+
+    def _state_of(self, member: MemberFacts, facts: Facts, is_tls: bool) -> MemberState:
+        name, report, group = member.name, member.report, self._node.group
+        # A report may be a second old, so who leads is this node's own knowledge.
+        role = "leader" if name == facts.leader else "follower" if member.is_voter else "learner"
+        if facts.leader is None and report is not None and report.role == "candidate":
+            role = report.role
+        lag = 0 if name == facts.leader else facts.reports.get(facts.leader or "", Report()).lags.get(name)
+        is_compared = (group.agreement if name == facts.node else group.agreement_with(name)) != "unknown"
+        last = report or self._roster.last_report(name)
+        disk = report.disk if report else None
+        addresses = self._members.addresses_of(name)
+        return MemberState(
+            name=name,
+            voter=member.is_voter,
+            up=member.is_up,
+            role=role,
+            term=report.term if report else None,
+            lag=lag if member.is_up else None,
+            not_ready=member.not_ready if member.is_up else ["no answer"],
+            address=addresses.for_caller(is_tls=is_tls).resp or addresses.resp,
+            version=last.version if last else None,
+            digest="diverged" if name in facts.diverged else "equal" if member.is_up and is_compared else None,
+            uptime_s=max(0, int(facts.now_s - report.started_s)) if report else None,
+            silent_s=int(member.silent_s),
+            disk_free_bytes=disk.free_bytes if disk else None,
+            disk_bytes=disk.total_bytes if disk else None,
+        )
+
+    # -- looking ------------------------------------------------------------------------------------------------------
+
+    def look(self, is_tls: bool = False) -> tuple[Facts, list[Alarm]]:
+        """Return the facts and the alarms of this moment, and note what has changed."""
+        own, now_s = self._reporter.report(), time()
+        self._samples.advance(now_s, own.memory_bytes)
+        if own.traffic != self._counted:
+            self._samples.add(now_s, growth(self._counted, own.traffic))
+            self._counted = own.traffic
+        facts = self._facts(own, now_s, is_tls)
+        alarms = self._alarms.update(facts)
+        self._events.update(facts)
+        self._announce(alarms, now_s)
+        return facts, alarms
+
+    def _facts(self, own: Report, now_s: float, is_tls: bool) -> Facts:
+        leader = self._node.consensus.leader_id
+        members = self._roster.members(self._members.configuration, own, leader, monotonic())
+        # A leader that has just died is still the leader to the consensus core.
+        leader = next((one.name for one in members if one.is_up and one.name == leader), None)
+        backups = self._node.machine.context.tables.of(BackupTable).backups
+        at = self._members.own
+        grpc_tls, resp_tls = (at.grpc_tls, at.resp_tls) if is_tls else ("", "")
+        host, port = endpoint_of(resp_tls or at.resp)
+        return Facts(
+            now_s=now_s,
+            node=self._members.name,
+            own=own,
+            members=members,
+            leader=leader,
+            ctl_options=f"--endpoint {quote(grpc_tls or at.grpc)}" + " --tls" * bool(grpc_tls),
+            cli_options=f"-h {quote(host)} -p {port}" + " --tls" * bool(resp_tls),
+            recent=self._samples.recent,
+            usual_ms=self._samples.usual_ms,
+            backup_s=backups[0].log_time_ms / 1000 if backups else None,
+        )
+
+    def _announce(self, alarms: list[Alarm], now_s: float) -> None:
+        before, self._raised = self._raised, {(alarm.kind, alarm.node): alarm for alarm in alarms}
+        # That a member is down is an event already.
+        for key, alarm in before.items():
+            if key not in self._raised:
+                log.info(Event.ALARM_ENDED, alarm=alarm.kind, member=alarm.node)
+                if alarm.kind != "member_down":
+                    self._events.add(now_s, f"Alarm ended. {alarm.title}")
+        for key, alarm in self._raised.items():
+            if key not in before:
+                log.warning(Event.ALARM_RAISED, alarm=alarm.kind, member=alarm.node, text=alarm.title)
+                if alarm.kind != "member_down":
+                    self._events.add(now_s, alarm.title)
+
+    # -- between nodes ------------------------------------------------------------------------------------------------
+
+    def _own_report(self) -> bytes:
+        before_s, self._reported_s = self._reported_s, monotonic()
+        try:
+            if self._may_rest():
+                return self._content
+            # A node that stood still has yet to read what the others said meanwhile, so it does not judge them.
+            has_stood_still = self._reported_s - before_s >= STANDSTILL_SECONDS
+            self._content = msgpack.encode(self._reporter.report() if has_stood_still else self.look()[0].own)
+        except Exception as error:
+            # This runs within a tick of consensus, which has to go on.
+            log.error(Event.DEFECT_FOUND, error=repr(error), exc_info=error)
+            self._content = b""
+        return self._content
+
+    def _may_rest(self) -> bool:
+        """Tell whether this turn can repeat the last report."""
+        node, consensus = self._node, self._node.consensus
+        heard = map(self._hears, self._members.configuration.members)
+        signs = (node.stats.commands_processed, consensus.applied_index, consensus.leader_id, *heard)
+        self._quiet_turns = self._quiet_turns + 1 if signs == self._signs and not self._alarms.is_pending else 0
+        self._signs = signs
+        return self._quiet_turns > REST_TURNS and self._quiet_turns % REST_TURNS != 0
+
+    def _report_received(self, name: str, content: bytes) -> None:
+        traffic = self._roster.received(name, content, monotonic())
+        if traffic != NO_TRAFFIC:
+            self._samples.add(time(), traffic)

@@ -1,0 +1,150 @@
+"""Measures this node for its report.
+
+Guarantees: ``report`` does no I/O. Disk and certificates are read in a thread, one reading at a time, so a file system
+that hangs holds up nothing.
+Leaves to the caller: asking every few seconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+from time import monotonic, time
+from typing import Final
+
+from kvservice.cluster.members import Members
+from kvservice.health.alarms import CERTIFICATE_SECONDS, DAY_SECONDS
+from kvservice.health.report import DiskSpace, Report
+from kvservice.health.samples import STEP_SECONDS
+from kvservice.health.traffic import NO_TRAFFIC, traffic_of
+from kvservice.node.health import NodeHealth
+from kvservice.node.info_fields import REDAN_VERSION
+from kvservice.node.this_node import ThisNode
+from kvservice.observability.logs import Event, Log
+from kvservice.observability.loop_lag import LoopLag
+from kvservice.security.client_tls import end_of
+
+FILES_SECONDS: Final = 10.0
+"""Between readings of disk and certificates; less than the usual time between scrapes."""
+NOTABLE_MS: Final = 10
+"""A shorter delay explains no slow command, and would change the report of an idle node."""
+SLOW_ENTRIES: Final = 16
+
+log = Log("vitals")
+
+
+class Peak:
+    """The longest notable delay of the last STEP_SECONDS."""
+
+    def __init__(self) -> None:
+        self._delays: deque[tuple[float, int]] = deque()
+
+    def including(self, now_s: float, seconds: float) -> int:
+        """Note a delay, and return the peak in ms."""
+        delays = self._delays
+        if seconds * 1000 >= NOTABLE_MS:
+            delays.append((now_s, int(seconds * 1000)))
+        while delays and now_s - delays[0][0] >= STEP_SECONDS:
+            delays.popleft()
+        return max(ms for _, ms in delays) if delays else 0
+
+
+class Reporter:
+    """Makes the reports of one node."""
+
+    def __init__(self, node: ThisNode, health: NodeHealth, members: Members, lag: LoopLag, snapshots: Path) -> None:
+        self.repair_obstacle: Callable[[], str] = str
+        self._disk: DiskSpace | None = None
+        self._certificate_ends: dict[str, int] = {}
+        self._node = node
+        self._health = health
+        self._members = members
+        self._lag = lag
+        self._snapshots = snapshots
+        self._files_due_s = 0.0
+        self._warned_s: dict[str, float] = {}
+        self._counted = (0, 0, 0)
+        self._traffic = NO_TRAFFIC
+        self._sync_buckets = list(node.wal_stats.sync_buckets)
+        self._syncs, self._stalls = Peak(), Peak()
+
+    def report(self) -> Report:
+        """Return how the node is now."""
+        node, now_s = self._node, monotonic()
+        stats, group, config = node.stats, node.group, node.config
+        if now_s >= self._files_due_s:
+            self._files_due_s = inf
+            asyncio.get_running_loop().run_in_executor(None, self._read_files)
+        counted = stats.commands_processed, stats.error_replies, stats.evicted_keys
+        if counted != self._counted:
+            self._counted, self._traffic = counted, traffic_of(stats)
+        names = self._members.configuration.members
+        not_ready = list(self._health.reasons_not_ready())
+        return Report(
+            version=REDAN_VERSION,
+            started_s=node.started_s,
+            role=group.role,
+            term=node.consensus.term,
+            not_ready=not_ready,
+            lags={peer.name: peer.lag_entries for peer in group.peers() if peer.is_active},
+            differs_from=[name for name in names if group.agreement_with(name) == "diverged"],
+            repair_obstacle=self.repair_obstacle() if "diverged" in not_ready else "",
+            disk=self._disk,
+            snapshot_failed=not node.snapshots.last_ok,
+            memory_bytes=node.machine.memory.used_bytes,
+            memory_bytes_max=config.maxmemory,
+            policy=config.maxmemory_policy,
+            certificate_ends=self._certificate_ends,
+            sync_ms=self._syncs.including(now_s, self._longest_sync_seconds()),
+            stall_ms=self._stalls.including(now_s, self._lag.take_longest_seconds()),
+            command_ms=self._longest_command_ms(),
+            traffic=self._traffic,
+        )
+
+    def _longest_sync_seconds(self) -> float:
+        """Return a lower bound of the longest sync since the last call: the log counts them by powers of two."""
+        before, now = self._sync_buckets, list(self._node.wal_stats.sync_buckets)
+        if now == before:
+            return 0.0
+        self._sync_buckets = now
+        return (1 << max(bits for bits, count in enumerate(now) if count != before[bits])) / 2e6
+
+    def _longest_command_ms(self) -> int:
+        since_s = time() - STEP_SECONDS
+        entries = self._node.stats.slowlog.newest(SLOW_ENTRIES)
+        return max([entry.microseconds // 1000 for entry in entries if entry.unix_s >= since_s], default=0)
+
+    def _read_files(self) -> None:
+        """Read disk and certificates, in a thread. What cannot be read just now keeps its last value."""
+        try:
+            with suppress(OSError):
+                self._read_disk()
+            self._read_certificates()
+        finally:
+            self._files_due_s = monotonic() + FILES_SECONDS
+
+    def _read_disk(self) -> None:
+        config = self._node.config
+        total, _, free = shutil.disk_usage(self._snapshots)
+        # Old log and old snapshots are dropped only when the next snapshot is complete.
+        snapshot = max([path.stat().st_size for path in self._snapshots.glob("*.snap")], default=0)
+        self._disk = DiskSpace(free, total, snapshot + config.snapshot_every_bytes + 2 * config.wal_segment_bytes)
+
+    def _read_certificates(self) -> None:
+        ends = dict(self._certificate_ends)
+        if (tls := self._node.client_tls) is not None:
+            ends["clients"] = int(tls.ends_s)
+        if (path := self._node.config.peer_tls_cert) is not None:
+            with suppress(OSError, ValueError):
+                ends["peers"] = int(end_of(path.read_text(encoding="utf-8-sig", errors="replace")))
+        self._certificate_ends = ends
+        for purpose, end_s in ends.items():
+            left_s = end_s - time()
+            if left_s < CERTIFICATE_SECONDS and monotonic() - self._warned_s.get(purpose, -inf) >= DAY_SECONDS:
+                self._warned_s[purpose] = monotonic()
+                log.warning(Event.CERTIFICATE_ENDS, purpose=purpose, days=int(left_s // DAY_SECONDS))

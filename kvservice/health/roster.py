@@ -1,0 +1,82 @@
+"""Which members answer, since when the others do not, and what each reported last.
+
+A member is up if this node hears it (cluster/liveness), or if the leader reports that it does. So a broken link between
+two followers, which harms no client, shows no dead node.
+
+Leaves to the caller: the time, on a steady clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
+
+from kvservice.cluster.liveness import SILENT_SECONDS
+from kvservice.health.facts import MemberFacts
+from kvservice.health.report import Report, decode_report
+from kvservice.health.samples import STEP_SECONDS
+from kvservice.health.traffic import NO_TRAFFIC, Traffic, growth
+from replication.core.membership import Configuration
+
+
+@dataclass(slots=True)
+class _Known:
+    """What is remembered of a member."""
+
+    alive_s: float
+    """When it last gave a sign of life; at first, when this node learnt of it."""
+    reported_s: float = -inf
+    content: bytes = b""
+    report: Report | None = None
+
+
+class Roster:
+    """The members, as one node hears them."""
+
+    def __init__(self, name: str, started_s: float, hears: Callable[[str], bool]) -> None:
+        self._name = name
+        self._started_s = started_s
+        self._hears = hears
+        self._known: dict[str, _Known] = {}
+
+    def received(self, name: str, content: bytes, now_s: float) -> Traffic:
+        """Take a member's report; return the traffic since its last one."""
+        known = self._known.get(name) or self._known.setdefault(name, _Known(now_s))
+        gap_s = now_s - known.reported_s
+        known.alive_s = known.reported_s = now_s
+        if content == known.content:
+            return NO_TRAFFIC
+        old, new = known.report, decode_report(content)
+        known.content, known.report = content, new
+        if new is None:
+            return NO_TRAFFIC
+        # The traffic of a long time without reports would show as a peak of this moment.
+        if old is None or old.started_s != new.started_s:
+            return new.traffic if new.started_s > self._started_s - STEP_SECONDS else NO_TRAFFIC
+        return growth(old.traffic, new.traffic) if gap_s < STEP_SECONDS else NO_TRAFFIC
+
+    def members(self, configuration: Configuration, own: Report, leader: str | None, now_s: float) -> list[MemberFacts]:
+        """Return every member, by name; this node alone before any are known."""
+        names = sorted(configuration.members) or [self._name]
+        self._known = {name: self._known.get(name) or _Known(now_s) for name in names}
+        heard = {
+            name: known.report if now_s - known.reported_s < SILENT_SECONDS else None
+            for name, known in self._known.items()
+            if self._hears(name)
+        }
+        of_leader = heard.get(leader or "")
+        heard[self._name] = own
+        found = []
+        for name, known in self._known.items():
+            is_up = name in heard or (of_leader is not None and name in of_leader.lags)
+            if is_up and now_s - known.reported_s >= 2 * SILENT_SECONDS:
+                # It lives, though its reports do not arrive here.
+                known.alive_s = now_s
+            silent_s = 0.0 if is_up else now_s - known.alive_s
+            found.append(MemberFacts(name, not configuration.is_learner(name), is_up, silent_s, heard.get(name)))
+        return found
+
+    def last_report(self, name: str) -> Report | None:
+        """Return what a member reported last, however long ago."""
+        return self._known[name].report

@@ -1,0 +1,94 @@
+"""Whether anything is slow, and the likely cause. Pure.
+
+Latencies are rounded to 1, 2, 5, 10 …, or a screen reader would read the sentence again at every poll.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from kvservice.health.facts import Facts
+from kvservice.health.traffic import latency_of
+
+SLOW_MS: Final = 50
+"""A 99th percentile above this is slow, unless it is usual here, as between distant regions."""
+TIMES_USUAL: Final = 3
+ALWAYS_SLOW_MS: Final = 500
+"""About an election timeout."""
+COMMANDS_MIN: Final = 20
+"""One a second. With fewer, a single command would decide."""
+CAUSE_SHARE: Final = 0.25
+"""A delay explains a latency if it is this part of it: a write may wait for two syncs, each known to a half."""
+STEPS_MS: Final[tuple[int, ...]] = tuple(digit * 10**power for power in range(7) for digit in (1, 2, 5))
+
+
+class Slowness(NamedTuple):
+    """How slow it is, why, and what to do."""
+
+    symptom: str
+    cause: str
+    advice: str
+    commands: list[str]
+
+
+def speed_in_words(facts: Facts) -> str:
+    """Return the answer to "is anything slow?"."""
+    if (slow := slowness_of(facts)) is not None:
+        usual = f" Usual is under {_above(facts.usual_ms)} ms." if facts.usual_ms is not None else ""
+        return f"Slow: {slow.symptom}.{usual} {slow.cause}."
+    latency = latency_of(facts.recent)
+    if latency is None:
+        if facts.leader not in facts.reports:
+            return "The leader has sent no figures."
+        return "The commands are not timed." if facts.recent.reads or facts.recent.writes else "Nobody sends commands."
+    if latency.p99_ms > SLOW_MS and latency.commands < COMMANDS_MIN:
+        return f"Few commands; the slowest took over {_below(latency.p99_ms)} ms."
+    return f"Nothing is slow: 99 of 100 commands take under {_above(latency.p99_ms)} ms."
+
+
+def slowness_of(facts: Facts) -> Slowness | None:
+    """Return what is slow; None if nothing is."""
+    latency, usual_ms = latency_of(facts.recent), facts.usual_ms
+    if latency is None:
+        return None
+    limit_ms = min(ALWAYS_SLOW_MS, max(SLOW_MS, TIMES_USUAL * (usual_ms or 0)))
+    if latency.commands >= COMMANDS_MIN and latency.p99_ms > limit_ms:
+        return _explained(facts, f"1 command in 100 takes over {_below(latency.p99_ms)} ms", latency.p99_ms)
+    # While a node stands still, commands wait in their sockets, where nobody times them.
+    stall_ms = max([report.stall_ms for report in facts.reports.values()], default=0)
+    if stall_ms > ALWAYS_SLOW_MS:
+        return _explained(facts, f"a node stood still for over {_below(stall_ms)} ms", stall_ms)
+    return None
+
+
+def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
+    least_ms = latency_ms * CAUSE_SHARE
+    # The leader comes first: every command passes through it.
+    reports = sorted(facts.reports.items(), key=lambda pair: pair[0] != facts.leader)
+    for name, report in reports:
+        if report.command_ms >= least_ms:
+            advice = f"One ran for {report.command_ms} ms while all others waited. The slow log names it."
+            return Slowness(symptom, f"Long commands hold up {name}", advice, [])
+    # A write waits for the quickest majority of the disks, so one slow disk of three delays nothing.
+    voters = {voter.name for voter in facts.voters}
+    disks = {name: report.sync_ms for name, report in reports if name in voters and report.sync_ms >= least_ms}
+    if len(disks) > max(0, facts.may_fail):
+        cause = f"Writes wait for the disk of {' and '.join(disks)}"
+        advice = f"A sync of the log took over {max(disks.values())} ms. See what else uses the disk."
+        return Slowness(symptom, cause, advice, ["iostat -x 1 5"])
+    for name, report in reports:
+        if report.stall_ms >= least_ms:
+            advice = f"It stood still for {report.stall_ms} ms. Give it a core of its own, or send fewer commands."
+            can_hand_over = name == facts.leader and len(voters) > 1
+            commands = [f"redan ctl transfer {facts.ctl_options}"] if can_hand_over else []
+            return Slowness(symptom, f"{name} is short of CPU", advice, commands)
+    cause = "The network or the load is the likely cause" if len(voters) > 1 else "The load is the likely cause"
+    return Slowness(symptom, cause, "No slow disk, long command or lack of CPU explains it.", [])
+
+
+def _above(milliseconds: float) -> int:
+    return next((step for step in STEPS_MS if step > milliseconds), STEPS_MS[-1])
+
+
+def _below(milliseconds: float) -> int:
+    return max(step for step in STEPS_MS if step < milliseconds)

@@ -1,0 +1,60 @@
+"""The state of the cluster in three sentences: is it healthy, how many nodes may fail, is anything slow. Pure.
+
+Guarantees: a missing member or leader changes the verdict at once, before there is an alarm.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from kvservice.health.answers import Alarm, State
+from kvservice.health.facts import Facts
+from kvservice.health.speed import speed_in_words
+
+_MAY_FAIL: Final = {0: "No other node", 1: "One more node", 2: "Two more nodes", 3: "Three more nodes"}
+
+
+class Verdict(NamedTuple):
+    """See ClusterState."""
+
+    state: State
+    headline: str
+    spare: str
+    speed: str = ""
+
+
+def verdict_of(facts: Facts, alarms: list[Alarm]) -> Verdict:
+    """Return the verdict; ``alarms`` are those that are raised, the gravest first."""
+    if "loading" in facts.own.not_ready:
+        return Verdict("attention", "Starting", f"{facts.node} loads its data, or waits for the other nodes.")
+    if not facts.can_judge:
+        return Verdict("attention", "Not a member", f"{facts.node} does not belong to the cluster. Ask another node.")
+    if facts.may_fail < 0:
+        counts = f"{facts.majority + facts.may_fail} of {len(facts.voters)} can vote, {facts.majority} are needed"
+        comfort = "Bring nodes back with their data, and nothing that was acknowledged is lost."
+        return Verdict("down", "Not serving", f"No majority: {counts}.", comfort)
+    if facts.leader is None:
+        if any(alarm.kind == "no_leader" for alarm in alarms):
+            return Verdict("down", "Not serving", "Enough nodes answer, but they elect no leader.")
+        return Verdict("attention", "Choosing a new leader", "Commands wait. This usually takes less than a second.")
+    return Verdict(*_while_serving(facts, alarms), _spare(facts), speed_in_words(facts))
+
+
+def _while_serving(facts: Facts, alarms: list[Alarm]) -> tuple[State, str]:
+    if alarms and alarms[0].level == "down":
+        return "down", alarms[0].title
+    missing = [member.name for member in facts.members if not member.is_up]
+    missing = missing or [member.name for member in facts.members if member.not_ready]
+    if missing:
+        if missing == [facts.leader]:
+            return "attention", f"{facts.leader} is not ready"
+        return "attention", f"Serving without {' and '.join(missing) if len(missing) < 3 else f'{len(missing)} nodes'}"
+    if any(alarm.kind == "slow" for alarm in alarms):
+        return "attention", "Serving, but slow"
+    return ("attention", "Serving, but needs attention") if alarms else ("well", "Healthy")
+
+
+def _spare(facts: Facts) -> str:
+    if len(facts.voters) == 1:
+        return f"One {'node' if len(facts.members) == 1 else 'voter'} alone: if it fails, nobody is served."
+    return f"{_MAY_FAIL.get(facts.may_fail, f'{facts.may_fail} more nodes')} may fail."

@@ -1,0 +1,141 @@
+"""The largest keys and the most frequent prefixes, found by a walk over this node's keys.
+
+Guarantees: the walk runs only while somebody looks, in slices of about a millisecond. It pauses LOOK_SECONDS after the
+last look. It changes nothing, not even when a key was last used. Memory is bounded: with more than PREFIXES_COUNTED
+prefixes the rarest are dropped on the way, so counts may be too low. Keys that change meanwhile may be missed.
+Leaves to the caller: who may see which key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Iterator
+from heapq import heappush, heapreplace
+from time import monotonic, perf_counter, time
+from typing import Final
+
+from kvservice.health.answers import BigKey, KeySurvey, Prefix
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.large_slots import LISTS
+from kvservice.keyspace.slots import SLOTS, slot_of
+from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.values import cost_of
+from kvservice.node.commands.memory import key_bytes
+from kvservice.node.ports import MachinePort
+
+SHOWN: Final = 20
+"""Of keys, and of the prefixes of each database."""
+PREFIXES_COUNTED: Final = 2000
+PREFIX: Final = re.compile(rb".[^:/]{0,62}[:/]", re.DOTALL)
+SLICE_KEYS: Final = 500
+SLICE_SECONDS: Final = 0.001
+PAUSE_SECONDS: Final = 0.003
+WAIT_SECONDS: Final = 0.25
+"""A caller waits so long for the walk, which is enough for a small dataset."""
+LOOK_SECONDS: Final = 30.0
+REST_TIMES: Final = 10
+"""A result is kept for so many times as long as its walk worked, so an open console costs a tenth of a core at most."""
+
+
+class KeyWalk:
+    """One walk, and what it has found so far."""
+
+    def __init__(self, machine: MachinePort) -> None:
+        self.is_complete = False
+        self.worked_seconds = 0.0
+        self._machine = machine
+        self._began_s = time()
+        self._examined = 0
+        self._largest: list[tuple[int, int, bytes]] = []
+        """A heap of (size, database, key)."""
+        self._prefixes: dict[int, Counter[bytes]] = {}
+        self._batches = ((db, *batch) for db in machine.databases if db.key_count for batch in _batches(db))
+
+    def step(self) -> None:
+        """Go on for one slice."""
+        began_s = perf_counter()
+        for database, slot, keys in self._batches:
+            if keys:
+                self._examine(database, slot, keys)
+            if perf_counter() - began_s >= SLICE_SECONDS:
+                break
+        else:
+            self.is_complete = True
+        self.worked_seconds += perf_counter() - began_s
+
+    def _examine(self, database: Database, slot: int, keys: list[bytes]) -> None:
+        values, largest = database.values[slot], self._largest
+        prefixes = self._prefixes.get(database.index) or Counter()
+        for key in keys:
+            if (value := values.get(key)) is None:
+                continue
+            self._examined += 1
+            size = len(key) + cost_of(value)
+            if len(largest) < SHOWN:
+                heappush(largest, (size, database.index, key))
+            elif size > largest[0][0]:
+                heapreplace(largest, (size, database.index, key))
+            if prefix := PREFIX.match(key):
+                prefixes[prefix[0]] += 1
+        if len(prefixes) > PREFIXES_COUNTED:
+            prefixes = Counter(dict(prefixes.most_common(PREFIXES_COUNTED // 2)))
+        self._prefixes[database.index] = prefixes
+
+    def result(self) -> KeySurvey:
+        """Return what was found. The keys are looked up again, so one that is gone is not shown."""
+        big, now_ms = [], int(time() * 1000)
+        for _, db, key in self._largest:
+            database, slot = self._machine.databases[db], slot_of(key)
+            if (size := key_bytes(database, key, now_ms)) is not None:
+                deadline_ms = (database.expires[slot] or {}).get(key)
+                kind = kind_of(database.values[slot][key]).type_name.decode()
+                big.append(BigKey(db, key, kind, None if deadline_ms is None else deadline_ms - now_ms, size))
+        big.sort(key=lambda key: -key.size_bytes)
+        prefixes = [Prefix(db, *pair) for db, counts in self._prefixes.items() for pair in counts.most_common(SHOWN)]
+        return KeySurvey(int(self._began_s), self.is_complete, self._examined, big, prefixes)
+
+
+def _batches(database: Database) -> Iterator[tuple[int, list[bytes]]]:
+    """Yield slots with some of their keys. The database may change in between."""
+    for slot in range(SLOTS):
+        if (crowded := database.crowded.get(slot)) is not None:
+            # A slot may have a million keys, too many to copy at once.
+            for number in range(LISTS):
+                yield slot, crowded.lists.get(number, [])
+        elif database.values[slot]:
+            keys = list(database.values[slot])
+            for start in range(0, len(keys), SLICE_KEYS):
+                yield slot, keys[start : start + SLICE_KEYS]
+
+
+class Survey:
+    """Runs one walk at a time for all who look."""
+
+    def __init__(self, machine: MachinePort) -> None:
+        self._machine = machine
+        self._walk: KeyWalk | None = None
+        self._finished: KeyWalk | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._looked_s = self._fresh_until_s = 0.0
+
+    async def look(self) -> KeySurvey:
+        """Return the newest complete result, or what the first walk has so far."""
+        self._looked_s = monotonic()
+        if self._walk is None or (self._walk.is_complete and self._looked_s >= self._fresh_until_s):
+            self._walk = KeyWalk(self._machine)
+        if not self._walk.is_complete:
+            if self._task is None or self._task.done():
+                self._task = asyncio.create_task(self._run(self._walk))
+            await asyncio.wait([self._task], timeout=WAIT_SECONDS)
+        return (self._finished or self._walk).result()
+
+    async def _run(self, walk: KeyWalk) -> None:
+        while monotonic() - self._looked_s < LOOK_SECONDS:
+            walk.step()
+            if walk.is_complete:
+                self._finished = walk
+                self._fresh_until_s = monotonic() + REST_TIMES * walk.worked_seconds
+                return
+            await asyncio.sleep(PAUSE_SECONDS)

@@ -1,0 +1,145 @@
+"""The ASGI application behind the admin port: what every request goes through.
+
+Order: route → Host → Origin → content type → user → query → body → handler. So no large body is read for a caller who
+has not signed in.
+
+Guarantees: every error is JSON (http/api/errors). A request ends within ANSWER_SECONDS of its body, or when its client
+leaves, so an abandoned BLPOP takes no element. No response header repeats anything of a request.
+Leaves to the caller: connections, TLS, probes and metrics (http/admin).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Final
+
+import msgspec
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from kvservice.dispatch.service import Service
+from kvservice.errors import OutcomeUnknownError
+from kvservice.grpc.calls import Gate
+from kvservice.grpc.edge import SessionEnded
+from kvservice.grpc.session import ApiSession
+from kvservice.health.monitor import Vitals
+from kvservice.http.api import guards
+from kvservice.http.api.call import Call
+from kvservice.http.api.decoding import BODY_BYTES_MAX, body_of, query_of, received, request_id_of
+from kvservice.http.api.errors import HttpError, failure_of, headers_of, status_of
+from kvservice.http.api.pages import page_for
+from kvservice.http.api.routes import ROUTES, Route
+from kvservice.http.api.sending import json_response
+from kvservice.http.api.values import Strict
+
+ANSWER_SECONDS: Final = 20.0
+"""The admin port closes a connection 30 s after its last response, and 5 s of these may have been idle."""
+UNUSED_BODY_BYTES_MAX: Final = 1024
+"""Some clients send `{}` with GET and DELETE."""
+HEADERS: Final = {
+    "cache-control": "no-store",
+    "content-security-policy": (
+        "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; base-uri 'none'; "
+        "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+    ),
+    "cross-origin-resource-policy": "same-origin",
+    "referrer-policy": "same-origin",
+    "x-content-type-options": "nosniff",
+}
+
+
+class WebApplication:
+    """The HTTP API and the console of one node."""
+
+    def __init__(self, service: Service, vitals: Vitals, gate: Gate) -> None:
+        self._service = service
+        self._vitals = vitals
+        self._gate = gate
+        self._sessions: set[ApiSession] = set()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer one request."""
+        request = Request(scope, receive)
+        try:
+            page = await page_for(request) if request.method in ("GET", "HEAD") else None
+            response = page or await self._answer(request, _route_of(request))
+        except ClientDisconnect:
+            return
+        except Exception as exception:
+            error = self._gate.as_error("HTTP", exception)
+            response = self._json(request, failure_of(error), status_of(error))
+            response.headers.update(headers_of(error))
+        response.headers.update(HEADERS)
+        await response(scope, receive, send)
+
+    def end_all(self) -> None:
+        """Tell the requests that still wait for a command that their outcome is unknown."""
+        for session in list(self._sessions):
+            session.close()
+
+    async def _answer(self, request: Request, route: Route) -> Response:
+        guards.check_host(request, self._service.config)
+        guards.check_origin(request)
+        if route.has_body:
+            guards.check_json(request)
+        user = None if route.is_open else await guards.user_of(request, self._service)
+        request_id = request_id_of(request)
+        query = query_of(request, route.types.get("query", Strict))
+        async with received(request, self._gate, BODY_BYTES_MAX if route.has_body else UNUSED_BODY_BYTES_MAX) as body:
+            parts = {"query": query, "body": body_of(body, route.types.get("body", Strict))}
+            arguments = {name: part for name, part in parts.items() if name in route.types}
+            session = self._open_session(request, user)
+            try:
+                call = Call(self._service, self._vitals, session, request_id)
+                result = await _while_wanted(request, route.handler(call, **arguments))
+                return self._json(request, result, route.status)
+            finally:
+                self._sessions.discard(session)
+                session.forget()
+
+    def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
+        return json_response(body, status, self._service.this_node.buffers, guards.address_of(request))
+
+    def _open_session(self, request: Request, user: bytes | None) -> ApiSession:
+        session = ApiSession(self._service, guards.address_of(request), asyncio.get_running_loop())
+        session.is_tls = request.scope["scheme"] == "https"
+        session.end_in(ANSWER_SECONDS)
+        if user is None:
+            session.authenticated = False
+        else:
+            self._service.this_node.rights.represent(session, user)
+        self._sessions.add(session)
+        return session
+
+
+def _route_of(request: Request) -> Route:
+    routes = {route.method: route for route in ROUTES if route.path == request.scope["path"]}
+    if not routes:
+        raise HttpError(404, "NO_SUCH_ROUTE", "There is no such route. /docs and /openapi.json list them all.")
+    route = routes.get("GET" if request.method == "HEAD" else request.method)
+    if route is None:
+        error = HttpError(405, "WRONG_METHOD", f"This route takes {', '.join(routes)}.")
+        error.headers["allow"] = ", ".join(routes)
+        raise error
+    return route
+
+
+async def _while_wanted(request: Request, handling: Awaitable[msgspec.Struct]) -> msgspec.Struct:
+    """Return a handler's result, unless the client leaves or the time is over first."""
+    handler = asyncio.ensure_future(handling)
+    # The body has been read, so the next message is the disconnect.
+    disconnect = asyncio.ensure_future(request.receive())
+    try:
+        await asyncio.wait((handler, disconnect), timeout=ANSWER_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+        if handler.cancelled():
+            raise SessionEnded
+        if handler.done():
+            return handler.result()
+        if disconnect.done():
+            raise ClientDisconnect
+        raise OutcomeUnknownError(f"outcome: no reply within {ANSWER_SECONDS:.0f} s, the longest wait over HTTP")
+    finally:
+        handler.cancel()
+        disconnect.cancel()

@@ -1,0 +1,62 @@
+"""One HTTP request as its handler sees it: the node, and a session with the rights of the user who calls.
+
+Guarantees: commands take the path of gRPC calls (grpc/session), with the same admission, rights and request ids.
+Leaves to the caller: ending the session (http/api/application).
+"""
+
+from __future__ import annotations
+
+from kvservice.commands.internal.txn import Comparison, composed
+from kvservice.dispatch.service import Service
+from kvservice.grpc.commands import succeeded
+from kvservice.grpc.once import once
+from kvservice.grpc.session import ApiSession
+from kvservice.grpc.status import InvalidField
+from kvservice.health.monitor import Vitals
+from kvservice.http.api.decoding import IDEMPOTENCY_KEY
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args
+
+
+class Call:
+    """What a handler works with."""
+
+    def __init__(self, service: Service, vitals: Vitals, session: ApiSession, request_id: str) -> None:
+        self.service = service
+        self.config = service.config
+        self.vitals = vitals
+        self.session = session
+        self._request_id = request_id
+
+    def select(self, db: int) -> None:
+        """Choose the database. Raise InvalidField."""
+        if db >= self.config.databases:
+            raise InvalidField("db", f"{db} is out of range, allowed are 0..{self.config.databases - 1}")
+        self.session.db = db
+
+    def may(self, *command: bytes) -> bool:
+        """Tell whether the user may run a command. Nothing is written to ACL LOG."""
+        forbids, args = self.session.forbids, list(command)
+        return forbids is None or forbids(self.service.table.row_for(args), args, is_noted=False) is None
+
+    def require(self, *command: bytes) -> None:
+        """Raise NoPermission unless the user may run a command."""
+        forbids, args = self.session.forbids, list(command)
+        if forbids is not None and (error := forbids(self.service.table.row_for(args), args)) is not None:
+            raise error
+
+    async def run(self, *command: bytes) -> Reply:
+        """Run a command and return its reply, or raise its error. A write runs once for the Idempotency-Key."""
+        [reply] = await self.session.run([once(self.service.table, list(command), self._request_id, IDEMPOTENCY_KEY)])
+        return succeeded(reply)
+
+    async def transact(
+        self, comparisons: list[Comparison], success: list[Args], failure: list[Args]
+    ) -> tuple[bool, list[Reply]]:
+        """Compare and run one of two lists of commands, atomically. Return whether all held, and the replies."""
+        rows = [self.service.table.row_for(command) for command in (*success, *failure)]
+        reply = await self.run(*composed(comparisons, rows, success, failure))
+        assert isinstance(reply, list)
+        has_held, replies = reply
+        assert isinstance(replies, list)
+        return bool(has_held), replies

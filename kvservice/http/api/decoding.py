@@ -1,0 +1,78 @@
+"""The query, the body and the Idempotency-Key of a request, read as the types that its route declares.
+
+Guarantees: what is wrong is refused with the name of its field. A body is never read beyond BODY_BYTES_MAX.
+"""
+
+from __future__ import annotations
+
+import re
+from codecs import BOM_UTF8
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+from urllib.parse import parse_qsl
+
+import msgspec
+from starlette.requests import Request
+
+from kvservice.dispatch.admission import CARRIED_BYTES_MAX
+from kvservice.grpc.calls import Gate
+from kvservice.grpc.status import InvalidField
+from kvservice.http.api.errors import HttpError
+from kvservice.http.api.values import Strict
+from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
+
+BODY_BYTES_MAX: Final = CARRIED_BYTES_MAX
+"""A cluster takes no longer command. The longest value at the default settings is 22 MB in base64."""
+IDEMPOTENCY_KEY: Final = "Idempotency-Key"
+IDEMPOTENCY_KEY_FORM: Final = re.compile(f"^[ -~]{{0,{ID_BYTES_MAX}}}$")
+
+
+def query_of(request: Request, shape: type[Strict]) -> Strict:
+    """Return the query. Latin-1 keeps every byte of a key as one character. Raise InvalidField."""
+    pairs = parse_qsl(request.scope["query_string"].decode("latin-1"), keep_blank_values=True, encoding="latin-1")
+    parameters: dict[str, str] = {}
+    for name, value in pairs:
+        if name in parameters:
+            raise InvalidField("query", f"`{name}` is given twice")
+        parameters[name] = value
+    try:
+        return msgspec.convert(parameters, shape, strict=False)
+    except msgspec.ValidationError as error:
+        raise InvalidField("query", str(error)) from None
+
+
+def request_id_of(request: Request) -> str:
+    """Return the Idempotency-Key, empty if there is none. Raise InvalidField."""
+    request_id = request.headers.get(IDEMPOTENCY_KEY, "")
+    if not IDEMPOTENCY_KEY_FORM.match(request_id):
+        raise InvalidField(IDEMPOTENCY_KEY, f"allowed are up to {ID_BYTES_MAX} printable ASCII characters")
+    return request_id
+
+
+@asynccontextmanager
+async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterator[bytearray]:
+    """Read the body, and count it among the node's waiting requests meanwhile. Raise HttpError, Overloaded."""
+    _check_length(int(request.headers.get("content-length", 0)), bytes_max)
+    body = bytearray()
+    try:
+        async for chunk in request.stream():
+            _check_length(len(body) + len(chunk), bytes_max)
+            gate.take(len(chunk))
+            body += chunk
+        yield body
+    finally:
+        gate.give_back(len(body))
+
+
+def _check_length(size_bytes: int, bytes_max: int) -> None:
+    if size_bytes > bytes_max:
+        raise HttpError(413, "TOO_LARGE", f"The body of this request may have at most {bytes_max} bytes.")
+
+
+def body_of(body: bytearray, shape: type[Strict]) -> Strict:
+    """Return the body; an empty one is an empty object. Raise InvalidField."""
+    try:
+        return msgspec.json.decode(body.removeprefix(BOM_UTF8) or b"{}", type=shape)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise InvalidField("body", str(error)) from None

@@ -1,0 +1,88 @@
+"""Errors as the HTTP API answers them: a status, a code, a message, and whether the write was applied.
+
+Guarantees: 503 is given only when nothing was applied, because proxies and HTTP libraries repeat such a request.
+Reference: RFC 9110, section 15; the error tree in kvservice/errors.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from msgspec import Meta, Struct
+
+from kvservice.errors import NotAppliedError, OutcomeUnknownError, OutOfMemory, RedanError, RequestError
+from kvservice.grpc.status import text_of
+from kvservice.state_machine.defects import InternalError
+
+STATUS_OF_GRPC: Final = {"UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403, "NOT_FOUND": 404, "ALREADY_EXISTS": 409}
+"""For errors of the request. All others of that kind are 400."""
+
+
+class HttpError(RedanError):
+    """An error that only the HTTP API has."""
+
+    def __init__(self, status: int, code: str, text: str, applied: Literal["no", "unknown"] = "no") -> None:
+        super().__init__(text)
+        self.status = status
+        self.code = code
+        self.applied = applied
+        self.headers: dict[str, str] = {}
+
+
+class Error(Struct):
+    """What went wrong."""
+
+    code: Annotated[str, Meta(description="The first word of the error in the Redis protocol, or a code of this API.")]
+    message: str
+    applied: Annotated[
+        Literal["no", "unknown"],
+        Meta(description="no: nothing was changed. unknown: look first, or repeat with the same Idempotency-Key."),
+    ]
+
+
+class Failure(Struct):
+    """The body of every error."""
+
+    error: Error
+
+
+def no_such_key() -> HttpError:
+    """Return the error for a key that does not exist."""
+    return HttpError(404, "NO_SUCH_KEY", "The key does not exist. It may have expired or been deleted.")
+
+
+def failure_of(error: RedanError) -> Failure:
+    """Return an error as JSON has it."""
+    if isinstance(error, HttpError):
+        return Failure(Error(error.code, text_of(error), error.applied))
+    is_void = isinstance(error, (RequestError, NotAppliedError)) and not isinstance(error, InternalError)
+    # A script chooses the prefix of its error, in any bytes.
+    code = error.resp_prefix.encode("utf-8", "replace").decode()
+    return Failure(Error(code, text_of(error), "no" if is_void else "unknown"))
+
+
+def status_of(error: RedanError) -> int:
+    """Return the HTTP status of an error."""
+    match error:
+        case HttpError():
+            return error.status
+        case InternalError():
+            return 500
+        case RequestError():
+            return STATUS_OF_GRPC.get(error.grpc_status, 400)
+        case OutOfMemory():
+            return 507
+        case NotAppliedError():
+            return 503
+    return 504 if isinstance(error, OutcomeUnknownError) else 500
+
+
+def headers_of(error: RedanError) -> dict[str, str]:
+    """Return the headers that go with an error. None of them repeats anything of the request."""
+    match status_of(error):
+        case 401:
+            # Basic is accepted too. Naming it here would make browsers open their own dialog over the console's.
+            return {"www-authenticate": 'Bearer realm="redan"'}
+        case 503:
+            return {"retry-after": "1"}
+    return error.headers if isinstance(error, HttpError) else {}

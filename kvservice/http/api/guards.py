@@ -1,0 +1,98 @@
+"""Who may use the HTTP API. Any web page that an operator has open can send requests to 127.0.0.1, so:
+
+- Host must be an address, localhost or a configured name. Otherwise a site could point its own name at the node.
+- A browser's request from a page of another origin is refused, and no response has CORS headers.
+- A body must be declared as application/json. Browsers send that to another origin only if CORS allows it.
+- From another machine, only a user who has a password gets keys and commands. This also holds with protected_mode
+  off, because the admin port is often open to scrapers and probes that cannot reach the other ports.
+
+Leaves to the caller: what the user may do (node/acl/users).
+Reference: the Fetch standard (CORS-safelisted request headers, Sec-Fetch-Site).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from ipaddress import ip_address
+from typing import Final
+
+from starlette.requests import Request
+
+from kvservice.dispatch.service import Service
+from kvservice.errors import Loading, WrongPassword
+from kvservice.grpc.callers import authenticated
+from kvservice.http.api.errors import HttpError
+from kvservice.security.protected_mode import is_loopback
+from kvservice.settings.config import Config
+from kvservice.settings.values import HostPort
+
+HOST: Final = re.compile(r"(?:\[([^\]]+)\]|([^:]+))(?::[0-9]*)?")
+PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
+
+
+def check_host(request: Request, config: Config) -> None:
+    """Raise HttpError unless the request names this node."""
+    found = HOST.fullmatch(request.headers.get("host", ""))
+    name = (found[1] or found[2]).lower().removesuffix(".") if found else ""
+    if name in _names_of(config):
+        return
+    try:
+        ip_address(name)
+    except ValueError:
+        text = f"This node does not answer as '{name}'. Use its IP address, or add the name to admin_hosts."
+        raise HttpError(421, "WRONG_HOST", text) from None
+
+
+def _names_of(config: Config) -> set[str]:
+    listening = (config.admin_addr, config.admin_tls_addr)
+    advertised = (config.advertise_peer_addr, config.advertise_resp_addr, config.advertise_grpc_addr)
+    hosts = (host.lower() for address in (*listening, *advertised) if address for host in address.hosts)
+    return {"localhost", *config.admin_hosts, *hosts}
+
+
+def check_origin(request: Request) -> None:
+    """Raise HttpError if a page of another origin made the request."""
+    headers = request.headers
+    # Browsers send Sec-Fetch-Site only over TLS and to localhost. Unlike Host, it survives a proxy.
+    if "sec-fetch-site" in headers:
+        is_own = headers["sec-fetch-site"] in ("same-origin", "none")
+    else:
+        is_own = "origin" not in headers or headers["origin"].partition("://")[2] == headers.get("host")
+    if not is_own:
+        raise HttpError(403, "WRONG_ORIGIN", "Pages of other sites may not call this API.")
+
+
+def check_json(request: Request) -> None:
+    """Raise HttpError unless the body is declared as JSON."""
+    if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
+        raise HttpError(415, "NOT_JSON", "Send the header 'Content-Type: application/json', as `curl --json` does.")
+
+
+async def user_of(request: Request, service: Service) -> bytes:
+    """Return the name of the user who calls. Raise NoAuthentication, WrongPassword, Loading or HttpError."""
+    if isinstance(service.refusal, Loading):
+        raise Loading  # users and their passwords are part of what is being loaded
+    rights, address = service.this_node.rights, address_of(request)
+    authorization = request.headers.get("authorization")
+    if authorization is not None:
+        authorization = authorization.encode("latin-1").decode("utf-8", "replace")
+    try:
+        name = authenticated(rights, authorization, address)
+    except WrongPassword as error:
+        await asyncio.sleep(error.delay_seconds)
+        raise
+    user = rights.find(name)
+    is_local = is_loopback(address) and not any(header in request.headers for header in PROXY_HEADERS)
+    if not is_local and (user is None or user.needs_no_password):
+        text = (
+            "From other machines, keys and commands over HTTP need a password. "
+            "Set requirepass, or sign in as a user who has a password."
+        )
+        raise HttpError(403, "DENIED", text)
+    return name
+
+
+def address_of(request: Request) -> str:
+    """Return where a request comes from, as CLIENT LIST shows it."""
+    return str(HostPort(*request.client)) if request.client else ""

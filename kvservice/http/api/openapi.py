@@ -1,0 +1,118 @@
+"""The OpenAPI document, generated from the route table and from the types that decode and encode the requests.
+
+Reference: OpenAPI 3.1.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from inspect import getdoc
+from typing import Any, Final
+
+import msgspec
+
+from kvservice.http.api.commands import ARGUMENTS_MAX
+from kvservice.http.api.decoding import BODY_BYTES_MAX, IDEMPOTENCY_KEY, IDEMPOTENCY_KEY_FORM
+from kvservice.http.api.errors import Failure
+from kvservice.http.api.routes import ROUTES, Route
+
+DESCRIPTION: Final = (
+    'Every node serves every route. Keys and values are JSON strings if they are UTF-8, and {"base64": "…"} if not. '
+    "An error says whether the write was applied: no, or unknown."
+)
+ERRORS: Final = {
+    400: "The request or its command is wrong: ERR, WRONGTYPE and the other errors of Redis.",
+    401: "NOAUTH, WRONGPASS: the password is missing or wrong.",
+    403: "NOPERM: the user lacks the right. DENIED: other machines need a password. WRONG_ORIGIN.",
+    404: "NO_SUCH_KEY, NOGROUP, NOSCRIPT.",
+    409: "CHANGED: the digest is not that of the value. EXISTS, BUSYKEY, BUSYGROUP.",
+    413: f"TOO_LARGE: the body has more than {BODY_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments.",
+    415: "NOT_JSON: the body is not declared as application/json.",
+    421: "WRONG_HOST: the Host header is no address, and no name in admin_hosts.",
+    503: "CLUSTERDOWN, LOADING, TRYAGAIN, BUSY: nothing was applied. Send it again.",
+    504: "UNKNOWN: it may have been applied. Send it again with the same Idempotency-Key.",
+    507: "OOM: maxmemory is reached.",
+}
+SECURITY_SCHEMES: Final = {
+    "basic": {"type": "http", "scheme": "basic", "description": "A user and its password."},
+    "bearer": {"type": "http", "scheme": "bearer", "description": "The password of the default user."},
+}
+IDEMPOTENCY_PARAMETER: Final = {
+    "name": IDEMPOTENCY_KEY,
+    "in": "header",
+    "description": "Such as a UUID. The write runs once, and a repetition on any node gets the first answer.",
+    "schema": {"type": "string", "pattern": IDEMPOTENCY_KEY_FORM.pattern},
+}
+
+
+@cache
+def document() -> bytes:
+    """Return the document as JSON."""
+    types = [Failure, *(route.types[part] for route in ROUTES for part in ("body", "return") if part in route.types)]
+    references, schemas = msgspec.json.schema_components(types, ref_template="#/components/schemas/{name}")
+    schema_of = dict(zip(types, references, strict=True))
+    paths: dict[str, dict[str, object]] = {}
+    for route in ROUTES:
+        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, schema_of)
+    failure = _content(schema_of[Failure])
+    errors = {f"Error{status}": {"description": text, **failure} for status, text in ERRORS.items()}
+    return msgspec.json.encode(
+        {
+            "openapi": "3.1.0",
+            "info": {"title": "Redan HTTP API", "version": "1", "description": DESCRIPTION},
+            "paths": paths,
+            "components": {"schemas": schemas, "responses": errors, "securitySchemes": SECURITY_SCHEMES},
+        }
+    )
+
+
+def _operation(route: Route, schema_of: dict[Any, dict[str, Any]]) -> dict[str, object]:
+    summary, _, description = (getdoc(route.handler) or "").partition("\n\n")
+    errors = {str(status): {"$ref": f"#/components/responses/Error{status}"} for status in _error_statuses(route)}
+    success = {"description": "Success.", **_content(schema_of[route.types["return"]])}
+    operation: dict[str, object] = {
+        "operationId": route.handler.__name__,
+        "tags": [route.tag],
+        "summary": summary.removesuffix("."),
+        "description": description,
+        "security": [] if route.is_open else [{name: []} for name in SECURITY_SCHEMES],
+        "parameters": [*_query_parameters(route), *([IDEMPOTENCY_PARAMETER] if route.writes_keys else [])],
+        "responses": {str(route.status): success, **errors},
+    }
+    if route.has_body:
+        schema = schema_of.get(route.types.get("body"), {"type": "object", "additionalProperties": False})
+        operation["requestBody"] = {"required": True, **_content(schema, example=route.example)}
+    return operation
+
+
+def _query_parameters(route: Route) -> list[dict[str, object]]:
+    if "query" not in route.types:
+        return []
+    [query] = msgspec.json.schema(route.types["query"])["$defs"].values()
+    return [
+        {
+            "name": name,
+            "in": "query",
+            "required": name in query["required"],
+            "description": schema.pop("description"),
+            "schema": schema,
+        }
+        for name, schema in query["properties"].items()
+    ]
+
+
+def _error_statuses(route: Route) -> list[int]:
+    statuses = [400, 403, 421]
+    if not route.is_open:
+        statuses += [401, 503, 504]
+    if route.has_body:
+        statuses += [413, 415]
+    if route.writes_keys:
+        statuses += [404, 409, 507]
+    elif route.path == "/v1/key":
+        statuses.append(404)
+    return sorted(statuses)
+
+
+def _content(schema: dict[str, Any], **more: object) -> dict[str, object]:
+    return {"content": {"application/json": {"schema": schema, **more}}}

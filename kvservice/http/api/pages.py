@@ -1,0 +1,49 @@
+"""The files of the console and of the API's page, and the index that programs such as curl get at `/`.
+
+Guarantees: only files that lie directly in web/static are served. They hold no data, so they need no guard.
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+import aiofiles
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, Response
+
+from kvservice.http.api.openapi import document
+
+FOLDER: Final = Path(__file__).with_name("static")
+PAGES: Final = {"/": "index.html", "/docs": "docs.html"}
+ASSET: Final = re.compile(r"/static/([a-z-]{1,40}\.(?:css|js|svg))")
+MEDIA_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
+INDEX: Final = """\
+Redan admin plane
+  /livez         does the event loop turn
+  /startupz      is the data loaded
+  /readyz        should clients be sent here
+  /metrics       metrics for Prometheus
+  /v1/cluster    is the cluster healthy
+  /v1/keys       keys with their types
+  /openapi.json  all routes of the HTTP API
+In a browser, this address is the console, and /docs lets you try the API.
+"""
+
+
+async def page_for(request: Request) -> Response | None:
+    """Return the page or file at the request's path, or None if there is none."""
+    path = request.scope["path"]
+    if path == "/openapi.json":
+        return Response(document(), media_type="application/json")
+    if path == "/" and "text/html" not in request.headers.get("accept", ""):
+        return PlainTextResponse(INDEX)
+    name = asset[1] if (asset := ASSET.fullmatch(path)) else PAGES.get(path)
+    if name is None:
+        return None
+    try:
+        async with aiofiles.open(FOLDER / name, "rb") as file:
+            return Response(await file.read(), media_type=MEDIA_TYPES[Path(name).suffix])
+    except FileNotFoundError:
+        return None

@@ -1,0 +1,152 @@
+"""Responses that are too large to be written at once.
+
+Guarantees: a body leaves in slices, as fast as the client reads, with a turn of the event loop between two of them.
+The JSON of a large reply is never in memory as a whole: it may be six times as long as the reply. What waits counts in
+the node's budget (node/client_buffers). If it is evicted or cannot be encoded, the connection is closed.
+Leaves to the caller: the limit of a single reply (http/api/commands).
+"""
+
+from __future__ import annotations
+
+from asyncio import ensure_future, sleep
+from base64 import b64encode
+from codecs import iterdecode
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Final, cast
+
+import msgspec
+from starlette.responses import Response
+from starlette.types import Receive, Scope, Send
+
+from kvservice.http.admin import ABORT
+from kvservice.http.api.values import reply_to_json
+from kvservice.node.client_buffers import ClientBuffers
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import MapReply, PairsReply, Reply
+from kvservice.protocol.reply_size import SLICE_BYTES, memory_of, slices_of
+
+TEXT_SLICE_BYTES: Final = SLICE_BYTES // 3 * 3
+"""Base64 of such slices can be joined."""
+
+log = Log("admin")
+
+
+@dataclass
+class LargeReply:
+    """Stands for the JSON of a reply in the last field of a result."""
+
+    reply: Reply
+
+
+def json_response(body: msgspec.Struct, status: int, buffers: ClientBuffers, address: str) -> Response:
+    """Return the response that has a result or a failure as its body."""
+    last = body.__struct_fields__[-1] if body.__struct_fields__ else ""
+    if isinstance(large := getattr(body, last, None), LargeReply):
+        head = msgspec.json.encode(msgspec.structs.replace(body, **{last: None})).removesuffix(b"null}")
+        return SlicedResponse(_result(head, large.reply), memory_of(large.reply), status, buffers, address)
+    encoded = msgspec.json.encode(body) + b"\n"
+    if len(encoded) <= SLICE_BYTES:
+        return Response(encoded, status, media_type="application/json")
+    response = SlicedResponse(_cut(encoded), len(encoded), status, buffers, address)
+    response.headers["content-length"] = str(len(encoded))
+    return response
+
+
+class SlicedResponse(Response):
+    """A response whose body is made while it is sent."""
+
+    media_type = "application/json"
+
+    def __init__(
+        self, slices: Iterator[bytes], memory_bytes: int, status: int, buffers: ClientBuffers, address: str
+    ) -> None:
+        self.status_code = status
+        self.init_headers()
+        self.address = address
+        self._slices = slices
+        self._memory_bytes = memory_bytes
+        self._buffers = buffers
+        self._abort: Callable[[], None] = lambda: None
+        self._is_aborted = False
+
+    def evict(self) -> None:
+        """Close the connection: the status has been sent, so no error can be told any more."""
+        self._slices = iter(())
+        self._is_aborted = True
+        self._abort()
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Send the response, or as much of it as the client stays for."""
+        self._abort = scope["state"][ABORT]
+        # The body of the request has been read or is not wanted, so the next message that matters is the disconnect.
+        gone = ensure_future(_disconnect(receive))
+        try:
+            self._buffers.hold(self, self._memory_bytes)
+            await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
+            while not gone.done() and (encoded := next(self._slices, None)) is not None:
+                await send({"type": "http.response.body", "body": encoded, "more_body": True})
+                await sleep(0)
+        except Exception as error:
+            log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
+            self.evict()
+        finally:
+            self._buffers.hold(self, 0)
+            gone.cancel()
+        if self._is_aborted:
+            await _disconnect(receive)
+        else:
+            await send({"type": "http.response.body"})
+
+
+async def _disconnect(receive: Receive) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass
+
+
+def _result(head: bytes, reply: Reply) -> Iterator[bytes]:
+    yield head
+    yield from _sliced(reply)
+    yield b"}\n"
+
+
+def _sliced(reply: Reply) -> Iterator[bytes]:
+    """Yield the JSON of ``reply_to_json(reply)``."""
+    if isinstance(reply, bytes):
+        yield from _sliced_text(reply)
+    elif isinstance(reply, dict):
+        yield from _sliced(cast("Reply", [*map(list, reply.items())]))
+    elif isinstance(reply, (MapReply, PairsReply)):
+        yield from _sliced(reply.pairs())
+    elif isinstance(reply, list) and reply:
+        before = b"["
+        for some, fits in slices_of(reply):
+            if fits:
+                yield before + msgspec.json.encode(reply_to_json(some))[1:-1]
+            else:
+                yield before
+                yield from _sliced(some[0])
+            before = b","
+        yield b"]"
+    else:
+        yield msgspec.json.encode(reply_to_json(reply))
+
+
+def _sliced_text(text: bytes) -> Iterator[bytes]:
+    try:
+        for _ in iterdecode(_cut(text), "utf-8"):
+            pass
+    except UnicodeDecodeError:
+        yield b'{"base64":"'
+        yield from map(b64encode, _cut(text))
+        yield b'"}'
+    else:
+        yield b'"'
+        for part in iterdecode(_cut(text), "utf-8"):
+            yield msgspec.json.encode(part)[1:-1]
+        yield b'"'
+
+
+def _cut(text: bytes) -> Iterator[bytes]:
+    for at in range(0, len(text), TEXT_SLICE_BYTES):
+        yield text[at : at + TEXT_SLICE_BYTES]

@@ -1,0 +1,95 @@
+"""Bytes and replies as JSON, and the fields that several routes share.
+
+Bytes are a JSON string if they are UTF-8, and ``{"base64": "…"}`` if not. Requests may use either form for any bytes.
+
+Guarantees: no byte is lost in either direction. An object in a reply is binary bytes or an error, never a map.
+"""
+
+from __future__ import annotations
+
+from math import isfinite
+from typing import Annotated, TypeAlias
+
+from msgspec import Meta, Struct
+
+from kvservice.commands.internal.txn import DIGEST_DIGITS
+from kvservice.grpc.commands import MS_MAX
+from kvservice.http.api.errors import failure_of
+from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply, Reply, Status, Verbatim
+
+
+class Strict(Struct, forbid_unknown_fields=True):
+    """Part of a request. Unknown fields are refused: with a misspelled `db`, a write would go to database 0."""
+
+
+class Binary(Strict):
+    """Bytes that are not UTF-8."""
+
+    base64: bytes
+
+
+Bytes: TypeAlias = str | Binary
+Database: TypeAlias = Annotated[int, Meta(ge=0, description="The number of the database.")]
+Milliseconds: TypeAlias = Annotated[int, Meta(ge=1, le=MS_MAX)]
+Digest: TypeAlias = Annotated[
+    str, Meta(pattern=f"^[0-9a-f]{{{DIGEST_DIGITS}}}$", description="Of a value, as GET /v1/key gives it.")
+]
+Version: TypeAlias = Annotated[
+    int, Meta(ge=0, le=2**53, description="Of a key, as GET /v1/key gives it with with_version; 0 for an absent key.")
+]
+Cursor: TypeAlias = Annotated[
+    str, Meta(pattern="^[0-9]{1,20}(-[0-9]{1,20})?$", description="From the page before; 0 for the first.")
+]
+Limit: TypeAlias = Annotated[int, Meta(ge=1, le=1000, description="How many to return in a page.")]
+
+
+class KeyQuery(Strict):
+    """Names a key. It is not in the path, where browsers and proxies change `..` and `%2F`."""
+
+    key: Annotated[str, Meta(description="The key, as percent-encoded bytes.", examples=["greeting"])]
+    db: Database = 0
+
+
+def query_bytes(parameter: str) -> bytes:
+    """Return the bytes of a query parameter, which has one character for each (http/api/decoding)."""
+    return parameter.encode("latin-1")
+
+
+def from_json(value: Bytes | float) -> bytes:
+    """Return the bytes that a request means. A number stands for its digits."""
+    return value.base64 if isinstance(value, Binary) else str(value).encode()
+
+
+def to_json(value: bytes) -> Bytes:
+    """Return bytes as text if they are text."""
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return Binary(value)
+
+
+def number_to_json(number: float) -> float | str:
+    """Return a number, or "inf", "-inf" or "nan", which JSON lacks."""
+    return float(number) if isfinite(number) else str(number)
+
+
+def reply_to_json(reply: Reply) -> object:
+    """Return any reply. A map becomes a list of pairs, because its keys may be binary."""
+    match reply:
+        case bytes():
+            return to_json(reply)
+        case int():
+            return reply
+        case None | NullArray():
+            return None
+        case float():
+            return number_to_json(reply)
+        case Status() | Verbatim():
+            return to_json(reply.text)
+        case ErrorReply():
+            return failure_of(reply.cause)
+        case dict():
+            return [[reply_to_json(key), reply_to_json(value)] for key, value in reply.items()]
+        case MapReply() | PairsReply():
+            return reply_to_json(reply.pairs())
+    return [reply_to_json(element) for element in reply]

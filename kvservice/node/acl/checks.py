@@ -1,0 +1,203 @@
+"""Whether a user may run a command with its keys and channels.
+
+A command is allowed if one selector allows all of it. If none does, the error tells of the selector that came furthest.
+
+Guarantees: the order and the texts of Redis 7.2. Commands inside others (a transaction, a write with a request id) are
+looked at one by one.
+Leaves to the caller: which users there are (node/acl/users), and telling of what was refused.
+Reference: redis/src/acl.c, ACLSelectorCheckCmd and getAclErrorMessage.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final, NamedTuple
+
+from kvservice.commands.base.glob import is_literal, matcher
+from kvservice.commands.internal.key_ranges import behind_prefix
+from kvservice.commands.internal.txn import compared_reads
+from kvservice.errors import NoPermission, RequestError
+from kvservice.node.acl.key_specs import words_of_call
+from kvservice.node.acl.rules import BOTH, READ, WRITE, Selector, User
+from kvservice.protocol.table import Args, Command, CommandTable
+
+COMMAND: Final = "command"
+KEY: Final = "key"
+CHANNEL: Final = "channel"
+FURTHEST: Final = (COMMAND, KEY, CHANNEL)
+
+CHANNELS: Final = {
+    "publish": 1, "spublish": 1, "subscribe": 0, "ssubscribe": 0, "psubscribe": 0,
+}  # fmt: skip
+"""How many arguments of a command are channels; 0 for all."""
+OF_PATTERNS: Final = "psubscribe"
+ONCE: Final = "redan.once"
+TXN: Final = "redan.txn"
+COMMAND_AT: Final = 2
+"""Where a command stands behind its request id."""
+RANGE: Final = -1
+EVERY_KEY: Final = -2
+STANDS_FOR: Final = {
+    "redan.range": ("get", RANGE), "redan.deleterange": ("del", RANGE),
+    "redan.inorder": ("del", RANGE), "redan.ordered": ("del", RANGE), "redan.lease.set": ("set", 2),
+    **dict.fromkeys(("redan.lease.grant", "redan.lease.keep", "redan.lease.revoke"), ("set", 0)),
+    **dict.fromkeys(("redan.lock", "redan.lock.wait", "redan.unlock"), ("set", 0)),
+    **dict.fromkeys(("redan.lease.get", "redan.lease.list", "redan.lock.get"), ("get", 0)),
+    **dict.fromkeys(("redan.import.keys", "redan.import.piece", "redan.import.release"), ("restore", EVERY_KEY)),
+}  # fmt: skip
+"""Typed calls as nodes have them: the command whose right each takes, and where its key or its range stands, if any."""
+VERSIONS: Final = ("redan.version", "redan.version.give")
+"""These take the right to GET their key, whatever its type is. So does a comparison."""
+ACCESS: Final = {"access": READ, "insert": WRITE, "delete": WRITE, "update": WRITE}
+
+
+class Denial(NamedTuple):
+    """What a user may not do."""
+
+    reason: str
+    """Of these: command, key, channel."""
+    name: bytes
+    """Of the command, key or channel."""
+
+    def text(self, user: bytes, *, is_open: bool) -> str:
+        """Return Redis's words for it; ``is_open``: keys and channels may be named."""
+        who, name = (each.decode("utf-8", "surrogateescape") for each in (user, self.name))
+        if self.reason == COMMAND:
+            return f"User {who} has no permissions to run the '{name}' command"
+        if is_open:
+            return f"User {who} has no permissions to access the '{name}' {self.reason}"
+        return f"No permissions to access a {self.reason}"
+
+    def error(self, user: bytes) -> NoPermission:
+        """Return the error that a client is told."""
+        return NoPermission(self.text(user, is_open=False))
+
+
+def unwrapped(table: CommandTable, row: Command, args: Args) -> Iterator[tuple[Command, Args]]:
+    """Yield the commands inside a transaction or behind a request id; any other command as it is."""
+    if row.inside is not None:
+        compared = compared_reads(args) if row.name.startswith(TXN) else []
+        for command in (*compared, *row.inside(args)):
+            yield from unwrapped(table, table.row_for(command), command)
+    elif row.name.startswith(ONCE) and len(args) > COMMAND_AT:
+        command = args[COMMAND_AT:]
+        yield from unwrapped(table, table.row_for(command), command)
+    else:
+        yield row, args
+
+
+def denial(user: User, table: CommandTable, row: Command, args: Args) -> Denial | None:
+    """Return what a user may not do of a command that is unwrapped, or None."""
+    if "no_auth" in row.flags:
+        return None
+    if row.name in VERSIONS:
+        return denial(user, table, table.by_name[b"GET"], [b"GET", args[1]])
+    if table.is_internal(row.name.upper().encode()):
+        # What does not stand for a typed call comes from commands that were looked at.
+        return _denial_of_call(user, row.name, args) if row.name in STANDS_FOR else None
+    furthest: Denial | None = None
+    for selector in user.selectors:
+        found = _denial_of(selector, row, args)
+        if found is None:
+            return None
+        if furthest is None or FURTHEST.index(found.reason) > FURTHEST.index(furthest.reason):
+            furthest = found
+    return furthest
+
+
+def range_denial(user: User, command: str, first: bytes, end: bytes) -> Denial | None:
+    """Return what a user may not do of a command about a range of keys; an empty ``end`` is none."""
+    allowing = [each for each in user.selectors if command in each.allowed]
+    if not allowing:
+        return Denial(COMMAND, command.encode())
+    access = READ if command == "get" else WRITE
+    return None if any(_has_range(each, first, end, access) for each in allowing) else Denial(KEY, first)
+
+
+def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> bool:
+    """Tell whether one pattern has all keys of a range: a text with a star behind it."""
+    if selector.has_all_keys:
+        return True
+    for pattern, allowed in selector.keys.items():
+        prefix = pattern[:-1]
+        if pattern[-1:] == b"*" and is_literal(prefix) and allowed & access == access and first.startswith(prefix):
+            behind = behind_prefix(prefix)
+            if behind is None or (end and end <= behind):
+                return True
+    return False
+
+
+def _denial_of_call(user: User, name: str, args: Args) -> Denial | None:
+    """Return what a user may not do of a typed call that Redis has no command for."""
+    command, place = STANDS_FOR[name]
+    if place == EVERY_KEY:
+        return range_denial(user, command, b"", b"")
+    if place == RANGE:
+        return range_denial(user, command, bytes(args[1]), bytes(args[2]))
+    key = bytes(args[place]) if place else b""
+    allowing = [each for each in user.selectors if command in each.allowed]
+    if not allowing:
+        return Denial(COMMAND, command.encode())
+    return None if not place or any(may_access(each, key) for each in allowing) else Denial(KEY, key)
+
+
+def _denial_of(selector: Selector, row: Command, args: Args) -> Denial | None:
+    """Return what a selector does not allow of a command, or None."""
+    if row.name not in selector.allowed:
+        first = args[1].lower() if len(args) > 1 else b""
+        if first not in selector.first_arguments.get(row.name, ()):
+            return Denial(COMMAND, row.name.encode())
+    if not selector.has_all_keys:
+        for position, key in enumerate(row.keys_of(args)):
+            if not may_access(selector, key, _access_of(row, args, position)):
+                return Denial(KEY, bytes(key))
+    if row.name in CHANNELS and not selector.has_all_channels:
+        count = CHANNELS[row.name] or len(args)
+        for channel in args[1 : 1 + count]:
+            if not _may_use(selector, channel, is_pattern=row.name == OF_PATTERNS):
+                return Denial(CHANNEL, bytes(channel))
+    return None
+
+
+def _access_of(row: Command, args: Args, position: int) -> int:
+    """Return what a command does to its key at a position."""
+    access = 0
+    for word in words_of_call(row, args, position):
+        access |= ACCESS.get(word, 0)
+    return access
+
+
+def may_access(selector: Selector, key: bytes, access: int = BOTH) -> bool:
+    """Tell whether a selector allows to read or write a key."""
+    if selector.has_all_keys:
+        return True
+    return any(
+        allowed & access == access and (pattern == b"*" or matcher(pattern)(key))
+        for pattern, allowed in selector.keys.items()
+    )
+
+
+def _may_use(selector: Selector, channel: bytes, *, is_pattern: bool) -> bool:
+    if is_pattern:
+        return channel in selector.channels
+    return any(pattern == b"*" or matcher(pattern)(channel) for pattern in selector.channels)
+
+
+def sort_refusal(user: User, row: Command, args: Args) -> RequestError | None:
+    """Return why a SORT may not look at keys whose names it makes from elements, or None."""
+    if any(row.name in each.allowed and each.reads_all_keys for each in user.selectors):
+        return None
+    words = [word.upper() for word in args[2:]]
+    for word, pattern in pairwise([*words, b""]):
+        if word == b"GET" or (word == b"BY" and b"*" in pattern):
+            return RequestError(f"{word.decode()} option of SORT denied due to insufficient ACL permissions.")
+    return None
+
+
+def channels_lost(user: User, names: Sequence[tuple[bytes, bool]]) -> bool:
+    """Tell whether a user may no longer hear one of some channels, each with whether it is a pattern."""
+    return not all(
+        any(selector.has_all_channels or _may_use(selector, name, is_pattern=is_pattern) for selector in user.selectors)
+        for name, is_pattern in names
+    )

@@ -1,0 +1,93 @@
+"""The file of users, in the format of Redis's aclfile: ``user NAME RULE …`` on each line.
+
+Guarantees: a file is taken whole or not at all. An error names the line and never quotes a rule, which may be a
+password. Empty lines and lines that begin with # are passed over. Only a start takes a line that an earlier version
+took or wrote although its rules cannot be read back; ``User.read_stored`` says what such a user may do.
+Leaves to the caller: when the file is read, and what becomes of its users (process/user_files).
+Reference: the Redis documentation of ACL, "Use an external ACL file".
+"""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Final
+
+from kvservice.errors import RequestError
+from kvservice.node.acl.rules import BadRule, User, joined, names_first_argument
+from kvservice.protocol.table import CommandTable
+from kvservice.settings.written_text import read_lines
+from kvservice.state_machine.tables.users import Rules
+
+FILE_BYTES_MAX: Final = 1024 * 1024
+"""As much as a secret of Kubernetes holds: some 5,000 users."""
+
+_SAVED: Final = re.compile(rb"(?:on|off)(?: nopass)? (?:skip-)?sanitize-payload(?: [^ <>][^ ]*)+")
+"""Rules as ACL SAVE writes them."""
+_MISREAD: Final = re.compile(rb"~\* [~%]|\) (?:[~%&]|resetchannels |[+-]@all).*\)$")
+"""A pattern behind that of all keys, or one that ends its selector too early."""
+
+
+class BadUserFile(Exception):  # noqa: N818 - says what is the case
+    """The file cannot be used; the text names it and says why."""
+
+
+def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) -> Rules:
+    """Return the users of a file. Raise BadUserFile. Blocks on the file."""
+    try:
+        lines = read_lines(path, FILE_BYTES_MAX)
+    except OSError as error:
+        raise BadUserFile(f"{path} cannot be read: {error.strerror}") from None
+    except ValueError as error:
+        raise BadUserFile(f"{path}: {error}") from None
+    users: Rules = {}
+    for number, line in enumerate(lines, start=1):
+        words = line.encode().split()
+        if not words or words[0].startswith(b"#"):
+            continue
+        try:
+            if words[0].lower() != b"user" or len(words) < 2 or b"\0" in words[1]:
+                raise BadRule("the line should start with the word user and a name")
+            if words[1] in users:
+                raise BadRule(f"Duplicate user '{words[1].decode()}' found")
+            users[words[1]] = _rules_of(table, words[2:], takes_damaged)
+        except BadRule as bad:
+            raise BadUserFile(f"{path}:{number}: {bad}") from None
+    return users
+
+
+def _rules_of(table: CommandTable, words: list[bytes], takes_damaged: bool) -> bytes:
+    """Return the text to store for the rules of a line. Raise BadRule."""
+    try:
+        user = _user_of(table, words)
+    except BadRule:
+        text = b" ".join(words)
+        is_known = _MISREAD.search(text) or any(names_first_argument(table, word) for word in words[:-1])
+        if takes_damaged and is_known and _SAVED.fullmatch(text):
+            return text
+        raise
+    return user.text() if takes_damaged else user.stored_text()
+
+
+def _user_of(table: CommandTable, words: list[bytes]) -> User:
+    try:
+        rules = joined(words)
+    except RequestError:
+        raise BadRule("Unmatched parenthesis in selector definition") from None
+    user = User(table)
+    for number, rule in enumerate(rules, start=1):
+        try:
+            user.apply(rule)
+        except BadRule as bad:
+            raise BadRule(f"rule {number}: {bad}") from None
+    return user
+
+
+def readable(table: CommandTable, users: Rules) -> Rules:
+    """Return stored users with rules that can be read back."""
+    return {name: User.read_stored(table, rules).text() for name, rules in users.items()}
+
+
+def file_text(users: Rules) -> bytes:
+    """Return the content of a file that has these users."""
+    return b"".join(b"user %b %b\n" % each for each in sorted(users.items()))

@@ -1,0 +1,52 @@
+"""What a limited user may certainly do, in a form that compiled code checks: for each command, prefixes of its keys.
+
+Example: the rules ``+get +set ~app:* %R~shared:*`` give GET the prefixes ``app:`` and ``shared:``, SET the prefix
+``app:``, and other commands none.
+
+Guarantees: a command whose keys all begin with one of its prefixes is allowed by ``acl_access.denial`` too.
+Leaves to the caller: asking that function about all others. They may be allowed by a pattern that is no prefix, or by a
+second selector.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from kvservice.commands.base.glob import is_literal
+from kvservice.node.acl.checks import ACCESS, CHANNELS
+from kvservice.node.acl.key_specs import VARIABLE, words_of
+from kvservice.node.acl.rules import BOTH, Selector, User
+from kvservice.protocol.table import Command
+
+Prefixes = tuple[bytes, ...]
+EVERY_KEY: Final[Prefixes] = (b"",)
+NO_KEY: Final[Prefixes] = ()
+
+
+def prefixes_by_row(user: User, rows: Sequence[Command]) -> list[Prefixes]:
+    """Return the prefixes of each row."""
+    return [_prefixes(user.selectors[0], row) for row in rows]
+
+
+def _prefixes(selector: Selector, row: Command) -> Prefixes:
+    if row.name not in selector.allowed or row.name in CHANNELS:
+        return NO_KEY
+    if selector.has_all_keys or not row.needs_leader:
+        return EVERY_KEY
+    if row.find_keys is not None:
+        return NO_KEY
+    access = _most_access(row)
+    return tuple(
+        pattern[:-1]
+        for pattern, allowed in selector.keys.items()
+        if allowed & access == access and pattern.endswith(b"*") and is_literal(pattern[:-1])
+    )
+
+
+def _most_access(row: Command) -> int:
+    """Return all that a command may do to one of its keys, whatever its options are."""
+    access = 0
+    for word in " ".join(words_of(row)).split():
+        access |= BOTH if word == VARIABLE else ACCESS.get(word, 0)
+    return access

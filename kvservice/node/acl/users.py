@@ -1,0 +1,264 @@
+"""Who the callers of a node are, and what they may do (state_machine/tables/users, node/acl/rules).
+
+Every caller is a user: ``default`` until it says otherwise. A user who may do everything costs nothing: ``forbids`` of
+its sessions is None, and their commands take the short ways. When rules change, sessions have them at once.
+
+The default user has the password ``requirepass`` besides those that ACL SETUSER gave it.
+
+Guarantees: passwords are compared by their digests, in constant time.
+Leaves to the caller: asking ``forbids`` (dispatch/admission).
+"""
+
+from __future__ import annotations
+
+import hmac
+from collections.abc import Callable
+from functools import partial
+from time import monotonic
+from typing import Final, Protocol
+
+from kvservice.errors import RedanError
+from kvservice.node.acl.checks import channels_lost, denial, sort_refusal, unwrapped
+from kvservice.node.acl.log import AUTH, AccessLog
+from kvservice.node.acl.rules import User, digest_of
+from kvservice.observability.logs import Event, Log
+from kvservice.protocol.reply import Pending
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.settings.config import Config
+from kvservice.state_machine.tables.subscriptions import PATTERN
+from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
+
+log = Log("authentication")
+
+DEFAULT: Final = b"default"
+DEFAULT_RULES: Final = b"on nopass sanitize-payload ~* &* +@all"
+"""Of the default user until it is changed."""
+SORTS: Final = ("sort", "sort_ro")
+FAILURES_FREE: Final = 3
+"""So many wrong passwords of an address are answered at once."""
+FORGIVEN_SECONDS: Final = 60.0
+DELAY_SECONDS: Final = 0.1
+"""By so much each further one is answered later."""
+DELAY_SECONDS_MAX: Final = 2.0
+ADDRESSES_MAX: Final = 10_000
+
+
+class UserFile(Protocol):
+    """The aclfile (process/user_files)."""
+
+    def load(self) -> Pending:
+        """Replace all users by those of the file."""
+
+    def save(self) -> Pending:
+        """Write all users to the file."""
+
+
+class Rights:
+    """Users as one node sees them."""
+
+    def __init__(
+        self,
+        config: Config,
+        table: CommandTable,
+        users: UserTable,
+        sessions: dict[int, Session],
+        describe: Callable[[Session], str],
+    ) -> None:
+        # describe: returns the line of CLIENT LIST about a session.
+        self._config = config
+        self._table = table
+        self._users = users
+        self._sessions = sessions
+        self._describe = describe
+        self._known: dict[bytes, User] = {}
+        self._password = config.requirepass
+        """With which the default user is known."""
+        self.version = 0
+        """Counts changes of rules."""
+        self.log = AccessLog()
+        self._failures: dict[str, tuple[int, float]] = {}
+        """Wrong passwords by host, and when the last one came."""
+        self.rules: Rules = dict(users.rules)
+        """The newest users that this node knows. They are ahead of the table while the log is being read."""
+        self.revision = users.revision
+        self.expected = b""
+        """Fingerprint of ``rules`` while they come from a file that the cluster has not taken yet."""
+        self.file: UserFile | None = None
+        self.on_change: list[Callable[[], None]] = []
+        """Told when sessions have other rules."""
+        self.has_caught_up: Callable[[], bool] = lambda: True
+        """Tells whether the node has been level with its leader since it started."""
+        users.on_use = self._table_changed
+
+    def use(self, rules: Rules, revision: int) -> None:
+        """Judge callers by these users, until the table has a revision as high."""
+        self.rules, self.revision, self.expected = dict(rules), revision, b""
+        self._look_again()
+        for listener in self.on_change:
+            listener()
+
+    def expect(self, rules: Rules) -> None:
+        """Judge callers by the users of a file, until the cluster has loaded them."""
+        self.use(rules, self.revision)
+        self.expected = fingerprint(rules)
+
+    def _table_changed(self) -> None:
+        users = self._users
+        if users.revision >= self.revision and self.expected in (b"", users.loaded):
+            self.use(users.rules, users.revision)
+
+    # -- users --------------------------------------------------------------------------------------------------------
+
+    @property
+    def are_set(self) -> bool:
+        """Whether any user has rules; else all may do everything."""
+        return bool(self.rules)
+
+    @property
+    def names(self) -> list[bytes]:
+        """Return the names of all users."""
+        return sorted({DEFAULT, *self.rules})
+
+    def rules_of(self, name: bytes) -> bytes:
+        """Return what the cluster has of a user; nothing of a default user that was never changed."""
+        return self.rules.get(name, b"")
+
+    def edited(self, name: bytes) -> User:
+        """Return a user to be changed; one that is new may do nothing."""
+        rules = self.rules_of(name) or (DEFAULT_RULES if name == DEFAULT else b"")
+        return User.read_stored(self._table, rules)
+
+    def find(self, name: bytes) -> User | None:
+        """Return a user as it is, or None if there is none of that name."""
+        if name != DEFAULT and name not in self.rules:
+            return None
+        if self._password != self._config.requirepass:
+            self._password = self._config.requirepass
+            self._known.pop(DEFAULT, None)
+        user = self._known.get(name)
+        if user is None:
+            user = self._known[name] = self.edited(name)
+            if user.is_damaged:
+                log.warning(Event.USER_RULES_DAMAGED, user=name.decode("utf-8", "replace"))
+            if name == DEFAULT and self._config.requirepass:
+                digest = digest_of(self._config.requirepass.encode("utf-8", "surrogateescape"))
+                user.passwords = {digest: None, **user.passwords}
+                user.needs_no_password = False
+        return user
+
+    @property
+    def default(self) -> User:
+        """The default user."""
+        user = self.find(DEFAULT)
+        assert user is not None
+        return user
+
+    # -- sessions -----------------------------------------------------------------------------------------------------
+
+    def begin(self, session: Session) -> None:
+        """Take a caller that has said nothing yet."""
+        user = self.default
+        session.user = DEFAULT
+        session.authenticated = user.is_on and user.needs_no_password
+        self.note_early(session)
+        self._limit(session)
+
+    def note_early(self, session: Session) -> None:
+        """Mark a caller that needed no password while this node may not have known of one yet."""
+        session.is_early = not self.has_caught_up() and session.user == DEFAULT and self.default.needs_no_password
+
+    def came_too_early(self, session: Session) -> bool:
+        """Tell whether such a caller would have needed a password."""
+        return session.is_early and not (self.default.is_on and self.default.needs_no_password)
+
+    def represent(self, session: Session, name: bytes) -> None:
+        """Let a caller of another node be the user that it is there; an empty name is one who may do everything."""
+        session.user = name
+        if name or session.forbids is not None:
+            self._limit(session)
+
+    def knows(self, name: bytes, password: bytes) -> bool:
+        """Tell whether a user may come in with a password."""
+        user = self.find(name)
+        digest = digest_of(password)
+        if user is None or not user.is_on:
+            return False
+        return user.needs_no_password or any(hmac.compare_digest(digest, known) for known in user.passwords)
+
+    def log_in(self, session: Session, name: bytes, password: bytes, command: bytes = b"AUTH") -> bool:
+        """Let a caller in as a user by a command; tell whether the password was right."""
+        if not self.knows(name, password):
+            self.note_failure(session, session.address, name, command)
+            return False
+        session.user = name
+        session.authenticated = True
+        self.note_early(session)
+        self._limit(session)
+        return True
+
+    def note_failure(self, session: Session | None, address: str, name: bytes, command: bytes = b"AUTH") -> None:
+        """Note a wrong password."""
+        log.warning(Event.AUTHENTICATION_FAILED, address=address)
+        client = f"addr={address}" if session is None else self._describe(session)
+        self.log.note(AUTH, "toplevel", command, name, client)
+        host = address.rpartition(":")[0]
+        count, last_s = self._failures.get(host, (0, 0.0))
+        now_s = monotonic()
+        if len(self._failures) >= ADDRESSES_MAX:
+            self._failures.clear()
+        self._failures[host] = (1 if now_s - last_s > FORGIVEN_SECONDS else count + 1, now_s)
+
+    def delay_seconds(self, address: str) -> float:
+        """Return how much later a caller is told that its password is wrong."""
+        count, _last_s = self._failures.get(address.rpartition(":")[0], (0, 0.0))
+        return min(DELAY_SECONDS_MAX, DELAY_SECONDS * max(0, count - FAILURES_FREE))
+
+    def _look_again(self) -> None:
+        """Let all sessions have the rules as they are now; those of users that are gone end."""
+        self._known.clear()
+        self.version += 1
+        for session in [*self._sessions.values()]:
+            user = self.find(session.user)
+            self._limit(session)
+            session.rights_changed()
+            if user is None or self.came_too_early(session):
+                # Who waits for a key would stay for ever; who has removed the own user gets the reply.
+                session.close(after_replies=session.last_command.startswith("acl|"))
+                continue
+            names = [(name[1:], name[:1] == PATTERN) for name in session.names_heard]
+            if session.forbids is not None and names and channels_lost(user, names):
+                session.close()
+
+    def _limit(self, session: Session) -> None:
+        # Who was removed meanwhile may do nothing.
+        user = (self.find(session.user) or User(self._table)) if session.user else None
+        if user is None or user.is_unlimited:
+            session.forbids = None
+        else:
+            session.forbids = partial(self._refusal, session, user)
+        session.look_at_state()
+
+    def _refusal(
+        self,
+        session: Session,
+        user: User,
+        row: Command,
+        args: Args,
+        *,
+        in_script: bool = False,
+        is_noted: bool = True,
+    ) -> RedanError | None:
+        """Return why a user may not run a command, or None; what is refused is noted."""
+        for its_row, command in unwrapped(self._table, row, args):
+            if (found := denial(user, self._table, its_row, command)) is not None:
+                break
+            if its_row.name in SORTS and (refusal := sort_refusal(user, its_row, command)) is not None:
+                return refusal
+        else:
+            return None
+        if not is_noted:
+            return found.error(session.user)
+        context = "lua" if in_script else "multi" if session.transaction is not None else "toplevel"
+        self.log.note(found.reason, context, found.name, session.user, self._describe(session))
+        return found.error(session.user)

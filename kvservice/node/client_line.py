@@ -1,0 +1,69 @@
+"""One connection as a line of CLIENT LIST.
+
+Reference: redis/src/networking.c, catClientInfoString.
+"""
+
+from __future__ import annotations
+
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandTable
+from kvservice.state_machine.tables.subscriptions import PATTERN
+
+
+def last_command(session: Session, table: CommandTable) -> str:
+    """Return the name of the last command of a session, NULL before any."""
+    row = table.find(session.last_name)
+    # While a reply is awaited, what came behind that command has not run.
+    if session.awaited is None and row is not None and row.name != session.last_command.partition("|")[0]:
+        return row.name
+    return session.last_command or "NULL"
+
+
+def describe(session: Session, now_s: float, table: CommandTable, running: Args) -> str:
+    """Return one line of CLIENT LIST; ``now_s`` is the loop's time, ``running`` the command that the session waits for.
+
+    Memory is what the caller takes here. Redis keeps buffers of 16 KiB for each of them, so its figures are larger.
+    """
+    transaction = session.transaction
+    marks = (
+        ("O", session.is_monitor),
+        ("t", session.tracking is not None),
+        ("R", session.tracking is not None and session.tracking.is_broken),
+        ("B", session.tracking is not None and session.tracking.is_broadcast),
+        ("P", bool(session.names_heard)),
+        ("x", transaction is not None),
+        ("b", session.held),
+        ("U", session.is_unix),
+        ("e", session.no_evict),
+        ("T", session.no_touch),
+    )
+    flags = "".join(mark for mark, is_so in marks if is_so)
+    command_bytes, own_bytes = len(encode_commands([running])) if running else 0, sum(map(len, running))
+    unsent, received, room, arguments = session.output_buffer_bytes, 0, 0, 0
+    if session.input_bytes:
+        received, room, arguments = session.query_buffer_bytes, session.query_room_bytes, session.argument_bytes
+    return (
+        f"id={session.id} addr={session.address} laddr={session.local_address} fd={session.fd} "
+        f"name={shown(session.name)} age={int(now_s - session.created_s)} "
+        f"idle={max(0, int(now_s - session.last_active_s))} flags={flags or 'N'} db={session.db} "
+        f"{_subscriptions(session)} multi={-1 if transaction is None else len(transaction.commands)} "
+        f"watch={session.keys_watched} qbuf={received + command_bytes} qbuf-free={room} "
+        f"argv-mem={arguments + own_bytes} multi-mem={0 if transaction is None else transaction.bytes} "
+        f"rbs={session.reply_buffer_bytes} rbp=0 "
+        f"obl=0 oll={1 if unsent else 0} omem={unsent} tot-mem={session.memory_bytes + command_bytes + own_bytes} "
+        f"events={'rw' if unsent else 'r'} cmd={last_command(session, table)} user={shown(session.user)} "
+        f"redir={-1 if session.tracking is None else session.tracking.redirect} resp={session.protocol} "
+        f"lib-name={shown(session.lib_name)} lib-ver={shown(session.lib_version)}"
+    )
+
+
+def _subscriptions(session: Session) -> str:
+    patterns = sum(name.startswith(PATTERN) for name in session.names_heard)
+    channels = len(session.names_heard) - patterns - session.shards_heard
+    return f"sub={channels} psub={patterns} ssub={session.shards_heard}"
+
+
+def shown(name: bytes) -> str:
+    """Return a name as text that gives back its bytes."""
+    return name.decode("utf-8", "surrogateescape")

@@ -1,0 +1,299 @@
+"""ACL: users and their rights.
+
+Users are part of the replicated state: a change is one entry of the log, so every node agrees at once. SAVE and LOAD
+are about the aclfile (process/user_files). ACL LOG is about the node that is asked.
+
+Guarantees: passwords leave this node as digests only.
+Reference: the Redis command pages of ACL; texts of redis-server 7.2.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Sequence
+from time import time
+from typing import Final
+
+from kvservice.commands.base.arguments import integer
+from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.internal.users import USER
+from kvservice.errors import Overloaded, RequestError
+from kvservice.node.acl.checks import denial
+from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
+from kvservice.node.acl.users import DEFAULT
+from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
+from kvservice.protocol.table import Args, Command, leaf
+
+LOOK_SECONDS: Final = 0.005
+LOOKS_MAX: Final = 400
+"""So often a node looks whether it knows what the cluster has agreed on."""
+BITS: Final = 256
+BITS_MAX: Final = 4096
+LOG_COUNT: Final = 10
+
+HELP: Final = """
+CAT [<category>]
+    Return the categories of commands, or the commands of one.
+DELUSER <username> [<username> ...]
+    Remove users, and end their connections.
+DRYRUN <username> <command> [<arg> ...]
+    Tell whether a user might run a command, without running it.
+GENPASS [<bits>]
+    Return a random password: 256 bits unless others are asked for.
+GETUSER <username>
+    Return the rules of a user.
+LIST
+    Return all users with their rules, each as one line.
+LOAD
+    Replace the users of the cluster by those of this node's aclfile.
+LOG [<count> | RESET]
+    Return what users were refused by this node, or forget it.
+SAVE
+    Write the users to this node's aclfile, if it has one.
+SETUSER <username> <rule> [<rule> ...]
+    Make a user, or change one.
+USERS
+    Return the names of all users.
+WHOAMI
+    Return the user of this connection.
+"""
+
+
+class Change:
+    """One change of a user, which the log has to take."""
+
+    def __init__(self, call: ServerCall, name: bytes, change: Callable[[User], None] | None) -> None:
+        # change: None removes the user.
+        self._call = call
+        self._rights = call.node.rights
+        self._name = name
+        self._change = change
+        self._looks = 0
+        self._wanted = b""
+        self.pending = Pending()
+
+    def begin(self) -> Pending:
+        """Make the change; the reply is 1, or 0 if there was nothing to remove. Raise RequestError."""
+        if self._rights.expected:
+            # The users of the aclfile are on their way into the log, and would undo the change.
+            self._wait_for(lambda: not self._rights.expected, self._again)
+            return self.pending
+        before = self._rights.rules_of(self._name)
+        if self._change is None:
+            if not before:
+                self.pending.resolve(0)
+                return self.pending
+        else:
+            user = self._rights.edited(self._name)
+            self._change(user)
+            try:
+                self._wanted = user.stored_text()
+            except BadRule as bad:
+                raise RequestError(f"Error in ACL SETUSER: {bad}") from None
+        self._call.service.ask(0, [[USER, self._name, before, self._wanted]], self._answered)
+        return self.pending
+
+    def _answered(self, replies: list[Reply]) -> None:
+        [reply] = replies
+        if isinstance(reply, ErrorReply):
+            self.pending.resolve(reply)
+        elif reply:
+            self._wait_for(lambda: self._rights.rules_of(self._name) == self._wanted, self._end)
+        else:
+            # Somebody else was quicker, or this node is behind: it looks at the user as it is by then.
+            self._wait_for(lambda: True, self._again)
+
+    def _wait_for(self, is_so: Callable[[], bool], act: Callable[[], None]) -> None:
+        self._looks += 1
+        if self._looks > LOOKS_MAX:
+            self.pending.resolve(ErrorReply(Overloaded("the user is being changed by others")))
+        elif self._looks > 1 and is_so():
+            act()
+        else:
+            self._call.service.after(LOOK_SECONDS, lambda: self._wait_for(is_so, act))
+
+    def _again(self) -> None:
+        try:
+            self.begin()
+        except RequestError as error:
+            self.pending.resolve(ErrorReply(error))
+
+    def _end(self) -> None:
+        self.pending.resolve(1)
+
+
+def setuser(call: ServerCall, args: Args) -> Reply | Pending:
+    """Make or change a user."""
+    name = bytes(args[2])
+    if not name or any(byte in b" \0\t\n\r\v\f" for byte in name):
+        raise RequestError("Usernames can't contain spaces or null characters")
+    rules = [_without_password(bytes(rule)) for rule in joined(args[3:])]
+    pending = Pending()
+    Change(call, name, lambda user: user.follow(rules)).begin().then(
+        lambda reply: pending.resolve(reply if isinstance(reply, ErrorReply) else OK)
+    )
+    return pending
+
+
+def _without_password(rule: bytes) -> bytes:
+    """Return a rule with the digest in place of a password."""
+    if rule[:1] not in (b">", b"<"):
+        return rule
+    return (b"#" if rule[:1] == b">" else b"!") + digest_of(rule[1:])
+
+
+def deluser(call: ServerCall, args: Args) -> Reply | Pending:
+    """Remove users, and answer how many there were."""
+    if DEFAULT in args[2:]:
+        raise RequestError("The 'default' user cannot be removed")
+    pending, names = Pending(), [*dict.fromkeys(map(bytes, args[2:]))]
+
+    def removed(count: int, reply: Reply) -> None:
+        if isinstance(reply, ErrorReply) or not names:
+            pending.resolve(reply if isinstance(reply, ErrorReply) else count + bool(reply))
+        else:
+            Change(call, names.pop(), None).begin().then(lambda next_reply: removed(count + bool(reply), next_reply))
+
+    removed(0, 0)
+    return pending
+
+
+def getuser(call: ServerCall, args: Args) -> Reply:
+    """Answer the rules of a user, null if there is none."""
+    user = call.node.rights.find(bytes(args[2]))
+    if user is None:
+        return None
+    selectors: list[dict[Reply, Reply]] = [
+        {b"commands": each.commands_text, b"keys": each.keys_text, b"channels": each.channels_text}
+        for each in user.selectors
+    ]
+    flags: Reply = SetReply(user.flags)
+    return {b"flags": flags, b"passwords": [*user.passwords], **selectors[0], b"selectors": [*selectors[1:]]}
+
+
+def list_(call: ServerCall, _args: Args) -> Reply:
+    """Answer all users with their rules."""
+    rights = call.node.rights
+    return [b"user %b %b" % (name, user.text()) for name in rights.names if (user := rights.find(name)) is not None]
+
+
+def users(call: ServerCall, _args: Args) -> Reply:
+    """Answer the names of all users."""
+    return [*call.node.rights.names]
+
+
+def whoami(call: ServerCall, _args: Args) -> Reply:
+    """Answer the user that the connection authenticated as."""
+    return call.session.user
+
+
+def cat(call: ServerCall, args: Args) -> Reply:
+    """Answer all categories, or the commands of one."""
+    if len(args) > 3:
+        raise _wrong_count(args)
+    if len(args) == 2:
+        return [category.encode() for category in CATEGORIES]
+    category = args[2].decode("utf-8", "surrogateescape").lower()
+    if category not in CATEGORIES:
+        raise RequestError(f"Unknown category '{args[2].decode('utf-8', 'surrogateescape')[:128]}'")
+    return [row.name.encode() for row in call.node.table.with_subcommands() if category in row.categories]
+
+
+def genpass(_call: ServerCall, args: Args) -> Reply:
+    """Answer a random password in hexadecimal digits."""
+    if len(args) > 3:
+        raise _wrong_count(args)
+    bits = integer(args[2]) if len(args) == 3 else BITS
+    if not 0 < bits <= BITS_MAX:
+        raise RequestError(
+            "ACL GENPASS argument must be the number of bits for the output password, a positive number up to "
+            f"{BITS_MAX}"
+        )
+    digits = (bits + 3) // 4
+    return secrets.token_hex((digits + 1) // 2)[:digits].encode()
+
+
+def dryrun(call: ServerCall, args: Args) -> Reply:
+    """Answer OK, or why a user might not run a command."""
+    name, command = bytes(args[2]), args[3:]
+    user = call.node.rights.find(name)
+    if user is None:
+        raise RequestError(f"User '{_shown(name)}' not found")
+    row = call.node.table.named(command[0])
+    if row is None or (row.subcommands and len(command) > 1 and command[1].upper() not in row.subcommands):
+        raise RequestError(f"Command '{_shown(command[0])}' not found")
+    row = leaf(row, command)
+    found = denial(user, call.node.table, row, command)
+    return OK if found is None else found.text(name, is_open=True).encode("utf-8", "surrogateescape")
+
+
+def log(call: ServerCall, args: Args) -> Reply:
+    """Answer what was refused, the newest first, or forget it."""
+    if len(args) > 3:
+        raise _wrong_count(args)
+    noted = call.node.rights.log
+    if len(args) == 3 and args[2].upper() == b"RESET":
+        noted.entries.clear()
+        return OK
+    count, now_s = max(0, integer(args[2])) if len(args) == 3 else LOG_COUNT, time()
+    return [
+        {
+            b"count": entry.count,
+            b"reason": entry.reason.encode(),
+            b"context": entry.context.encode(),
+            b"object": entry.name,
+            b"username": entry.user,
+            b"age-seconds": round(now_s - entry.created_s, 3),
+            b"client-info": entry.client.encode("utf-8", "surrogateescape"),
+            b"entry-id": entry.number,
+            b"timestamp-created": int(entry.created_s * 1000),
+            b"timestamp-last-updated": int(entry.last_s * 1000),
+        }
+        for entry in noted.entries[:count]
+    ]
+
+
+def load(call: ServerCall, _args: Args) -> Pending:
+    """Replace all users by those of the aclfile."""
+    if call.node.rights.file is None:
+        raise RequestError(
+            "This Redis instance is not configured to use an ACL file. Name one with the setting aclfile, or use ACL "
+            "SETUSER: its users are kept without a file."
+        )
+    return call.node.rights.file.load()
+
+
+def save(call: ServerCall, _args: Args) -> Reply | Pending:
+    """Write all users to the aclfile. Without one answer OK: users are on the disks of a majority already."""
+    return OK if call.node.rights.file is None else call.node.rights.file.save()
+
+
+def _shown(name: bytes) -> str:
+    return name.decode("utf-8", "surrogateescape")
+
+
+def _wrong_count(args: Args) -> RequestError:
+    return RequestError(f"unknown subcommand or wrong number of arguments for '{_shown(args[1])}'. Try ACL HELP.")
+
+
+def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> Command:
+    return server_row(f"acl|{name}", run, arity, f"{words} noscript loading stale", "", since, summary)
+
+
+_ROWS: Final[Sequence[Command]] = [
+    _row("cat", cat, -2, "", "6.0.0", "Lists the categories of commands, or the commands of one."),
+    _row("deluser", deluser, -3, "admin", "6.0.0", "Removes users, and ends their connections."),
+    _row("dryrun", dryrun, -4, "admin", "7.0.0", "Tells whether a user might run a command."),
+    _row("genpass", genpass, -2, "", "6.0.0", "Returns a random password."),
+    _row("getuser", getuser, 3, "admin", "6.0.0", "Returns the rules of a user."),
+    _row("list", list_, 2, "admin", "6.0.0", "Returns all users with their rules."),
+    _row("load", load, 2, "admin", "6.0.0", "Replaces all users by those of the aclfile."),
+    _row("log", log, -2, "admin", "6.0.0", "Returns what users were refused."),
+    _row("save", save, 2, "admin", "6.0.0", "Writes all users to the aclfile."),
+    _row("setuser", setuser, -3, "admin", "6.0.0", "Makes a user, or changes one."),
+    _row("users", users, 2, "admin", "6.0.0", "Returns the names of all users."),
+    _row("whoami", whoami, 2, "", "6.0.0", "Returns the connection's user."),
+]
+
+ROWS: Final = [container("acl", _ROWS, "6.0.0", "Commands about users.", help_lines=HELP)]

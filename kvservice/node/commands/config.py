@@ -1,0 +1,293 @@
+"""CONFIG: settings under Redis's names.
+
+Guarantees: CONFIG GET answers every name that Redis knows, and what is true of this server. CONFIG SET changes all or
+    nothing; it accepts what CONFIG GET gives, because tools write back what they read, and what has no meaning here
+    (node/config_names). What has to be the same on all nodes is changed for the whole cluster, by an entry,
+    and counts before the settings that a node was started with. While a member cannot read that entry, what the leader
+    decides for all is fixed in a cluster of several: set on one, it would change with every leader.
+Leaves to the service: acting on fields that changed (``config_changed``).
+Reference: the Redis command pages of CONFIG; texts of redis-server 7.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import chain
+from typing import Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR
+from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.glob import matcher
+from kvservice.commands.internal.settings import CHANGE
+from kvservice.errors import NewerVersionNeeded, RequestError
+from kvservice.keyspace.encoding_limits import THRESHOLDS
+from kvservice.keyspace.events import NOTIFY, letters_of, shown
+from kvservice.keyspace.lazy_free import waiting_keys
+from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, TUNING, WHY
+from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.this_node import ThisNode
+from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
+from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
+from kvservice.protocol.table import Args, Command
+from kvservice.settings.redis_names import (
+    NO_NAMES,
+    REDIS_SETTINGS,
+    ConfigSetError,
+    change_redis_settings,
+    is_same,
+    redis_settings,
+)
+from kvservice.settings.values import parse_size
+
+PERCENTILES: Final = "latency-tracking-info-percentiles"
+
+OF_THE_CLUSTER: Final = (
+    "the leader decides this for all members, and any of them may lead: change the setting of every node and restart "
+    "one after the other"
+)
+OLD_LEADERS: Final = {"maxmemory": OF_THE_CLUSTER, "maxmemory-policy": OF_THE_CLUSTER}
+"""What is refused in a cluster below SHARED_LEVEL."""
+SHARED_LEVEL: Final = 2
+"""The feature level from which on settings of the cluster are in its state."""
+
+HELP: Final = """
+GET <pattern> [<pattern> ...]
+    Return the settings whose names match, and their values.
+SET <name> <value> [<name> <value> ...]
+    Change settings while the node runs: all of them or none. What has to be the same on all nodes, such as maxmemory,
+    is changed for the whole cluster and kept; an empty value lets the settings of each node count again.
+RESETSTAT
+    Set the counters of INFO to zero.
+REWRITE
+    Not in this version: settings come from flags, environment and a TOML file.
+"""
+
+
+def get(call: ServerCall, args: Args) -> Reply:
+    """Answer the settings whose names match one of the patterns."""
+    values = current_settings(call.node)
+    found: dict[Reply, Reply] = {}
+    for pattern in args[2:]:
+        plain = pattern.lower().decode("utf-8", "surrogateescape")
+        if plain in values:
+            found[pattern] = _encode(values[plain])  # spelled as the client did, which looks for it like that
+            continue
+        matches = matcher(pattern.lower())
+        found |= {name.encode(): _encode(value) for name, value in values.items() if matches(name.encode())}
+    return found
+
+
+def _encode(value: str) -> bytes:
+    return value.encode("utf-8", "surrogateescape")
+
+
+def current_settings(node: ThisNode) -> dict[str, str]:
+    """Return every name that CONFIG GET knows, with its value as Redis prints it."""
+    percentiles = " ".join(f"{percentile:g}" for percentile in node.stats.percentiles)
+    decided = node.cluster_settings.values
+    shared = {name: decided.get(name, usual) for name, usual in THRESHOLDS.items()}
+    shared[NOTIFY] = shown(decided.get(NOTIFY, ""))
+    values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
+    return values | {old: values[name] for old, name in OLD_NAMES.items()}
+
+
+class _Wanted:
+    """What one CONFIG SET asks for; making it checks every pair, and our own settings together as well."""
+
+    def __init__(self, node: ThisNode, pairs: Sequence[tuple[str, str]]) -> None:
+        self._node = node
+        self.of_cluster: dict[str, str] = {}
+        """Values for all nodes, "" to end what was set before."""
+        self._percentiles: tuple[float, ...] | None = None
+        is_shared = node.machine.level >= SHARED_LEVEL
+        settings: list[tuple[str, str]] = []
+        seen: set[str] = set()
+        for name, value in pairs:
+            name = OLD_NAMES.get(name, name)
+            is_ended = is_shared and not value and name in DECIDED_BY_LEADER
+            if name in REDIS_SETTINGS and not is_ended:
+                settings.append((name, value))
+                continue
+            if name in seen:
+                raise _refusal(name, "duplicate parameter")
+            seen.add(name)
+            if is_ended:
+                self.of_cluster[name] = ""
+            elif name in THRESHOLDS:
+                number = _read_threshold(name, value)
+                if is_shared:
+                    self.of_cluster[name] = number
+            elif name == NOTIFY:
+                self.of_cluster[name] = _read_letters(value, is_shared)
+            else:
+                self._read(name, value)
+        has_others = len(node.group.members()) > 1
+        tried = node.config.model_copy()
+        try:
+            change_redis_settings(tried, settings, OLD_LEADERS if has_others and not is_shared else NO_NAMES)
+        except ConfigSetError as refused:
+            raise RequestError(str(refused)) from refused
+        if has_others and tried.value_bytes_max > max(node.config.value_bytes_max, CLUSTER_VALUE_BYTES_MAX):
+            raise _refusal("proto-max-bulk-len", f"a cluster carries at most {CLUSTER_VALUE_BYTES_MAX} bytes")
+        if is_shared:
+            for name, _value in settings:
+                if name in self.of_cluster:
+                    raise _refusal(name, "duplicate parameter")
+                if name in DECIDED_BY_LEADER:
+                    self.of_cluster[name] = REDIS_SETTINGS[name].write(tried)
+        self._of_node = [(name, value) for name, value in settings if name not in self.of_cluster]
+
+    def _read(self, name: str, value: str) -> None:
+        if name == PERCENTILES:
+            self._percentiles = _read_percentiles(value)
+        elif name in FIXED:
+            if not is_same(value, FIXED[name]):
+                raise _refusal(name, WHY.get(name, "can't set immutable config"))
+        elif name in TUNING:
+            _check_tuning(name, value)
+        else:
+            raise RequestError(f"Unknown option or number of arguments for CONFIG SET - '{name}'")
+
+    def change_node(self) -> Reply:
+        """Change what this node has for itself."""
+        node = self._node
+        try:
+            changed = change_redis_settings(node.config, self._of_node)
+        except ConfigSetError as refused:  # another CONFIG SET came between
+            return ErrorReply(RequestError(str(refused)))
+        if self._percentiles is not None:
+            node.stats.percentiles = self._percentiles
+        if changed:
+            node.config_changed(changed)
+        return OK
+
+
+LOOK_SECONDS: Final = 0.002
+LOOKS_MAX: Final = 500
+"""A node that is so far behind the leader answers before it has the new values."""
+
+
+def set_(call: ServerCall, args: Args) -> Reply | Pending:
+    """Change settings: all of them or none. Those of the whole cluster go first, through the log."""
+    if len(args) % 2:
+        raise RequestError(SYNTAX_ERROR)
+    texts = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
+    wanted = _Wanted(call.node, [(name.lower(), value) for name, value in zip(texts[::2], texts[1::2], strict=True)])
+    if not wanted.of_cluster:
+        return wanted.change_node()
+    pending = Pending()
+
+    def answered(replies: list[Reply]) -> None:
+        if isinstance(replies[0], ErrorReply):
+            pending.resolve(replies[0])
+        else:
+            settle(LOOKS_MAX)
+
+    def settle(looks: int) -> None:
+        """Answer once this node has the values, or somebody has changed them again: CONFIG GET may be next."""
+        here = call.node.cluster_settings.values
+        if looks and any(here.get(name, "") != value for name, value in wanted.of_cluster.items()):
+            call.service.after(LOOK_SECONDS, partial(settle, looks - 1))
+        else:
+            pending.resolve(wanted.change_node())
+
+    call.service.ask(0, [[CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))]], answered)
+    return pending
+
+
+def _read_threshold(name: str, value: str) -> str:
+    """Return a threshold as Redis prints it. An empty value ends what was set before."""
+    if not value:
+        return value
+    least = -(2**31) if name == "list-max-listpack-size" else 0
+    try:
+        number = parse_size(value.removeprefix("-")) * (-1 if value.startswith("-") else 1)
+    except ValueError as error:
+        raise _refusal(name, "argument couldn't be parsed into an integer") from error
+    if number < least:
+        raise _refusal(name, f"argument must be between {least} and {2**63 - 1} inclusive")
+    return str(number)
+
+
+def _read_letters(value: str, is_shared: bool) -> str:
+    """Return the classes of keyspace events as Redis prints them."""
+    try:
+        letters = letters_of(value)
+    except ValueError as error:
+        raise _refusal(NOTIFY, str(error)) from error
+    if letters and not is_shared:
+        raise NewerVersionNeeded
+    return letters
+
+
+def _check_tuning(name: str, value: str) -> None:
+    """Raise RequestError for a value that is none of the kind that the name has in Redis."""
+    present = TUNING[name]
+    if name == "save":
+        words = value.split()
+        if len(words) % 2 or not all(map(str.isdigit, words)):
+            raise _refusal(name, "Invalid save parameters")
+    elif present in ("yes", "no") and name != "oom-score-adj":
+        if value.lower() not in ("yes", "no"):
+            raise _refusal(name, "argument must be 'yes' or 'no'")
+    elif present.lstrip("-").isdigit():
+        try:
+            parse_size(value.removeprefix("-"))
+        except ValueError as error:
+            raise _refusal(name, "argument couldn't be parsed into an integer") from error
+
+
+def _refusal(name: str, reason: str) -> RequestError:
+    return RequestError(f"CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+
+
+def _read_percentiles(text: str) -> tuple[float, ...]:
+    try:
+        percentiles = tuple(float(word) for word in text.split())
+    except ValueError as error:
+        raise _refusal(PERCENTILES, f"{PERCENTILES} parameters should be floating point values") from error
+    if not all(0 <= percentile <= 100 for percentile in percentiles):
+        raise _refusal(PERCENTILES, f"{PERCENTILES} parameters should sit between [0.0,100.0]")
+    # Redis has no bound; eight percentiles are more than any dashboard shows.
+    return percentiles[:8]
+
+
+def resetstat(call: ServerCall, _args: Args) -> Reply:
+    """Set the counters of INFO to zero."""
+    call.node.stats.reset()
+    context = call.node.machine.context
+    context.hits = 0
+    context.misses = 0
+    for database in call.node.machine.databases:
+        database.flushed_keys = waiting_keys([database])
+    return OK
+
+
+def rewrite(_call: ServerCall, _args: Args) -> Reply:
+    """Refuse: there is no file that this server may write."""
+    raise RequestError("The server is running without a config file")
+
+
+_ADMIN = "admin noscript loading stale"
+_OF_SETTINGS: Final = "O(N) where N is the number of settings"
+
+
+def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> Command:
+    return server_row(f"config|{name}", run, arity, _ADMIN, "", since, summary, complexity=complexity)
+
+
+ROWS: Final = [
+    container(
+        "config",
+        [
+            _row("get", get, -3, "2.0.0", "Returns settings by name or pattern.", _OF_SETTINGS),
+            _row("resetstat", resetstat, 2, "2.0.0", "Sets counters to zero."),
+            _row("rewrite", rewrite, 2, "2.8.0", "Is refused: no configuration file is ever written."),
+            _row("set", set_, -4, "2.0.0", "Changes settings while the node runs.", _OF_SETTINGS),
+        ],
+        "2.0.0",
+        "Commands about settings.",
+        help_lines=HELP,
+    )
+]

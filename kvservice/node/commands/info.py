@@ -1,0 +1,63 @@
+"""INFO: the figures of a node (node/info_fields) in Redis's form, one a line.
+
+Reference: the Redis command page of INFO.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from kvservice.commands.base.containers import server_row
+from kvservice.node.info_fields import FIGURES, told
+from kvservice.node.info_sample import Parts, Reading, Value
+from kvservice.node.ports import ServerCall
+from kvservice.node.this_node import ThisNode
+from kvservice.protocol.reply import Reply, Verbatim
+from kvservice.protocol.table import Args
+
+NOT_BY_DEFAULT: Final = frozenset({"commandstats", "latencystats"})
+
+
+def chosen_sections(words: Iterable[bytes]) -> set[str]:
+    """Return the lower-case names of the sections that INFO's arguments mean; unknown words mean none."""
+    known = {name.lower() for name in FIGURES}
+    chosen: set[str] = set()
+    for word in words:
+        match word.lower():
+            case b"all" | b"everything":
+                chosen |= known
+            case b"default":
+                chosen |= known - NOT_BY_DEFAULT
+            case name:
+                chosen |= known & {name.decode("utf-8", "surrogateescape")}
+    return chosen
+
+
+def shown(value: Value | Parts) -> str:
+    """Return a value as INFO prints it."""
+    if isinstance(value, Mapping):
+        return ",".join(f"{name}={shown(part)}" for name, part in value.items())
+    if isinstance(value, float):
+        return f"{value:.2f}"
+    return str(int(value) if isinstance(value, bool) else value)
+
+
+def render(node: ThisNode, words: Iterable[bytes]) -> str:
+    """Return INFO's text for some sections."""
+    chosen, reading = chosen_sections(words), Reading(node)
+    return "\r\n".join(
+        f"# {section}\r\n" + "".join(f"{field}:{shown(value)}\r\n" for field, value in told(section, reading))
+        for section in FIGURES
+        if section.lower() in chosen
+    )
+
+
+def info(call: ServerCall, args: Args) -> Reply:
+    """Answer the sections that are named, the usual ones without a name."""
+    return Verbatim(render(call.node, args[1:] or [b"default"]).encode("utf-8", "surrogateescape"))
+
+
+ROWS: Final = [
+    server_row("info", info, -1, "loading stale", "dangerous", "1.0.0", "Describes the node.", complexity="O(1)"),
+]

@@ -1,0 +1,26 @@
+"""The command by which a caller inside a node waits for a lock: REDAN.LOCK.WAIT <name> <lease>. It stands in no log.
+
+Guarantees: the answer is the token, once the lease holds the lock; 0 if the wait was given up before.
+Leaves to the caller: giving up, when its time is over (``Pending.give_up``).
+"""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from kvservice.commands.internal.leases import LEVEL
+from kvservice.node.ports import ServerCall
+from kvservice.protocol.reply import Pending
+from kvservice.protocol.table import Args, Command, Handler, Plane, flags
+
+WAIT: Final = b"REDAN.LOCK.WAIT"
+
+
+def wait_for_lock(call: ServerCall, args: Args) -> Pending:
+    """Take a lock, now or when it is the caller's turn."""
+    return call.service.wait_for_lock(call.session, args[1], args[2])
+
+
+ROW: Final = Command(
+    WAIT.decode().lower(), cast(Handler, wait_for_lock), 3, flags("blocking"), plane=Plane.SERVER, level=LEVEL
+)

@@ -1,0 +1,181 @@
+"""MEMORY: where memory goes.
+
+Figures are of this node: the accounting that ``maxmemory`` acts upon, and the process as the kernel sees it.
+Reference: the Redis command pages of MEMORY; texts of redis-server 7.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import time
+from typing import Final
+
+from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
+from kvservice.commands.base.containers import container, server_row
+from kvservice.errors import RequestError
+from kvservice.keyspace.database import EMPTY_SLOT, Database
+from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.node.info_fields import told
+from kvservice.node.info_sample import Reading, human_size, ratio
+from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.this_node import ThisNode
+from kvservice.observability import allocator
+from kvservice.observability.stats import resident_bytes
+from kvservice.protocol.reply import OK, Reply, Verbatim
+from kvservice.protocol.table import NO_KEYS, Args, Command, KeySpec
+
+SMALL_BYTES: Final = 5 * 1024 * 1024
+"""Below this the interpreter outweighs the data and ratios say nothing; Redis uses the same bound."""
+
+STATS: Final = {
+    "peak.allocated": "used_memory_peak",
+    "total.allocated": "used_memory",
+    "startup.allocated": "used_memory_startup",
+    "replication.backlog": "mem_replication_backlog",
+    "clients.slaves": "mem_clients_slaves",
+    "clients.normal": "mem_clients_normal",
+    "cluster.links": "mem_cluster_links",
+    "aof.buffer": "mem_aof_buffer",
+    "lua.caches": "used_memory_scripts",
+    "functions.caches": "used_memory_functions",
+    "overhead.total": "used_memory_overhead",
+    "dataset.bytes": "used_memory_dataset",
+    "allocator.allocated": "allocator_allocated",
+    "allocator.active": "allocator_active",
+    "allocator.resident": "allocator_resident",
+    "allocator-fragmentation.ratio": "allocator_frag_ratio",
+    "allocator-fragmentation.bytes": "allocator_frag_bytes",
+    "allocator-rss.ratio": "allocator_rss_ratio",
+    "allocator-rss.bytes": "allocator_rss_bytes",
+    "rss-overhead.ratio": "rss_overhead_ratio",
+    "rss-overhead.bytes": "rss_overhead_bytes",
+    "fragmentation": "mem_fragmentation_ratio",
+    "fragmentation.bytes": "mem_fragmentation_bytes",
+}
+"""Fields of MEMORY STATS, and what INFO calls them."""
+
+HELP: Final = """
+DOCTOR
+    Return a report of memory problems.
+MALLOC-STATS
+    Return what the allocator tells of itself.
+PURGE
+    Give freed memory back to the system.
+STATS
+    Return where memory goes.
+USAGE <key> [SAMPLES <count>]
+    Return the memory in bytes of <key> and its value, or null.
+"""
+
+
+def usage(call: ServerCall, args: Args) -> Reply:
+    """Answer the memory of a key and its value in bytes, the share of the slot's dict included, or null."""
+    for at in range(3, len(args), 2):
+        if args[at].upper() != b"SAMPLES" or at + 1 == len(args):
+            raise RequestError(SYNTAX_ERROR)
+        if integer(args[at + 1]) < 0:
+            raise RequestError(SYNTAX_ERROR)
+    database = call.node.machine.databases[call.session.db]
+    return key_bytes(database, args[2], int(time.time() * 1000))
+
+
+def key_bytes(database: Database, key: bytes, now_ms: int) -> int | None:
+    """Return the memory that a key takes in bytes; None if it does not exist or its deadline has passed."""
+    slot = slot_of(key)
+    values = database.values[slot]
+    value = values.get(key)
+    deadlines = database.expires[slot]
+    deadline_ms = deadlines.get(key) if deadlines else None
+    if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
+        return None
+    share = sys.getsizeof(values) // len(values)
+    return key_cost(key) + cost_of(value) + share + (DEADLINE_BYTES if deadline_ms is not None else 0)
+
+
+def stats(call: ServerCall, _args: Args) -> Reply:
+    """Answer where memory goes: the figures of INFO under the names that they have here."""
+    reading = Reading(call.node)
+    known = dict(told("Memory", reading))
+    fields: dict[Reply, Reply] = {name.encode(): known[field] for name, field in STATS.items()}  # type: ignore[misc]
+    used, keys = reading.used_bytes, reading.key_count
+    return fields | {
+        b"keys.count": keys,
+        b"keys.bytes-per-key": used // keys if keys else 0,
+        b"dataset.percentage": 100 * ratio(reading.dataset_bytes, used),
+        b"peak.percentage": 100 * ratio(used, reading.peak_bytes),
+        **{b"db.%d" % each.index: _database_overhead(each) for each in reading.databases if each.key_count},
+    }
+
+
+def _database_overhead(database: Database) -> Reply:
+    return {
+        b"overhead.hashtable.main": sum(sys.getsizeof(keys) for keys in database.values if keys is not EMPTY_SLOT),
+        b"overhead.hashtable.expires": sum(sys.getsizeof(deadlines) for deadlines in database.expires if deadlines),
+        b"overhead.hashtable.slot-to-keys": 0,
+    }
+
+
+def doctor(call: ServerCall, _args: Args) -> Reply:
+    """Answer a report in words."""
+    return Verbatim(report(call.node, resident_bytes()).encode())
+
+
+def report(node: ThisNode, rss_bytes: int) -> str:
+    """Return what is wrong with memory, or that nothing is."""
+    used, limit = node.machine.memory.used_bytes, node.config.maxmemory
+    if used < SMALL_BYTES:
+        return "The keyspace is nearly empty, so there is nothing to judge yet.\n"
+    findings: list[str] = []
+    if limit and used > limit * 9 // 10:
+        policy = node.config.maxmemory_policy
+        follows = "writes are refused" if policy == "noeviction" else f"keys give way ({policy})"
+        findings.append(f"The keyspace has {human_size(used)} of maxmemory {human_size(limit)}; beyond it {follows}.")
+    peak = node.stats.peak_memory_bytes
+    if peak > used * 3 // 2:
+        findings.append(
+            f"The keyspace once had {human_size(peak)} and has {human_size(used)} now: the process may keep the rest."
+        )
+    if rss_bytes > used * 2 + 128 * 1024 * 1024:
+        findings.append(
+            f"The process has {human_size(rss_bytes)} for {human_size(used)} of keys and values: freed memory is "
+            "scattered, or many connections hold buffers. A restart gives it back."
+        )
+    if not findings:
+        return "Memory is in order: no problem was found.\n"
+    return "".join(f"* {finding}\n" for finding in findings)
+
+
+def purge(_call: ServerCall, _args: Args) -> Reply:
+    """Give freed memory back; of garbage the young only: a full collection takes long where there are many keys."""
+    gc.collect(0)
+    allocator.give_back()
+    return OK
+
+
+def malloc_stats(_call: ServerCall, _args: Args) -> Reply:
+    """Answer what the allocator tells of itself."""
+    blocks = sys.getallocatedblocks()
+    return Verbatim(f"pymalloc: {blocks} blocks allocated, process {human_size(resident_bytes())}\n".encode())
+
+
+def _row(name: str, run: ServerHandler, arity: int, words: str, summary: str, keys: KeySpec = NO_KEYS) -> Command:
+    return server_row(f"memory|{name}", run, arity, words, "", "4.0.0", summary, keys=keys)
+
+
+ROWS: Final = [
+    container(
+        "memory",
+        [
+            _row("doctor", doctor, 2, "", "Reports memory problems, in words."),
+            _row("malloc-stats", malloc_stats, 2, "", "Returns what the allocator tells of itself."),
+            _row("purge", purge, 2, "", "Gives freed memory back to the system."),
+            _row("stats", stats, 2, "", "Returns where memory goes."),
+            _row("usage", usage, -3, "readonly", "Returns the memory of a key.", KeySpec(2, 2)),
+        ],
+        "4.0.0",
+        "Commands about memory.",
+        help_lines=HELP,
+    )
+]

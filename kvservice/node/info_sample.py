@@ -1,0 +1,232 @@
+"""A node at one moment: what several figures are made of (node/info_fields) is found out once.
+
+``used_bytes`` is what ``maxmemory`` bounds: keys, values, deadlines and their dicts. The process is larger by the
+interpreter, the program and the buffers.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.lazy_free import waiting_keys
+from kvservice.node.cluster_shape import followers
+from kvservice.observability.latency_buckets import percentiles_us
+from kvservice.observability.stats import resident_bytes
+from kvservice.protocol.session import SESSION_BYTES
+from kvservice.state_machine.tables.leases import LeaseTable
+from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.scripts import Scripts
+from kvservice.state_machine.tables.subscriptions import Subscriptions
+
+if TYPE_CHECKING:
+    from kvservice.node.this_node import ThisNode
+
+Value: TypeAlias = int | float | str | None
+"""None = there is nothing to tell now."""
+Parts: TypeAlias = Mapping[str, Value]
+
+TTL_SAMPLES: Final = 64
+"""Deadlines that avg_ttl is the mean of: INFO is asked every second by some tools and must not walk all keys."""
+
+
+class Reading:
+    """What is told of a node now."""
+
+    def __init__(self, node: ThisNode) -> None:
+        self.node = node
+        self.config = node.config
+        self.stats = node.stats
+        self.context = node.machine.context
+        self.databases = node.machine.databases
+        self.scripts = self.context.tables.of(Scripts)
+        self.subscriptions = self.context.tables.of(Subscriptions)
+        self.libraries = self.context.tables.of(Libraries)
+        self.leases = self.context.tables.of(LeaseTable)
+        self.now_s = time.time()
+        self.now_ms = max(int(self.now_s * 1000), self.context.clock.stamp_ms)
+        self.uptime_s = max(0, int(self.now_s - node.started_s))
+
+    @cached_property
+    def used_bytes(self) -> int:
+        """Memory of the keyspace."""
+        return self.node.machine.memory.used_bytes
+
+    @cached_property
+    def peak_bytes(self) -> int:
+        """The most that it has been."""
+        return max(self.used_bytes, self.stats.peak_memory_bytes)
+
+    @cached_property
+    def dataset_bytes(self) -> int:
+        """Memory of keys, values and deadlines, without the dicts that hold them."""
+        return min(self.used_bytes, sum(database.bytes_used for database in self.databases))
+
+    @cached_property
+    def resident_bytes(self) -> int:
+        """Memory of this process that is in RAM."""
+        return resident_bytes()
+
+    @cached_property
+    def buffers(self) -> list[tuple[int, int]]:
+        """Bytes of input and of output that each client has here."""
+        return [(session.input_bytes, session.output_buffer_bytes) for session in self.node.sessions.values()]
+
+    @cached_property
+    def client_bytes(self) -> int:
+        """Memory of all clients."""
+        return SESSION_BYTES * len(self.buffers) + sum(map(sum, self.buffers))
+
+    @cached_property
+    def key_count(self) -> int:
+        """Keys of all databases."""
+        return sum(database.key_count for database in self.databases)
+
+    @cached_property
+    def keys_to_free(self) -> int:
+        """Keys that FLUSHALL dropped and the reaper has not freed yet."""
+        return waiting_keys(self.databases)
+
+    @cached_property
+    def keys_to_save(self) -> int:
+        """Keys that the snapshot under way is about; 0 without one."""
+        return self.key_count if self.node.snapshots.in_progress else 0
+
+    @cached_property
+    def needed_bytes(self) -> int:
+        """What the process should take: the program without data, the keyspace, and what is on its way."""
+        return self.stats.startup_bytes + self.used_bytes + self.client_bytes + self.node.consensus.bytes_pending
+
+    @property
+    def fragmentation(self) -> float:
+        """How many times of what it should take the process has; near 1 unless freed memory is scattered or kept."""
+        return ratio(self.resident_bytes, self.needed_bytes)
+
+    @property
+    def scattered_bytes(self) -> int:
+        """What the process has beyond that."""
+        return max(0, self.resident_bytes - self.needed_bytes)
+
+    @property
+    def stale_percentage(self) -> float:
+        """How many of the keys with a deadline are past it and not removed yet."""
+        due = sum(database.expiry.count_due(self.now_ms) for database in self.databases)
+        return 100 * ratio(due, sum(database.expiry_count for database in self.databases))
+
+    # -- once for each label -----------------------------------------------------------------------------------------
+
+    def followers(self) -> Mapping[str, Parts]:
+        """Return who follows this node, if it leads, in Redis's words for replicas."""
+        return {
+            str(number): {
+                "ip": host,
+                "port": port,
+                "state": "send_bulk" if peer.state == "snapshot" else "online",
+                "offset": peer.match_index,
+                "lag": 0,
+            }
+            for number, ((host, port), peer) in enumerate(followers(self.node.group))
+        }
+
+    def members(self, *, is_voter: bool) -> str:
+        """Return the names of members; a node that was removed may never have been told by its log."""
+        group = self.node.group
+        removed = self.config.name if group.is_removed else None
+        return ",".join(row.name for row in group.members() if row.is_voter == is_voter and row.name != removed)
+
+    def count_members(self, *, is_voter: bool) -> int:
+        """Return how many members have a vote, or have none."""
+        return sum(member.is_voter == is_voter for member in self.node.group.members())
+
+    def peers(self) -> Mapping[str, Parts] | None:
+        """Return how far the others are, which the leader alone knows."""
+        return {
+            peer.name: {
+                "match": peer.match_index,
+                "lag": peer.lag_entries,
+                "state": peer.state,
+                "active": int(peer.is_active),
+                "digest": peer.agreement,
+            }
+            for peer in self.node.group.peers()
+        } or None
+
+    def divergence(self) -> Mapping[str, Parts] | None:
+        """Return whose state differs from this node's; None where nobody else is."""
+        group = self.node.group
+        others = [member.name for member in group.members() if member.name != self.config.name]
+        return {name: {"diverged": int(group.agreement_with(name) == "diverged")} for name in others} or None
+
+    def by_command(self) -> Mapping[str, Parts]:
+        """Return the counts of each command that was called or refused."""
+        return {
+            row.name: {
+                "calls": counted.calls,
+                "usec": counted.nanoseconds // 1000,
+                "usec_per_call": ratio(counted.nanoseconds / 1000, counted.calls),
+                "rejected_calls": counted.rejected,
+                "failed_calls": counted.failed,
+            }
+            for row, counted in self.stats.told()
+            if counted.calls or counted.rejected or counted.failed
+        }
+
+    def latencies(self) -> Mapping[str, Parts]:
+        """Return percentiles in us, from a command's arrival to its answer: the wait for the disk is in them."""
+        wanted = self.stats.percentiles
+        if not self.config.latency_tracking:
+            return {}
+        return {
+            row.name: {
+                f"p{percentile:g}": f"{end:.3f}"
+                for percentile, end in zip(wanted, percentiles_us(counted.buckets, wanted), strict=True)
+            }
+            for row, counted in self.stats.told()
+            if any(counted.buckets)
+        }
+
+    def by_database(self) -> Mapping[str, Parts]:
+        """Return the counts of the databases that have keys."""
+        return {
+            str(database.index): {
+                "keys": database.key_count,
+                "expires": database.expiry_count,
+                "avg_ttl": average_ttl_ms(database, self.now_ms),
+            }
+            for database in self.databases
+            if database.key_count
+        }
+
+
+def average_ttl_ms(database: Database, now_ms: int) -> int:
+    """Return the mean time that keys with a deadline have left, in ms, from a sample of them."""
+    left_ms: list[int] = []
+    for deadlines in database.expires:
+        if deadlines:
+            left_ms += [max(0, deadline_ms - now_ms) for deadline_ms in deadlines.values()]
+            if len(left_ms) >= TTL_SAMPLES:
+                break
+    return sum(left_ms) // len(left_ms) if left_ms else 0
+
+
+def ratio(part: float, whole: float) -> float:
+    """Return a quotient; 0 when there is nothing to divide by."""
+    return part / whole if whole else 0.0
+
+
+def percent(part: float, whole: float) -> str:
+    """Return a share with two decimals and a percent sign."""
+    return f"{100 * ratio(part, whole):.2f}%"
+
+
+def human_size(size: int) -> str:
+    """Return a number of bytes as INFO's ``…_human`` fields print it."""
+    amount = float(size)
+    for unit in ("B", "K", "M", "G", "T"):
+        if amount < 1024 or unit == "T":
+            break
+        amount /= 1024
+    return f"{size}B" if unit == "B" else f"{amount:.2f}{unit}"

@@ -1,0 +1,188 @@
+"""The records of Redis's RDB files: where each one ends, and the keys in them.
+
+Format: "REDIS" and a version of four digits, then records. A record begins with a byte: a type, followed by key and
+value, or one of the opcodes below. A deadline, an idle time or a frequency belongs to the key that follows it. The last
+record is END, followed by the CRC-64 of all bytes before, or by 0 if the server computes none.
+Guarantees: whatever the bytes, the result is right or BadPayload is raised; CutShort if more bytes might help.
+Leaves to the caller: what values hold (rdb/values), and reading a whole file (migration/rdb_reader).
+Reference: redis/src/rdb.c, rdbLoadRioWithLoadingCtx.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from kvservice.rdb import values as types
+from kvservice.rdb.streams import STREAM_5, STREAM_7_0, STREAM_7_2
+from kvservice.rdb.strings import INTEGERS, LZF, BadPayload, CutShort, byte_at, bytes_at, length_at, string_at
+from kvservice.structures.streams import ID_BYTES
+from persistence.compiled import load
+
+SLOT_SIZES, FUNCTIONS, MODULE_STATE, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF4, 0xF5, 0xF7, 0xF8, 0xF9, 0xFA, 0xFB
+DEADLINE_MS, DEADLINE_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
+
+Key = tuple[int | None, bytes, bytes]
+"""Deadline in ms, name and value."""
+Skip = Callable[[bytes, int], int]
+"""Takes bytes and the position where something begins; returns where it ends."""
+
+_compiled: Final[Any] = load("kvservice.rdb.compiled")
+
+
+def head_at(content: bytes, at: int) -> tuple[tuple[int | None, int, bytes], int]:
+    """Return the deadline, type and name of the key at a position, and where its value begins."""
+    deadline_ms = None
+    while (mark := byte_at(content, at)) in (DEADLINE_MS, DEADLINE_S, IDLE, FREQUENCY):
+        at += 1
+        if mark == IDLE:
+            at = skip_length(content, at)
+        elif mark == FREQUENCY:
+            at += 1
+        else:
+            width, unit_ms = (8, 1) if mark == DEADLINE_MS else (4, 1000)
+            deadline_ms = int.from_bytes(bytes_at(content, at, width), "little", signed=True) * unit_ms
+            at += width
+    name, at = string_at(content, at + 1)
+    return (deadline_ms, mark, name), at
+
+
+def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max: int) -> tuple[list[Key], list[Key]]:
+    """Return the strings within the limits with their texts, and all other keys with bodies as DUMP has them."""
+    strings: list[Key] = []
+    others: list[Key] = []
+    at = 0
+    while at < len(records):
+        if _compiled is not None:
+            at = _compiled.read_keys(records, at, strings, others, count_max, key_bytes_max, value_bytes_max)
+            if at == len(records):
+                break
+        (deadline_ms, kind, name), first = head_at(records, at)
+        if kind not in VALUES or len(strings) + len(others) == count_max:
+            raise BadPayload
+        at = VALUES[kind](records, first)
+        if kind == types.STRING and len(name) <= key_bytes_max and string_bytes(records, first) <= value_bytes_max:
+            strings.append((deadline_ms, name, string_at(records, first)[0]))
+        else:
+            others.append((deadline_ms, name, bytes((kind,)) + records[first:at]))
+    return strings, others
+
+
+def skip_usual_keys(content: bytes, at: int, bytes_max: int, count_max: int) -> tuple[int, int, int]:
+    """Return how many whole keys the compiled loop skips (maybe none), their expanded size, and where they end."""
+    if _compiled is None:
+        return 0, 0, at
+    found: tuple[int, int, int] = _compiled.skip_keys(content, at, bytes_max, count_max)
+    return found
+
+
+def string_bytes(content: bytes, at: int) -> int:
+    """Return the length of the string at a position without expanding it; 0 for an integer."""
+    first = byte_at(content, at)
+    if first in INTEGERS:
+        return 0
+    return length_at(content, skip_length(content, at + 1) if first == LZF else at)[0]
+
+
+def expanded_bytes(kind: int, element: bytes) -> int:
+    """Return about how long an element of a type, or a value that is one string, is without compression."""
+    at = 0
+    if kind == types.QUICKLIST:
+        at = skip_length(element, 0)
+    elif kind == types.HASH or kind in STREAM_STATES:
+        at = skip_string(element, 0)
+    return max(len(element), string_bytes(element, at))
+
+
+# -- where a value ends ------------------------------------------------------------------------------------------------
+
+
+def skip_string(content: bytes, at: int) -> int:
+    """Return where a string ends."""
+    first = byte_at(content, at)
+    if first in INTEGERS:
+        size = 1 + INTEGERS[first].size
+    elif first == LZF:
+        size, at = length_at(content, at + 1)
+        at = skip_length(content, at)
+    else:
+        size, at = length_at(content, at)
+    return _within(content, at + size)
+
+
+def skip_length(content: bytes, at: int) -> int:
+    """Return where a length ends."""
+    return length_at(content, at)[1]
+
+
+def fixed(size: int) -> Skip:
+    """Return what skips so many bytes."""
+    return lambda content, at: _within(content, at + size)
+
+
+def sequence(*parts: Skip) -> Skip:
+    """Return what skips several parts, one after the other."""
+
+    def skip(content: bytes, at: int) -> int:
+        for part in parts:
+            at = part(content, at)
+        return at
+
+    return parts[0] if len(parts) == 1 else skip
+
+
+def counted(*parts: Skip) -> Skip:
+    """Return what skips a count and as many sequences of parts."""
+    one = sequence(*parts)
+
+    def skip(content: bytes, at: int) -> int:
+        count, at = length_at(content, at)
+        _within(content, at + count)  # each takes a byte at least
+        for _ in range(count):
+            at = one(content, at)
+        return at
+
+    return skip
+
+
+def _within(content: bytes, end: int) -> int:
+    if end > len(content):
+        raise CutShort(end)
+    return end
+
+
+def _text_score(content: bytes, at: int) -> int:
+    size = byte_at(content, at)
+    return _within(content, at + (1 if size in types.TEXT_INFINITIES else 1 + size))
+
+
+def _stream_state(kind: int) -> Skip:
+    entry_id = sequence(skip_length, skip_length)
+    pending = counted(fixed(ID_BYTES + 8), skip_length)
+    consumers = counted(skip_string, fixed(16 if kind == STREAM_7_2 else 8), counted(fixed(ID_BYTES)))
+    since_7 = () if kind == STREAM_5 else (entry_id, entry_id, skip_length)
+    read = () if kind == STREAM_5 else (skip_length,)
+    return sequence(skip_length, entry_id, *since_7, counted(skip_string, entry_id, *read, pending, consumers))
+
+
+STREAM_STATES: Final = {kind: _stream_state(kind) for kind in (STREAM_5, STREAM_7_0, STREAM_7_2)}
+"""The counters and groups that follow the nodes of a stream."""
+
+ELEMENTS: Final[dict[int, Skip]] = {
+    types.LIST: skip_string,
+    types.SET: skip_string,
+    types.TEXT_SORTED_SET: sequence(skip_string, _text_score),
+    types.HASH: sequence(skip_string, skip_string),
+    types.SORTED_SET: sequence(skip_string, fixed(8)),
+    types.QUICKLIST_ZIPLISTS: skip_string,
+    types.QUICKLIST: sequence(skip_length, skip_string),
+    **dict.fromkeys(STREAM_STATES, sequence(skip_string, skip_string)),
+}
+"""One element or node of the types whose value begins with a count."""
+
+VALUES: Final[dict[int, Skip]] = {
+    **dict.fromkeys((types.STRING, *types.READERS), skip_string),
+    **{kind: counted(element) for kind, element in ELEMENTS.items()},
+    **{kind: sequence(counted(ELEMENTS[kind]), state) for kind, state in STREAM_STATES.items()},
+}
+"""The whole value of each type that Redan can store. A type without a count is packed into one string."""

@@ -1,0 +1,142 @@
+"""The compiled twin of kvservice/rdb/lzf.py, which has the format.
+
+``compress`` looks for copies exactly where Redis does, so that a payload has the same bytes.
+"""
+
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from libc.stdint cimport uint8_t, uint32_t
+from libc.string cimport memcpy, memset
+
+cdef enum:
+    LITERALS_MAX = 32
+    COPY_BYTES_MIN = 3
+    COPY_BYTES_MAX = 264
+    UNLIMITED_FROM = 17
+    UNLIMITED_BYTES = 19
+    DISTANCE_MAX = 8192
+    SAVED_BYTES_MIN = 4
+    LAST_BYTES = 3
+    TABLE_SIZE = 1 << 16
+
+# Where three bytes stood last, by a hash of them. It serves one text after the other without being emptied: positions
+# go on counting, and what is below ``_first`` is of an earlier text.
+cdef uint32_t[TABLE_SIZE] _last
+cdef uint32_t _first = 1
+
+
+def decompress(bytes packed, Py_ssize_t size) -> bytes:
+    """Return the text of ``size`` bytes that was compressed. Raise ValueError where there is none."""
+    cdef bytes text = PyBytes_FromStringAndSize(NULL, size)
+    cdef const uint8_t* source = <const uint8_t*>PyBytes_AS_STRING(packed)
+    cdef uint8_t* target = <uint8_t*>PyBytes_AS_STRING(text)
+    cdef Py_ssize_t at = 0, end = len(packed), length = 0, count, start, step
+    while at < end:
+        count = source[at] + 1
+        if count <= LITERALS_MAX:
+            if at + 1 + count > end or length + count > size:
+                raise ValueError("literals go past the end")
+            memcpy(target + length, source + at + 1, count)
+            at += 1 + count
+            length += count
+            continue
+        start = length - ((source[at] & 31) << 8) - 1
+        count = (source[at] >> 5) + 2
+        if count == 9:
+            at += 1
+            if at < end:
+                count += source[at]
+        if at + 1 >= end:
+            raise ValueError("half a token")
+        start -= source[at + 1]
+        at += 2
+        if start < 0 or length + count > size:
+            raise ValueError("a copy from before the text or past its end")
+        # Byte by byte, for a copy may run into itself.
+        for step in range(count):
+            target[length + step] = target[start + step]
+        length += count
+    if length != size:
+        raise ValueError("a text of another size")
+    return text
+
+
+def compress(bytes text) -> bytes | None:
+    """Return a shorter form of a string, by four bytes at least, or None."""
+    global _first
+    cdef Py_ssize_t size = len(text), room = size - SAVED_BYTES_MIN
+    if room <= 0:
+        return None
+    if size >= <Py_ssize_t>(<uint32_t>-1) - _first:
+        memset(_last, 0, sizeof(_last))
+        _first = 1
+    cdef bytes packed = PyBytes_FromStringAndSize(NULL, room)
+    cdef Py_ssize_t written = _compress(
+        <const uint8_t*>PyBytes_AS_STRING(text), size, <uint8_t*>PyBytes_AS_STRING(packed), room
+    )
+    _first += <uint32_t>size
+    return packed[:written] if written else None
+
+
+cdef inline uint32_t* _place(const uint8_t* three) noexcept:
+    cdef uint32_t number = three[0] << 16 | three[1] << 8 | three[2]
+    return &_last[((number >> 8) - number * 5) & (TABLE_SIZE - 1)]
+
+
+cdef Py_ssize_t _compress(const uint8_t* source, Py_ssize_t size, uint8_t* target, Py_ssize_t room) noexcept:
+    """Write the tokens of a text; return how many bytes they take, 0 where there is no room for them."""
+    # ``written`` counts the first byte of the open run of literals, which says how many they are once it is closed.
+    cdef Py_ssize_t at = 0, written = 1, literals = 0, start, count, most, distance
+    cdef uint32_t* place
+    while at < size:
+        if at + COPY_BYTES_MIN <= size:
+            place = _place(source + at)
+            start = <Py_ssize_t>place[0] - _first
+            place[0] = _first + <uint32_t>at
+            distance = at - start - 1
+            # Redis copies nothing from the very beginning of a text.
+            if start > 0 and distance < DISTANCE_MAX and (
+                source[start] == source[at] and source[start + 1] == source[at + 1] and source[start + 2] == source[at + 2]
+            ):
+                if literals:
+                    target[written - literals - 1] = <uint8_t>(literals - 1)
+                else:
+                    written -= 1
+                if written + 4 >= room:
+                    return 0
+                # Copies end two bytes before the text does, but Redis looks at its limits only after some bytes.
+                most = min(size - at - 2, <Py_ssize_t>COPY_BYTES_MAX)
+                most = max(most, <Py_ssize_t>(UNLIMITED_BYTES if most >= UNLIMITED_FROM else COPY_BYTES_MIN))
+                count = COPY_BYTES_MIN
+                while count < most and source[start + count] == source[at + count]:
+                    count += 1
+                at += count
+                count -= 2
+                target[written] = <uint8_t>(min(count, 7) << 5 | distance >> 8)
+                if count >= 7:
+                    written += 1
+                    target[written] = <uint8_t>(count - 7)
+                target[written + 1] = <uint8_t>(distance & 255)
+                written += 3
+                literals = 0
+                if at + COPY_BYTES_MIN <= size:
+                    _place(source + at - 2)[0] = _first + <uint32_t>at - 2
+                    _place(source + at - 1)[0] = _first + <uint32_t>at - 1
+                elif written + LAST_BYTES > room:
+                    return 0
+                continue
+            if written >= room:
+                return 0
+        elif at + COPY_BYTES_MIN == size + 1 and written + LAST_BYTES > room:
+            return 0
+        target[written] = source[at]
+        written += 1
+        literals += 1
+        at += 1
+        if literals == LITERALS_MAX:
+            target[written - literals - 1] = LITERALS_MAX - 1
+            literals = 0
+            written += 1
+    if literals:
+        target[written - literals - 1] = <uint8_t>(literals - 1)
+        return written
+    return written - 1

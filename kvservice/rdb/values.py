@@ -1,0 +1,185 @@
+"""Lists, sets, hashes and sorted sets in the RDB format, as plain lists.
+
+A body is the byte of its type and what follows it. Read is what Redis 7.0 and 7.2 write and what earlier versions
+wrote; rdb/collections writes.
+
+Guarantees: a collection that is not empty, or BadPayload, whatever the bytes.
+Leaves to the caller: refusing a set, hash or sorted set in which a member comes twice, which shows as the value is
+made.
+Not read: streams (rdb/streams), and values of modules.
+Reference: redis/src/rdb.c, rdbLoadObject.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+from kvservice.rdb.listpack import (
+    numbers_of_intset,
+    texts_of_listpack,
+)
+from kvservice.rdb.strings import (
+    BadPayload,
+    Scored,
+    byte_at,
+    bytes_at,
+    length_at,
+    scored_at,
+    string_at,
+    strings_at,
+)
+from kvservice.rdb.ziplist import texts_of_ziplist
+
+STRING, LIST, SET, TEXT_SORTED_SET, HASH, SORTED_SET = range(6)
+LIST_ZIPLIST, SET_INTSET, SORTED_SET_ZIPLIST, HASH_ZIPLIST, QUICKLIST_ZIPLISTS = range(10, 15)
+HASH_LISTPACK, SORTED_SET_LISTPACK, QUICKLIST, SET_LISTPACK = 16, 17, 18, 20
+
+PLAIN_NODE, PACKED_NODE = 1, 2
+"""What a node of a quicklist is: one element as it is, or a listpack."""
+
+Pair = tuple[bytes, bytes]
+Items = list[bytes] | list[Pair] | list[Scored]
+Pieces = Iterator[Items]
+"""Items in several lists, so that those of a million elements never take memory at once."""
+
+PIECE: Final = 500
+
+_SCORE: Final = re.compile(rb"[-+]?(?:inf|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?)", re.IGNORECASE)
+
+
+class Plain(NamedTuple):
+    """A value of any type."""
+
+    type_name: bytes
+    """As TYPE answers it."""
+    items: Items
+    """Elements, members, pairs of field and value, or pairs of member and score."""
+
+
+class Reader(NamedTuple):
+    """How a type of the format is read."""
+
+    type_name: bytes
+    read: Callable[[bytes, int], Pieces]
+    """Takes a body and a position behind the byte of the type."""
+
+
+def plain_of(body: bytes) -> Plain:
+    """Return the collection that a body holds. Raise BadPayload."""
+    reader = reader_of(body)
+    items: list[Any] = []
+    for piece in reader.read(body, 1):
+        items += piece
+    if not items:
+        raise BadPayload
+    return Plain(reader.type_name, items)
+
+
+def reader_of(body: bytes) -> Reader:
+    """Return what reads a body. Raise BadPayload."""
+    reader = READERS.get(byte_at(body, 0))
+    if reader is None:
+        raise BadPayload
+    return reader
+
+
+def _unpacked(pieces_at: Callable[[bytes, int, int], tuple[Items, int]]) -> Callable[[bytes, int], Pieces]:
+    """Return what reads items that stand behind their number."""
+
+    def read(body: bytes, at: int) -> Pieces:
+        count, at = length_at(body, at)
+        if count > len(body) - at:
+            raise BadPayload  # each takes a byte at least
+        for first in range(0, count, PIECE):
+            items, at = pieces_at(body, at, min(PIECE, count - first))
+            yield items
+
+    return read
+
+
+def _packed(items_of: Callable[[bytes], Items]) -> Callable[[bytes, int], Pieces]:
+    """Return what reads items that are packed into one string."""
+
+    def read(body: bytes, at: int) -> Pieces:
+        yield items_of(string_at(body, at)[0])
+
+    return read
+
+
+def _quicklist(body: bytes, at: int) -> Pieces:
+    count, at = length_at(body, at)
+    for _ in range(count):
+        kind, at = length_at(body, at)
+        node, at = string_at(body, at)
+        if kind not in (PLAIN_NODE, PACKED_NODE):
+            raise BadPayload
+        yield [node] if kind == PLAIN_NODE else texts_of_listpack(node)
+
+
+def _quicklist_of_ziplists(body: bytes, at: int) -> Pieces:
+    count, at = length_at(body, at)
+    for _ in range(count):
+        node, at = string_at(body, at)
+        yield texts_of_ziplist(node)
+
+
+def _intset(packed: bytes) -> list[bytes]:
+    return [b"%d" % number for number in numbers_of_intset(packed)]
+
+
+def _pairs_at(body: bytes, at: int, count: int) -> tuple[list[Pair], int]:
+    texts, at = strings_at(body, at, 2 * count)
+    return _pairs(texts), at
+
+
+def _pairs(texts: list[bytes]) -> list[Pair]:
+    if len(texts) % 2:
+        raise BadPayload
+    return list(zip(texts[::2], texts[1::2], strict=True))
+
+
+def _scores(texts: list[bytes]) -> list[Scored]:
+    return [(member, _score(text)) for member, text in _pairs(texts)]
+
+
+def _score(text: bytes) -> float:
+    if not _SCORE.fullmatch(text):
+        raise BadPayload
+    return float(text)
+
+
+TEXT_INFINITIES: Final = {254: float("inf"), 255: float("-inf")}
+
+
+def _text_scores_at(body: bytes, at: int, count: int) -> tuple[list[Scored], int]:
+    pairs: list[Scored] = []
+    for _ in range(count):
+        member, at = string_at(body, at)
+        size = byte_at(body, at)
+        at += 1
+        if size in TEXT_INFINITIES:
+            pairs.append((member, TEXT_INFINITIES[size]))
+        else:
+            pairs.append((member, _score(bytes_at(body, at, size))))
+            at += size
+    return pairs, at
+
+
+READERS: Final = {
+    LIST: Reader(b"list", _unpacked(strings_at)),
+    SET: Reader(b"set", _unpacked(strings_at)),
+    TEXT_SORTED_SET: Reader(b"zset", _unpacked(_text_scores_at)),
+    HASH: Reader(b"hash", _unpacked(_pairs_at)),
+    SORTED_SET: Reader(b"zset", _unpacked(scored_at)),
+    LIST_ZIPLIST: Reader(b"list", _packed(texts_of_ziplist)),
+    SET_INTSET: Reader(b"set", _packed(_intset)),
+    SORTED_SET_ZIPLIST: Reader(b"zset", _packed(lambda packed: _scores(texts_of_ziplist(packed)))),
+    HASH_ZIPLIST: Reader(b"hash", _packed(lambda packed: _pairs(texts_of_ziplist(packed)))),
+    QUICKLIST_ZIPLISTS: Reader(b"list", _quicklist_of_ziplists),
+    HASH_LISTPACK: Reader(b"hash", _packed(lambda packed: _pairs(texts_of_listpack(packed)))),
+    SORTED_SET_LISTPACK: Reader(b"zset", _packed(lambda packed: _scores(texts_of_listpack(packed)))),
+    QUICKLIST: Reader(b"list", _quicklist),
+    SET_LISTPACK: Reader(b"set", _packed(texts_of_listpack)),
+}

@@ -1,0 +1,186 @@
+"""The digest that DEBUG DIGEST and DEBUG DIGEST-VALUE show: 160 bits of keys, values and which keys have a deadline.
+
+The same data gives the same digits here and in Redis 7, whatever the order in which it was written; an empty keyspace
+gives zeros. Not to be confused with state_machine/digest, which is cheap, goes on for ever and compares members.
+
+Guarantees: a pure function of the live keys: expired ones do not count, whether they are removed already or not.
+Leaves to the caller: a state that stands still meanwhile: a walk (state_machine/snapshot), or one command's turn.
+Cost (one core): 10 us a key with a short value, the walk included; 1 to 4 us an element of a collection.
+Reference: Redis ``debug.c``, computeDatasetDigest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from functools import partial
+from hashlib import sha1
+from typing import Any, Final, NamedTuple, cast
+
+from kvservice.keyspace.values import STRING_TYPES, StringValue, Value, text_of
+from kvservice.state_machine.snapshot import parts_of
+from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
+from kvservice.structures.streams import entries_among, parts_of_id
+
+DIGEST_BYTES: Final = 20
+PIECE: Final = 200
+"""Elements that are taken in at once: half a millisecond."""
+
+Items = list[Any]
+"""What ``items`` of a collection returned."""
+
+_hash: Final = partial(sha1, usedforsecurity=False)
+
+
+def _number(text: bytes) -> int:
+    return int.from_bytes(_hash(text).digest(), "big")
+
+
+def _mixed(digest: int, text: bytes) -> int:
+    """Return a digest that depends on all that was mixed in, and on the order."""
+    return _number((digest ^ _number(text)).to_bytes(DIGEST_BYTES, "big"))
+
+
+_OF_DEADLINES: Final = _number(b"!!expire!!")
+
+
+def _with_texts(digest: int, texts: Items) -> int:
+    for text in texts:
+        digest = _mixed(digest, text)
+    return digest
+
+
+def _with_members(digest: int, members: Items) -> int:
+    for member in members:
+        digest ^= _number(member)
+    return digest
+
+
+def _with_pairs(digest: int, pairs: Items) -> int:
+    for field, value in pairs:
+        digest ^= _number(_mixed(_mixed(0, field), value).to_bytes(DIGEST_BYTES, "big"))
+    return digest
+
+
+def _with_scores(digest: int, pairs: Items) -> int:
+    # As Redis 7.0 writes scores; 7.2 does with fewer digits.
+    return _with_pairs(digest, [(member, b"%.17g" % score) for member, score in pairs])
+
+
+def _with_entries(digest: int, pieces: Items) -> int:
+    for entry_id, texts in entries_among(pieces):
+        digest = _with_texts(_mixed(digest, b"%d.%d" % parts_of_id(entry_id)), texts)
+    return digest
+
+
+class _Type(NamedTuple):
+    """How a type of values is taken in."""
+
+    start: int
+    """What comes first: the digest of Redis's number of the type, in network order."""
+    take: Callable[[int, Items], int]
+    """Returns a digest with some more items."""
+
+
+def _type(number: int, take: Callable[[int, Items], int]) -> _Type:
+    return _Type(_number(number.to_bytes(4, "big")), take)
+
+
+_STRING: Final = _type(0, _with_texts)
+_TYPES: Final[dict[type, _Type]] = {
+    List: _type(1, _with_texts),
+    Set: _type(2, _with_members),
+    SortedSet: _type(3, _with_scores),
+    Hash: _type(4, _with_pairs),
+    Stream: _type(6, _with_entries),
+}
+
+
+def _begun(its_type: _Type, start: int) -> int:
+    return _number((start ^ its_type.start).to_bytes(DIGEST_BYTES, "big"))
+
+
+def _string_digest(value: StringValue, start: int) -> int:
+    return _mixed(_begun(_STRING, start), text_of(value))
+
+
+def digesting(value: Value, *, has_deadline: bool) -> Generator[None, None, int]:
+    """Make the digest of a value that has a deadline or has none, some elements at a time."""
+    if type(value) in STRING_TYPES:
+        return _with_deadline(_string_digest(cast("StringValue", value), 0), has_deadline=has_deadline)
+    value = cast("Collection", value)
+    its_type = _TYPES[type(value)]
+    digest = _begun(its_type, 0)
+    for first in range(0, len(value), PIECE):
+        digest = its_type.take(digest, value.items(first, PIECE))
+        yield
+    return _with_deadline(digest, has_deadline=has_deadline)
+
+
+def _with_deadline(digest: int, *, has_deadline: bool) -> int:
+    """Return the digest of a value that has a deadline, or has none."""
+    return digest ^ _OF_DEADLINES if has_deadline else digest
+
+
+def shown(digest: int) -> bytes:
+    """Return a digest as 40 hexadecimal digits."""
+    return b"%040x" % digest
+
+
+class _Piece(NamedTuple):
+    """A collection of which more may come."""
+
+    database: int
+    key: bytes
+    digest: int
+    """So far; without what a deadline adds."""
+    has_deadline: bool
+    is_live: bool
+
+
+class DatasetDigest:
+    """Adds up the chunks of one walk."""
+
+    def __init__(self, stamp_ms: int) -> None:
+        self._stamp_ms = stamp_ms
+        self._totals: dict[int, int] = {}
+        """Digest of the keys of each database that has any."""
+        self._open: _Piece | None = None
+
+    def add(self, chunk: bytes) -> None:
+        """Take in a chunk of a walk."""
+        stamp_ms = self._stamp_ms
+        for database, values, deadlines in parts_of(chunk):
+            for (key, value), due_ms in zip(values.items(), deadlines, strict=True):
+                is_live = due_ms is None or due_ms > stamp_ms
+                if type(value) not in STRING_TYPES:
+                    self._add_piece(database, key, cast("Collection", value), due_ms is not None, is_live)
+                elif is_live:
+                    digest = _string_digest(cast("StringValue", value), _mixed(0, key))
+                    self._add_key(database, _with_deadline(digest, has_deadline=due_ms is not None))
+
+    def _add_piece(self, database: int, key: bytes, value: Collection, has_deadline: bool, is_live: bool) -> None:
+        """Take in a collection or a piece of one: those of a large one come one after the other, under its key."""
+        piece = self._open
+        if piece is None or piece.key != key or piece.database != database:
+            self._close()
+            piece = _Piece(database, key, _begun(_TYPES[type(value)], _mixed(0, key)), has_deadline, is_live)
+        if piece.is_live:
+            piece = piece._replace(digest=_TYPES[type(value)].take(piece.digest, value.items()))
+        self._open = piece
+
+    def _close(self) -> None:
+        piece, self._open = self._open, None
+        if piece is not None and piece.is_live:
+            self._add_key(piece.database, _with_deadline(piece.digest, has_deadline=piece.has_deadline))
+
+    def _add_key(self, database: int, digest: int) -> None:
+        total = self._totals.get(database, 0)
+        self._totals[database] = total ^ _number(digest.to_bytes(DIGEST_BYTES, "big"))
+
+    def total(self) -> int:
+        """Return the digest of all that was taken in."""
+        self._close()
+        digest = 0
+        for database, keys in sorted(self._totals.items()):
+            digest = _mixed(digest, database.to_bytes(4, "big")) ^ keys
+        return digest

@@ -1,0 +1,43 @@
+"""A database of a fork (state_machine/fork) that notes which of its keys were changed there.
+
+A fork shares the table of versions with the state, because a copy would cost time for every key in it. A transaction
+with a script compares versions on the fork, behind the writes of other scripts, so it has to ask here too.
+
+Guarantees: ``has_changed`` is true of every key that will lose its version when the fork's writes are applied.
+"""
+
+from __future__ import annotations
+
+from kvservice.keyspace.database import Clock, Database
+from kvservice.state_machine.fork import ForkedDatabase
+
+
+class NotingDatabase(ForkedDatabase):
+    """One database of a fork that is made while keys have versions."""
+
+    __slots__ = ("_changed", "_is_replaced")
+
+    def __init__(self, base: Database, clock: Clock) -> None:
+        super().__init__(base, clock)
+        self._changed: set[bytes] = set()
+        self._is_replaced = False
+
+    def has_changed(self, key: bytes) -> bool:
+        """Tell whether a key was changed on the fork."""
+        return self._is_replaced or key in self._changed
+
+    def tell(self, key: bytes) -> None:
+        """Note that a key changes."""
+        self._changed.add(key)
+        super().tell(key)
+
+    def flush(self) -> None:
+        """Drop every key."""
+        self._is_replaced = True
+        super().flush()
+
+    def swap(self, other: Database) -> None:
+        """Exchange the keys of two databases of one fork."""
+        assert isinstance(other, NotingDatabase)
+        self._is_replaced = other._is_replaced = True
+        super().swap(other)

@@ -1,0 +1,53 @@
+"""What the gateway's front shares with the loops over a database."""
+
+from cpython.object cimport PyObject
+from libc.stdint cimport uint32_t
+from kvservice.state_machine.row_table cimport Buffer, Command, RowTable
+
+
+cdef class Plain:
+    cdef object _db
+    cdef list _values
+    cdef list _expires
+    cdef object _saver  # None also while only those who watch stand in its place
+    cdef object _interest
+    cdef object _news
+    cdef object _add_set
+    cdef tuple _told  # with ``_add_set`` and ``_news_ms``, what ``News.of_sets`` says; None before the first SET
+    cdef long long _news_ms
+    cdef long long _now_ms
+    cdef long long _stamp_ms
+    cdef Py_ssize_t _sparse_max
+    cdef Py_ssize_t _changes
+    cdef Py_ssize_t _keys_added
+    cdef Py_ssize_t _bytes_added
+    cdef Py_ssize_t _deadlines_dropped
+    cdef Py_ssize_t hits
+    cdef Py_ssize_t misses
+    cdef object _access
+    cdef Py_buffer _cells  # of ``_access``, while that is not None
+    cdef uint32_t _mask
+    cdef uint32_t _step
+    cdef uint32_t _minute
+    cdef bint _counts_use
+    cdef double _log_factor
+    cdef uint32_t _decay_minutes
+    cdef RowTable calls
+
+    cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1
+    cdef int finish(self) except -1
+    cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1
+    cdef void _ask_for_tables(self, const unsigned* slots, Py_ssize_t count) noexcept
+    cdef int _take_lists(self) except -1
+    cdef bint _is_watched(self, object key) except -1
+    cdef int _forget(self, unsigned slot, object key) except -1
+    cdef bint _delete(self, unsigned slot, object key) except -1
+    cdef int _follow_use(self, long long wall_clock_ms) except -1
+    cdef int _gets(self, const Command* commands, const unsigned* slots, int count, Buffer* out, int protocol) except -1
+    cdef bint _put_value(self, PyObject* found, Buffer* out, int protocol) except -1
+    cdef bint _mget(self, const Command* command, Buffer* out, int protocol) except -1
+    cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1
+    cdef bint _is_news(self, object key, PyObject* deadline) except -1
+    cdef int _set(self, unsigned slot, object key, object value) except -1
+    cdef void _touch_all(self, const Command* command) noexcept
+    cdef void _touch(self, const char* key, Py_ssize_t size) noexcept

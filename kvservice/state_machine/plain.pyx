@@ -1,0 +1,552 @@
+# cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
+"""GET, MGET, DEL and SET without options on a database, without a Python call for a command or a key.
+
+Other short commands run by their own functions (``row_table``), one Python call each, and have all else in common with
+these.
+
+The Python twins are get_group, mget and set_group (types/strings), Database.set_all and delete_all.
+
+Commands are cut 64 at a time, then their slots, tables and values are asked for one after the other, so that the
+processor waits for several of them at once: a third less time.
+
+Guarantees: the same replies, the same state and the same accounts as the twins. What is unusual is left to them: a
+caller is told where it stopped, or `Database.set` is called (the first key of a slot, crowded slots, deadlines).
+Leaves to the caller: reads whose deadline has passed on the wall clock alone, and all that is not plain.
+"""
+
+from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_DelItem, PyDict_GetItemWithError, PyDict_SetItem, PyDict_Size
+from cpython.list cimport PyList_GET_ITEM
+from cpython.long cimport PyLong_AsLongLong, PyLong_CheckExact
+from cpython.object cimport PyObject
+from libc.stdint cimport uint32_t, uint64_t
+from libc.string cimport memcpy
+from kvservice.keyspace import database
+from kvservice.keyspace.database_compiled cimport (
+    crc32_at,
+    has_prefix,
+    is_of_interest,
+    slot_at,
+    spells_integer,
+    string_cost,
+    unschedule,
+)
+from kvservice.state_machine.row_table cimport (
+    CALL,
+    GET,
+    MGET,
+    SET,
+    Bounds,
+    Buffer,
+    Command,
+    Keys,
+    begin_keys,
+    cut,
+    next_key,
+    put,
+    put_bulk,
+    put_null,
+    read_bulk,
+    reserve,
+    write_digits,
+)
+
+cdef extern from *:
+    """
+    #define redan_prefetch(place) __builtin_prefetch(place)
+    /* Where the table of a dict lies; asked for ahead, never read here. */
+    #define redan_table_of(dict) ((const char *)((PyDictObject *)(dict))->ma_keys)
+    """
+    void redan_prefetch(const void* place) noexcept nogil
+    const char* redan_table_of(PyObject* keys) noexcept nogil
+
+cdef extern from "Python.h":
+    PyObject* list_item "PyList_GET_ITEM"(PyObject* items, Py_ssize_t at) noexcept nogil
+    PyObject* dict_item "PyDict_GetItemWithError"(PyObject* keys, PyObject* key) except? NULL
+
+cdef enum:
+    GROUP = 64
+    NO_USE = -1  # in place of the time: the use of keys is not noted
+
+cdef size_t OUT_BYTES_MAX = 1024 * 1024
+"""More replies than this are left to the twin, which keeps values and not their copies."""
+cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
+cdef Py_ssize_t DEADLINE_BYTES = database.DEADLINE_BYTES
+
+
+# -- values --------------------------------------------------------------------------------------------------------
+
+
+cdef object _value_of(const char* text, Py_ssize_t size):
+    """Return the stored form of a text."""
+    cdef long long number
+    if spells_integer(text, size, &number):
+        return number
+    return PyBytes_FromStringAndSize(text, size)
+
+
+cdef int _put_integer(Buffer* out, long long value) except -1:
+    """Append an integer as the string that it stands for."""
+    cdef char[24] text
+    cdef int size = 0
+    cdef uint64_t magnitude = <uint64_t>value
+    if value < 0:
+        text[0] = c"-"
+        size = 1
+        magnitude = 0 - magnitude
+    size += write_digits(magnitude, text + size)
+    return put_bulk(out, text, size)
+
+
+# -- the loops over a database -------------------------------------------------------------------------------------
+
+
+cdef uint64_t _chance = 0x9E3779B97F4A7C15
+
+
+cdef double _fraction() noexcept:
+    """Return a number in [0, 1). Only the counters of LFU go by it, which are a node's own."""
+    global _chance
+    _chance ^= _chance << 13
+    _chance ^= _chance >> 7
+    _chance ^= _chance << 17
+    return <double>(_chance >> 11) / 9007199254740992.0
+
+
+cdef class Plain:
+    """Runs plain commands on one database between ``begin`` and ``finish``, while nothing else does."""
+
+    cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1:
+        self._db = db
+        self._sparse_max = database.SPARSE_MAX
+        self._now_ms = now_ms
+        self._stamp_ms = stamp_ms
+        self.hits = self.misses = self._changes = self._keys_added = self._bytes_added = 0
+        self._deadlines_dropped = 0
+        self._access = db.access if wall_clock_ms != NO_USE else None
+        if self._access is not None:
+            self._follow_use(wall_clock_ms)
+        return self._take_lists()
+
+    cdef void _ask_for_tables(self, const unsigned* slots, Py_ssize_t count) noexcept:
+        """Let the processor fetch the tables of slots, whose dicts it has."""
+        cdef const char* table
+        cdef Py_ssize_t at, line
+        for at in range(count):
+            table = redan_table_of(list_item(<PyObject*>self._values, slots[at]))
+            for line in range(4):
+                redan_prefetch(table + 64 * line)
+
+    cdef int _take_lists(self) except -1:
+        """Take what a call of Python may have replaced."""
+        db = self._db
+        self._values = db.values
+        self._expires = db.expires
+        self._saver = db.saver
+        self._interest = self._news = None
+        if self._saver is not None and db.watches is not None:
+            self._interest = db.watches.interest
+            self._news = db.news
+            if self._saver is db.watches:
+                self._saver = None
+        if db.order is not None:
+            # Keys that come and go are left to `Database`, as they are where slots are full.
+            self._sparse_max = 0
+        return 0
+
+    cdef bint _is_watched(self, object key) except -1:
+        return self._interest is not None and is_of_interest(self._interest, key)
+
+    cdef int _forget(self, unsigned slot, object key) except -1:
+        """Do what Database.drop_deadline does for a key that has one."""
+        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
+        if PyDict_Size(<object>deadlines) == 1:
+            self._db.drop_deadline(slot, key)
+            return 0
+        if self._saver is not None:
+            self._saver.save_before(slot)
+        unschedule(self._db.expiry, key, (<dict>deadlines).pop(key))
+        self._deadlines_dropped += 1
+        return 0
+
+    cdef bint _delete(self, unsigned slot, object key) except -1:
+        """Do what Database.delete does where every deadline is judged by the stamp."""
+        cdef PyObject* keys = list_item(<PyObject*>self._values, slot)
+        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
+        cdef PyObject* deadline = NULL
+        cdef PyObject* value = dict_item(keys, <PyObject*>key)
+        cdef Py_ssize_t cost
+        if value == NULL:
+            return False
+        cost = string_cost(value)
+        if deadlines != <PyObject*>None:
+            deadline = dict_item(deadlines, <PyObject*>key)
+        if self._news is not None or self._is_watched(key):
+            return self._db.delete(key)
+        if cost < 0 or PyDict_Size(<object>keys) >= self._sparse_max or (
+            deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._stamp_ms
+        ):
+            return self._db.delete(key)
+        if deadline != NULL:
+            self._forget(slot, key)
+        if self._saver is not None:
+            self._saver.save_before(slot)
+        PyDict_DelItem(<object>keys, key)
+        self._keys_added -= 1
+        self._bytes_added -= cost + ((PyBytes_GET_SIZE(key) + 48) & -16)
+        self._changes += 1
+        return True
+
+    cdef int _follow_use(self, long long wall_clock_ms) except -1:
+        access = self._access
+        cdef Py_ssize_t key_count = self._db.key_count
+        if access.is_short_of(key_count):
+            access.reserve(key_count)
+        PyObject_GetBuffer(access.cells, &self._cells, PyBUF_WRITABLE)
+        self._mask = access.mask
+        cdef long long since_ms = wall_clock_ms - <long long>access.origin_ms
+        self._step = <uint32_t>(since_ms >> 6)
+        self._counts_use = access.lfu
+        if self._counts_use:
+            self._minute = <uint32_t>((since_ms // 60_000 + 1) & 0xFFFFFF)
+            self._log_factor = access.lfu_log_factor
+            self._decay_minutes = access.lfu_decay_minutes
+        return 0
+
+    cdef int finish(self) except -1:
+        db = self._db
+        if self._changes:
+            db.changes += self._changes
+        if self._keys_added:
+            db.key_count += self._keys_added
+        if self._deadlines_dropped:
+            db.expiry_count -= self._deadlines_dropped
+            db.bytes_used -= self._deadlines_dropped * DEADLINE_BYTES
+        if self._bytes_added:
+            db.bytes_used += self._bytes_added
+        if self._access is not None:
+            PyBuffer_Release(&self._cells)
+            self._access = None
+        self._db = self._saver = self._interest = self._news = self._values = self._expires = None
+        self._add_set = self._told = None
+        return 0
+
+    cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1:
+        """Run commands and append their replies; return how many, fewer if one is not plain after all."""
+        cdef unsigned[GROUP] slots
+        cdef int at = 0, first, done
+        cdef const char* table
+        cdef bint is_done = True
+        for at in range(count):
+            if commands[at].kind != MGET:
+                slots[at] = slot_at(commands[at].key, commands[at].key_size)
+                redan_prefetch(<const char*>list_item(<PyObject*>self._values, slots[at]) + 16)
+        for at in range(count):
+            if commands[at].kind != MGET:
+                table = redan_table_of(list_item(<PyObject*>self._values, slots[at]))
+                redan_prefetch(table)
+                redan_prefetch(table + 64)
+                redan_prefetch(table + 128)
+                redan_prefetch(table + 192)
+        at = 0
+        while at < count:
+            if out.size > OUT_BYTES_MAX:
+                return at
+            if commands[at].kind == SET:
+                self._set(
+                    slots[at],
+                    PyBytes_FromStringAndSize(commands[at].key, commands[at].key_size),
+                    _value_of(commands[at].text, commands[at].text_size),
+                )
+                put(out, "+OK\r\n", 5)
+                at += 1
+            elif commands[at].kind == MGET:
+                if not self._mget(&commands[at], out, protocol):
+                    return at
+                at += 1
+            elif commands[at].kind == CALL:
+                while is_done and at < count and commands[at].kind == CALL and out.size <= OUT_BYTES_MAX:
+                    if self._access is not None:
+                        self._touch_all(&commands[at])
+                    is_done = self.calls.call(&commands[at], self._db, out, protocol)
+                    at += is_done
+                self._take_lists()
+                if not is_done:
+                    return at
+            else:
+                first = at
+                while at < count and commands[at].kind == GET:
+                    at += 1
+                done = self._gets(commands + first, slots + first, at - first, out, protocol)
+                if done < at - first:
+                    return first + done
+        return count
+
+    cdef int _gets(self, const Command* commands, const unsigned* slots, int count, Buffer* out, int protocol) except -1:
+        cdef PyObject* found[GROUP]
+        cdef int at, looked_up = 0
+        for at in range(count):
+            if not self._find(commands[at].key, commands[at].key_size, slots[at], &found[at]):
+                break
+            if found[at] != NULL:
+                redan_prefetch(found[at])
+                redan_prefetch(<const char*>found[at] + 64)
+            looked_up += 1
+        for at in range(looked_up):
+            if not self._put_value(found[at], out, protocol):
+                return at
+        return looked_up
+
+    cdef bint _put_value(self, PyObject* found, Buffer* out, int protocol) except -1:
+        """Append a value, borrowed from its dict; False if it is no plain one."""
+        if found == NULL:
+            self.misses += 1
+            put_null(out, protocol)
+            return True
+        if out.size > OUT_BYTES_MAX:
+            return False
+        if PyBytes_CheckExact(<object>found):
+            if <size_t>PyBytes_GET_SIZE(<object>found) > OUT_BYTES_MAX:
+                return False
+            put_bulk(out, PyBytes_AS_STRING(<object>found), PyBytes_GET_SIZE(<object>found))
+        elif PyLong_CheckExact(<object>found):
+            _put_integer(out, PyLong_AsLongLong(<object>found))
+        else:
+            return False
+        self.hits += 1
+        return True
+
+    cdef bint _mget(self, const Command* command, Buffer* out, int protocol) except -1:
+        """Answer an MGET, or change nothing and return False."""
+        cdef size_t size_before = out.size
+        cdef Py_ssize_t hits = self.hits, misses = self.misses, size
+        cdef const char* place = command.key
+        cdef const char* key
+        cdef PyObject* found
+        cdef char* head = reserve(out, 24)
+        head[0] = c"*"
+        cdef int digits = write_digits(command.key_size, head + 1)
+        memcpy(head + 1 + digits, "\r\n", 2)
+        out.size += digits + 3
+        for _ in range(command.key_size):
+            read_bulk(&place, command.end, INT64_MAX, &key, &size)
+            if not self._find(key, size, slot_at(key, size), &found) or not self._put_value(found, out, protocol):
+                out.size = size_before
+                self.hits, self.misses = hits, misses
+                return False
+        return True
+
+    cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1:
+        """Look a key up; False if its deadline has passed on the wall clock and not in the log."""
+        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
+        cdef PyObject* deadline
+        cdef long long deadline_ms
+        name = PyBytes_FromStringAndSize(key, size)
+        found[0] = NULL
+        if deadlines != <PyObject*>None:
+            deadline = dict_item(deadlines, <PyObject*>name)
+            if deadline != NULL:
+                deadline_ms = PyLong_AsLongLong(<object>deadline)
+                if deadline_ms <= self._now_ms:
+                    return deadline_ms <= self._stamp_ms
+        found[0] = dict_item(list_item(<PyObject*>self._values, slot), <PyObject*>name)
+        if self._access is not None:
+            self._touch(key, size)
+        return True
+
+    cdef bint _is_news(self, object key, PyObject* deadline) except -1:
+        """Tell whether a subscriber may hear of a SET, or the key has expired, which is an event of its own."""
+        if self._told is None:
+            self._add_set, self._told = self._news.of_sets(self._db)
+            self._news_ms = self._db.clock.stamp_ms
+        if deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._news_ms:
+            return True
+        return has_prefix(self._told, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+
+    cdef int _set(self, unsigned slot, object key, object value) except -1:
+        """Do what Database.set does."""
+        cdef PyObject* keys = list_item(<PyObject*>self._values, slot)
+        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
+        cdef PyObject* old = NULL
+        cdef PyObject* deadline = NULL if deadlines == <PyObject*>None else dict_item(deadlines, <PyObject*>key)
+        cdef Py_ssize_t size = PyDict_Size(<object>keys), cost_before = 0
+        cdef bint is_usual = not (self._is_watched(key) or (self._news is not None and self._is_news(key, deadline)))
+        if is_usual:
+            if deadline != NULL:
+                self._forget(slot, key)
+            old = dict_item(keys, <PyObject*>key)
+            if old == NULL:
+                is_usual = 0 < size < self._sparse_max
+            else:
+                cost_before = string_cost(old)
+                is_usual = cost_before >= 0
+        if is_usual:
+            if self._saver is not None:
+                self._saver.save_before(slot)
+            if self._add_set is not None:
+                self._add_set(self._db.index, key, value, None if old == NULL else <object>old)
+            if old == NULL:
+                self._keys_added += 1
+                self._bytes_added += (PyBytes_GET_SIZE(key) + 48) & -16
+            self._bytes_added += string_cost(<PyObject*>value) - cost_before
+            PyDict_SetItem(<object>keys, key, value)
+            self._changes += 1
+        else:
+            self._db.set(key, value)
+            self._take_lists()
+            if self._news is not None:
+                self._news.happened(self._db, b"$", b"set", key)
+        if self._access is not None:
+            self._touch(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+        return 0
+
+    cdef void _touch_all(self, const Command* command) noexcept:
+        """Note the use of the keys of a command of the table of rows."""
+        cdef Keys keys
+        begin_keys(&keys, command, &self.calls.rows)
+        while next_key(&keys):
+            self._touch(keys.key, keys.key_size)
+
+    cdef void _touch(self, const char* key, Py_ssize_t size) noexcept:
+        """Note the use of a key as keyspace/access does."""
+        cdef uint32_t cell, counter, idle_minutes
+        cdef uint32_t place = crc32_at(key, size) & self._mask
+        cdef uint32_t* cells = <uint32_t*>self._cells.buf
+        if not self._counts_use:
+            cells[place] = self._step
+            return
+        cell = cells[place]
+        counter = 5
+        if cell:
+            counter = cell & 0xFF
+            if self._decay_minutes:
+                idle_minutes = (self._minute - (cell >> 8)) & 0xFFFFFF
+                counter -= min(counter, idle_minutes // self._decay_minutes)
+            if counter < 255 and _fraction() * ((counter - 5 if counter > 5 else 0) * self._log_factor + 1) < 1:
+                counter += 1
+        cells[place] = self._minute << 8 | counter
+
+
+# -- what Python calls ---------------------------------------------------------------------------------------------
+
+
+def slot_of(bytes key) -> int:
+    """Return the hash slot of a key."""
+    return slot_at(key, len(key))
+
+
+def store(db, bytes payload, Py_ssize_t start):
+    """Run the plain SETs that a payload has from ``start`` on; return where the first other command begins."""
+    cdef Plain plain = Plain.__new__(Plain)
+    cdef Command[GROUP] commands
+    cdef Bounds bounds = Bounds(INT64_MAX >> 8, INT64_MAX >> 8, NULL)
+    cdef const char* at = PyBytes_AS_STRING(payload) + start
+    cdef const char* end = PyBytes_AS_STRING(payload) + PyBytes_GET_SIZE(payload)
+    cdef int count, place
+    cdef unsigned[GROUP] slots
+    plain.begin(db, 0, 0, NO_USE)
+    try:
+        while True:
+            count = 0
+            while count < GROUP and at < end and cut(at, end, &bounds, &commands[count]) == SET:
+                slots[count] = slot_at(commands[count].key, commands[count].key_size)
+                redan_prefetch(<const char*>list_item(<PyObject*>plain._values, slots[count]) + 16)
+                at = commands[count].end
+                count += 1
+            if not count:
+                break
+            for place in range(count):
+                redan_prefetch(redan_table_of(list_item(<PyObject*>plain._values, slots[place])))
+            for place in range(count):
+                plain._set(
+                    slots[place],
+                    PyBytes_FromStringAndSize(commands[place].key, commands[place].key_size),
+                    _value_of(commands[place].text, commands[place].text_size),
+                )
+    finally:
+        plain.finish()
+    return at - PyBytes_AS_STRING(payload)
+
+
+def set_all(db, list commands) -> None:
+    """Store the text of each command ``SET key text`` in turn, as Database.set_all does."""
+    cdef Plain plain = Plain.__new__(Plain)
+    cdef unsigned[GROUP] slots
+    cdef Py_ssize_t start, at, count
+    cdef bytes key, text
+    cdef long long number
+    plain.begin(db, 0, 0, NO_USE)
+    try:
+        for start in range(0, len(commands), GROUP):
+            count = min(<Py_ssize_t>GROUP, len(commands) - start)
+            for at in range(count):
+                key = commands[start + at][1]
+                slots[at] = slot_at(key, PyBytes_GET_SIZE(key))
+                redan_prefetch(<const char*>list_item(<PyObject*>plain._values, slots[at]) + 16)
+            plain._ask_for_tables(slots, count)
+            for at in range(count):
+                args = commands[start + at]
+                key = args[1]
+                text = args[2]
+                if spells_integer(text, PyBytes_GET_SIZE(text), &number):
+                    plain._set(slots[at], key, number)
+                else:
+                    plain._set(slots[at], key, text)
+    finally:
+        plain.finish()
+
+
+def delete_all(db, list keys) -> int:
+    """Remove keys, as Database.delete_all does; return how many were live."""
+    cdef Plain plain = Plain.__new__(Plain)
+    cdef unsigned[GROUP] slots
+    cdef Py_ssize_t start, at, count, live = 0
+    cdef PyObject* found
+    cdef bytes key
+    plain.begin(db, 0, db.clock.stamp_ms, NO_USE)
+    try:
+        for start in range(0, len(keys), GROUP):
+            count = min(<Py_ssize_t>GROUP, len(keys) - start)
+            for at in range(count):
+                key = keys[start + at]
+                slots[at] = slot_at(key, PyBytes_GET_SIZE(key))
+                redan_prefetch(<const char*>list_item(<PyObject*>plain._values, slots[at]) + 16)
+            plain._ask_for_tables(slots, count)
+            for at in range(count):
+                found = dict_item(list_item(<PyObject*>plain._values, slots[at]), list_item(<PyObject*>keys, start + at))
+                if found != NULL:
+                    redan_prefetch(found)
+            for at in range(count):
+                live += plain._delete(slots[at], keys[start + at])
+    finally:
+        plain.finish()
+    return live
+
+
+def get_all(db, list commands, long long now_ms):
+    """Return the strings at the keys of commands ``GET key`` and how many there are; None if one is not plain."""
+    cdef Plain plain = Plain.__new__(Plain)
+    cdef bytes key
+    cdef PyObject* found
+    cdef list replies = []
+    cdef Py_ssize_t hits = 0
+    plain.begin(db, now_ms, 0, NO_USE)
+    try:
+        for args in commands:
+            key = args[1]
+            if not plain._find(key, PyBytes_GET_SIZE(key), slot_at(key, PyBytes_GET_SIZE(key)), &found):
+                return None
+            if found == NULL:
+                replies.append(None)
+                continue
+            if PyBytes_CheckExact(<object>found):
+                replies.append(<object>found)
+            elif PyLong_CheckExact(<object>found):
+                replies.append(b"%d" % <object>found)
+            else:
+                return None
+            hits += 1
+    finally:
+        plain.finish()
+    return replies, hits

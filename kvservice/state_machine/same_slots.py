@@ -1,0 +1,37 @@
+"""Whether two states have the same in a slot, of which each may still hold keys whose deadline has passed.
+
+Guarantees: a value counts as another one if only its inner form differs.
+Leaves to the caller: walking over the slots (snapshots/reload).
+"""
+
+from __future__ import annotations
+
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.value_types import content_of, kind_of
+
+
+def have_same(ours: Database, theirs: Database, slot: int, stamp_ms: int) -> bool:
+    """Tell whether the live keys of a slot have the same values, inner forms and deadlines in both."""
+    if not ours.values[slot] and not theirs.values[slot]:
+        return True
+    return _are_alike(ours, theirs, slot) or _live(ours, slot, stamp_ms) == _live(theirs, slot, stamp_ms)
+
+
+def _are_alike(ours: Database, theirs: Database, slot: int) -> bool:
+    """Tell whether all that is stored in a slot is the same, at C speed; False if it may be the same nevertheless."""
+    values, others = ours.values[slot], theirs.values[slot]
+    return (
+        values == others
+        and list(map(type, values.values())) == list(map(type, others.values()))
+        and ours.expires[slot] == theirs.expires[slot]
+    )
+
+
+def _live(db: Database, slot: int, stamp_ms: int) -> dict[bytes, tuple[int, object, int]]:
+    """Return what the live keys of a slot have: type, content, deadline in ms or 0."""
+    deadlines = db.expires[slot] or {}
+    return {
+        key: (kind_of(value).code, content_of(value), due_ms)
+        for key, value in db.values[slot].items()
+        if (due_ms := deadlines.get(key, 0)) == 0 or due_ms > stamp_ms
+    }

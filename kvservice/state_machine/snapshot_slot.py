@@ -1,0 +1,122 @@
+"""A slot as it was when a walk began (state_machine/snapshot), given out in parts.
+
+Values that cannot change are shared, the others are copied; the copy of a collection shares its blocks, so that of a
+million elements takes two milliseconds.
+
+Guarantees: parts have about as many keys and elements as asked for, and some more than 256 KiB at most, but for a
+single larger text.
+Leaves to the caller: freeing the copies of large collections (``done``) in slices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import chain
+from sys import getsizeof
+from typing import Any, Final, NamedTuple
+
+from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.values import Value, cost_of
+from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
+
+CHUNK_BYTES: Final = 256 * 1024
+"""A chunk is closed when it has this size: a piece that a thread compresses in about a millisecond."""
+SLOT_KEYS_MAX: Final = 1024
+"""A slot of more keys (one hash tag) is encoded in several parts, so that no slice takes much longer than asked."""
+SCORE_BYTES: Final = 9
+
+PLAIN: Final = frozenset({bytes, int})
+
+Other = tuple[bytes, int, Any]
+"""Key, code of the kind, and frozen value of what is neither ``bytes`` nor ``int``."""
+Plain = dict[bytes, int | bytes | None]
+
+
+class Part(NamedTuple):
+    """Some keys of a slot."""
+
+    values: Plain
+    """None stands for what is in ``others``, in this order."""
+    others: list[Other]
+    continues: bool
+    """Whether this is a further piece of the collection in the part before."""
+    elements: int
+    """How much work it is, counted in keys and elements."""
+
+
+class KeptSlot:
+    """What one slot of one database held."""
+
+    __slots__ = ("_copies", "_is_plain", "_items", "_open", "db", "deadlines", "done", "slot", "values")
+
+    def __init__(self, db: int, slot: int, values: dict[bytes, Value], deadlines: dict[bytes, int] | None) -> None:
+        self.db = db
+        self.slot = slot
+        self.deadlines = dict(deadlines) if deadlines else None
+        self.values: dict[bytes, Any] = dict(values)
+        self._copies: dict[bytes, Value] = {}
+        """Of the values that can change."""
+        self._is_plain = PLAIN.issuperset(map(type, values.values()))
+        if not self._is_plain:
+            for key, value in values.items():
+                if type(value) not in PLAIN:
+                    self._copies[key] = kind_of(value).copied(value)
+                    self.values[key] = None
+        self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
+        """What of ``values`` is not given out yet, if that is done in parts."""
+        self._open: tuple[bytes, Collection, int] | None = None
+        """The large collection that is being given out, and from which element on."""
+        self.done: list[Collection] = []
+        """Copies of large collections that were given out."""
+
+    def is_small(self) -> bool:
+        """Tell whether the slot fits into one part and has plain values only."""
+        if len(self.values) > SLOT_KEYS_MAX or not self._is_plain:
+            return False
+        return sum(map(getsizeof, self.values.values())) <= CHUNK_BYTES
+
+    def next_part(self, elements_max: int) -> Part | None:
+        """Return some more keys, or a piece of a large collection, which comes alone; None at the end."""
+        if self._open is not None:
+            return self._next_piece(*self._open, elements_max)
+        part = Part({}, [], False, 0)
+        size = elements = 0
+        for key, value in self._items:
+            if value is not None:
+                size += getsizeof(value)
+            else:
+                copy = self._copies.pop(key)
+                if type(copy) in COLLECTIONS:
+                    if cost_of(copy) > LARGE_BYTES:
+                        self._open = key, copy, 0  # type: ignore[assignment]
+                        return part._replace(elements=elements) if part.values else self.next_part(elements_max)
+                    elements += len(copy)  # type: ignore[arg-type]
+                size += cost_of(copy)
+                kind = kind_of(copy)
+                part.others.append((key, kind.code, kind.frozen(copy)))
+            part.values[key] = value
+            elements += 1
+            if size >= CHUNK_BYTES or elements >= elements_max:
+                break
+        return part._replace(elements=elements) if part.values else None
+
+    def _next_piece(self, key: bytes, copy: Collection, first: int, elements_max: int) -> Part:
+        items: list[Any] = copy.items(first, elements_max)
+        while len(items) > 1 and _bytes_of(items) > CHUNK_BYTES:
+            del items[len(items) // 2 :]
+        end = first + len(items)
+        if end < len(copy):
+            self._open = key, copy, end
+        else:
+            self._open = None
+            self.done.append(copy)
+        return Part({key: None}, [(key, kind_of(copy).code, [copy.form, items])], first > 0, len(items))
+
+
+def _bytes_of(items: list[Any]) -> int:
+    """Return the bytes of texts, of pairs of texts, or of texts with scores."""
+    if type(items[0]) is bytes:
+        return sum(map(len, items))
+    if type(items[0][1]) is bytes:
+        return sum(map(len, chain.from_iterable(items)))
+    return sum([len(member) + SCORE_BYTES for member, _score in items])

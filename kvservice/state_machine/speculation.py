@@ -1,0 +1,217 @@
+"""A long write that runs before its entry is in the log, beside all other commands.
+
+It runs on stand-ins for the context and the database. They read the real keys and only note what is to change. When
+the entry is applied and none of these keys has changed since, the noted changes are made in place of the command: a
+few assignments. Otherwise the command runs as if nothing had been tried. The log has the command itself, so other
+nodes know nothing of this.
+
+Guarantees: ``Speculations.run`` gives the reply and the state that the command's own function gives. A command that
+asks for what only its entry knows (time, chance, deadlines) is given up.
+Leaves to the caller: slices, and that the machine tells a speculation of changes from its first pause on
+(dispatch/slicing/speculator).
+Reference: Kung and Robinson, "On optimistic methods for concurrency control", 1981.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NoReturn, cast
+
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.listeners import Interest
+from kvservice.keyspace.values import Value
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.table import Args, Command
+from kvservice.state_machine.context import LONG_ELEMENTS, Context
+from kvservice.structures import COLLECTIONS, Collection, Stream
+
+KEYS_MAX: Final = 1000
+"""So many keys are compared in one step when the entry is applied."""
+
+Change = Callable[[Context], object]
+
+
+class GivenUp(Exception):  # noqa: N818 - not an error: the command runs when its entry is applied
+    """The command cannot run ahead, or is too short to gain by it."""
+
+
+class _StandIn:
+    """Has only what long writes need."""
+
+    __slots__ = ()
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise GivenUp(name)
+
+
+class _NotingDatabase(_StandIn):
+    """Stands in for a database."""
+
+    __slots__ = ("_base", "_noted", "changes", "own", "seen")
+
+    def __init__(self, base: Database, noted: list[Change]) -> None:
+        self._base = base
+        self._noted = noted
+        self.changes = 0
+        self.seen: dict[bytes, tuple[Value | None, int]] = {}
+        """What the keys held when they were first read, with its form."""
+        self.own: dict[bytes, Value | None] = {}
+        """What the command has put in their place."""
+
+    def get(self, key: bytes) -> Value | None:
+        if key in self.own:
+            return self.own[key]
+        if key not in self.seen:
+            value = self._base.get(key)
+            # Nobody is told when the groups of a stream change.
+            if len(self.seen) == KEYS_MAX or type(value) is Stream:
+                raise GivenUp
+            self.seen[key] = value, _form_of(value)
+        return self.seen[key][0]
+
+    def set(self, key: bytes, value: Value) -> None:
+        self.get(key)
+        self.own[key] = value
+        self._noted.append(lambda context: context.db.set(key, value))
+
+    def delete(self, key: bytes) -> bool:
+        was_there = self.get(key) is not None
+        self.own[key] = None
+        self._noted.append(lambda context: context.db.delete(key))
+        return was_there
+
+    def opened(self, key: bytes) -> Value | None:
+        if key not in self.own:
+            copy = self.own[key] = cast("Collection", self.get(key)).copy()
+            self._noted.append(lambda context: context.db.exchange(key, copy))
+        return self.own[key]
+
+    def closed(self, key: bytes, value: Collection, cost_before: int, changes: int) -> None:
+        self.own[key] = value if len(value) else None
+        self._noted.append(lambda context: context.db.closed(key, value, cost_before, changes))
+
+
+class _NotingContext(_StandIn):
+    """Stands in for the context."""
+
+    __slots__ = ("_noted", "db", "hits", "thresholds")
+
+    def __init__(self, context: Context, db: int, noted: list[Change]) -> None:
+        self._noted = noted
+        self.db = _NotingDatabase(context.databases[db], noted)
+        self.thresholds = context.thresholds
+        self.hits = 0
+
+    def expect(self, elements: int) -> None:
+        if elements < LONG_ELEMENTS:
+            raise GivenUp
+
+    def missed(self, key: bytes) -> None:
+        self._noted.append(lambda context: context.missed(key))
+
+    def on_event(self, kind: bytes, name: bytes, key: bytes) -> None:
+        self._noted.append(lambda context: context.on_event is not None and context.on_event(kind, name, key))
+
+
+def _form_of(value: Value | None) -> int:
+    """Return the encoding of a collection. A command that adds nothing may change it, and tell nobody."""
+    return cast("Collection", value).form if type(value) in COLLECTIONS else 0
+
+
+class Speculation:
+    """One command. It hears of changes as those do who watch keys (keyspace/listeners)."""
+
+    def __init__(self, context: Context, db: int, row: Command, args: Args, caller: int) -> None:
+        self.db, self.row, self.args, self.caller = db, row, args, caller
+        self.is_valid = True
+        """False once a key that it has read was changed."""
+        self._base = context.databases[db]
+        self._noted: list[Change] = []
+        self._context = _NotingContext(context, db, self._noted)
+        self._reply: Reply = None
+        self.interest = Interest((self._context.db.seen,))
+
+    def run(self) -> None:
+        """Run the command on the stand-ins. Whatever goes wrong there goes wrong again when the entry is applied."""
+        try:
+            self._reply = self.row.run(self._context, self.args)
+        except Exception:
+            self.is_valid = False
+
+    def holds_in(self, context: Context) -> bool:
+        """Tell whether the command would find now what it has found. A key may have expired without a word."""
+        get = context.db.get
+        seen = self._context.db.seen.items()
+        is_same = all(get(key) is value and _form_of(value) == form for key, (value, form) in seen)
+        return self.is_valid and is_same and context.thresholds is self._context.thresholds
+
+    def carry_out(self, context: Context) -> Reply:
+        """Make the changes, and return the reply, which may be a long one."""
+        context.expect(LONG_ELEMENTS)
+        for change in self._noted:
+            change(context)
+        context.db.changes += self._context.db.changes
+        context.hits += self._context.hits
+        return self._reply
+
+    def let_go(self) -> None:
+        """Hand all collections to the reaper, which frees in slices those that nobody else has."""
+        database = self._context.db
+        values: list[Any] = [*database.own.values(), *[value for value, _form in database.seen.values()]]
+        self._base.dropped += [value for value in values if type(value) in COLLECTIONS]
+        for held in (database.own, database.seen, self._noted):
+            held.clear()
+        self._reply = None
+
+    def save_before(self, slot: int) -> None:
+        """Keep nothing."""
+
+    def changed(self, index: int, key: bytes) -> None:
+        """Learn that a key changes."""
+        if index == self.db and key in self._context.db.seen:
+            self.is_valid = False
+
+    lapsed = changed
+
+    def emptied(self, db: Database) -> None:
+        """Learn that a database loses all keys."""
+        self.is_valid &= db.index != self.db
+
+    def swapped(self, left: Database, right: Database) -> None:
+        """Learn that two databases exchange their keys."""
+        self.is_valid &= self.db not in (left.index, right.index)
+
+
+class Speculations(list[Speculation]):
+    """Those of one machine that have ended and wait for their entries."""
+
+    def __init__(self, unfollow: Callable[[Speculation], None]) -> None:
+        super().__init__()
+        self._unfollow = unfollow
+
+    def run(self, row: Command, context: Context, args: Args) -> Reply:
+        """Do what ``row.run`` does."""
+        for speculation in self:
+            if speculation.row is row and speculation.db == context.db.index and speculation.args == args:
+                break
+        else:
+            return row.run(context, args)
+        is_done = speculation.holds_in(context)
+        reply = speculation.carry_out(context) if is_done else None
+        self.drop(speculation)
+        return reply if is_done else row.run(context, args)
+
+    def keep(self, speculation: Speculation) -> None:
+        """Let one wait for its entry. One that has failed stays too, so that its command is not tried again."""
+        self.append(speculation)
+        if not speculation.is_valid:
+            self._unfollow(speculation)
+            speculation.let_go()
+
+    def drop(self, speculation: Speculation) -> None:
+        """Forget one, if it is still there."""
+        if speculation in self:
+            self.remove(speculation)
+            self._unfollow(speculation)
+            speculation.let_go()
+            speculation.args = ()

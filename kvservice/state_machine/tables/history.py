@@ -1,0 +1,246 @@
+"""The last changes of keys, as Watch tells them: each with the index of its entry and its place in it.
+
+It is kept from the entry on with which the first Watch of the cluster began, until nobody has watched for an hour
+(``ListenTable.watched_ms``). Every node makes it from the log, so index and place of a change are the same everywhere,
+and who watches can go on at any node.
+
+A change comes with the string that the key holds after it, and with what it held before. Other types, and strings
+beyond ``TEXT_BYTES_MAX``, are there by the name of their type only.
+
+Guarantees: no gap between ``first`` and the last applied entry. Bounded by ``bytes_max``.
+Leaves to the caller: passing changes on to those who watch (grpc/watching).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
+
+from kvservice.keyspace.events import STRING, WHOLE
+from kvservice.keyspace.slots import slot_of
+from kvservice.keyspace.sparse_string import SparseString
+from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.values import STRING_TYPES, Value
+from persistence.compiled import load
+
+if TYPE_CHECKING:
+    from kvservice.keyspace.database import Database
+    from kvservice.state_machine.context import Context
+
+TEXT_BYTES_MAX: Final = 1024 * 1024
+"""Longer strings are not kept: one that changes bit by bit would be copied each time."""
+CHANGE_BYTES: Final = 300
+"""What a change takes besides its texts."""
+SPARE_MIN: Final = 1024
+"""So many places of changes that are dropped stay in the list before it is cut."""
+
+Position: TypeAlias = tuple[int, int]
+"""Index of an entry, and place of a change in it."""
+
+
+Keys: TypeAlias = tuple[int, bytes, bytes | None]
+"""A database, a first key, and the key behind the last one or None."""
+
+
+class Other(NamedTuple):
+    """A value that is not kept."""
+
+    type_name: bytes
+
+
+Seen: TypeAlias = int | bytes | Other | None
+"""What a key holds: a string, as it is stored; something else; or nothing."""
+
+
+class Change(NamedTuple):
+    """One of them."""
+
+    position: Position
+    db: int
+    kind: bytes
+    """Class of the event (keyspace/events)."""
+    name: bytes
+    key: bytes
+    """Empty if all keys of the database are concerned."""
+    now: Seen
+    before: Seen
+
+    @property
+    def behind(self) -> Position:
+        """The position that follows it."""
+        return self.position[0], self.position[1] + 1
+
+    def concerns(self, keys: Keys) -> bool:
+        """Tell whether it is a change of one of some keys."""
+        db, first, end = keys
+        return self.db == db and (self.kind == WHOLE or (first <= self.key and (end is None or self.key < end)))
+
+    @property
+    def cost(self) -> int:
+        """Bytes that it is counted with."""
+        texts = [text for text in (self.now, self.before) if type(text) is bytes]
+        return CHANGE_BYTES + len(self.key) + sum(map(len, texts))
+
+
+def seen(value: Value | None) -> Seen:
+    """Return what is kept of a value."""
+    if value is None or type(value) is int:
+        return value
+    if type(value) in STRING_TYPES:
+        assert isinstance(value, (bytes, bytearray, SparseString))
+        return bytes(value) if len(value) <= TEXT_BYTES_MAX else Other(b"string")
+    return Other(kind_of(value).type_name)
+
+
+class RecorderInPython:
+    """The changes of one machine, as they are noted; ``History`` gives all fields their first values."""
+
+    bytes_max: int
+    bytes_used: int
+    first: Position
+    """From here on nothing is missing."""
+    on_change: Callable[[], None] | None
+    """Told of the next change, while its entry is being applied, and then forgotten."""
+    _index: int
+    """The entry that is being applied."""
+    _place: int
+    _changes: list[Change | None]
+    _start: int
+    """Where in the list the oldest change stands that is still kept; None stands before it."""
+    _before: dict[int, dict[bytes, Seen]]
+    """What the keys of each database held before the next event tells of them; of the entry that is being applied."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+
+    def __len__(self) -> int:
+        return len(self._changes) - self._start
+
+    def _held_before(self, db: Database) -> dict[bytes, Seen]:
+        if self._context.index != self._index:
+            self._index, self._place = self._context.index, 0
+            self._before = {}
+        return self._before.setdefault(db.index, {})
+
+    def look(self, db: Database, key: bytes) -> None:
+        """See what a key holds that an entry is about to change; what has changed in place is no string."""
+        held = self._held_before(db)
+        if key not in held:
+            held[key] = seen(db.values[slot_of(key)].get(key))
+
+    def add(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
+        """Note an event of an entry, behind the change."""
+        held = self._held_before(db)
+        if kind != WHOLE:
+            now = seen(db.values[slot_of(key)].get(key))
+            before = held.get(key, now)
+            held[key] = now
+        else:
+            now = before = None
+            self._before = {}
+        self._append(Change((self._index, self._place), db.index, kind, name, key, now, before))
+
+    def add_set(self, db_index: int, key: bytes, value: Value, old: Value | None) -> None:
+        """Do what ``look`` and ``add`` do for a SET, whose caller has both values at hand."""
+        held = self._held_before(self._context.databases[db_index])
+        before, held[key] = held.get(key, seen(old)), seen(value)
+        self._append(Change((self._index, self._place), db_index, STRING, b"set", key, held[key], before))
+
+    def _append(self, change: Change) -> None:
+        self._place += 1
+        self._changes.append(change)
+        self.bytes_used += change.cost
+        if self.bytes_used > self.bytes_max:
+            self._shorten()
+        if self.on_change is not None:
+            on_change, self.on_change = self.on_change, None
+            on_change()
+
+    def _shorten(self) -> None:
+        """Drop the oldest changes."""
+        changes = self._changes
+        while self.bytes_used > self.bytes_max and self._start < len(changes):
+            dropped, changes[self._start] = changes[self._start], None
+            assert dropped is not None
+            self.bytes_used -= dropped.cost
+            self.first = dropped.behind
+            self._start += 1
+        if self._start > max(SPARE_MIN, len(changes) // 2):
+            del changes[: self._start]
+            self._start = 0
+
+    def _forget(self) -> None:
+        """Drop all changes."""
+        self._changes, self._start, self.bytes_used = [], 0, 0
+
+    def _position_of(self, number: int) -> Position:
+        """Return the position of a change; the oldest is number 0."""
+        return cast("Change", self._changes[self._start + number]).position
+
+    def _changes_of(self, first: int, end: int, scopes: list[Keys] | None) -> list[Change]:
+        """Return the changes of some numbers: all, or those of the keys of some scopes."""
+        changes = cast("list[Change]", self._changes[self._start + first : self._start + end])
+        return changes if scopes is None else [each for each in changes if any(map(each.concerns, scopes))]
+
+
+Recorder = RecorderInPython
+if not TYPE_CHECKING and (compiled := load("kvservice.state_machine.tables.history_compiled")):
+    compiled.take_terms(Change, seen, TEXT_BYTES_MAX, CHANGE_BYTES)
+    Recorder = compiled.Recorder
+
+
+class History(Recorder):
+    """The changes of one machine."""
+
+    def __init__(self, context: Context) -> None:
+        super().__init__(context)
+        self.is_on = False
+        self.bytes_max = 64 * 1024 * 1024
+        self.on_change = None
+        self.on_restart: Callable[[], None] = lambda: None
+        """Told when all changes were forgotten."""
+        self.restart(0)
+
+    def keep(self, index: int, *, is_on: bool) -> None:
+        """Begin behind an entry, or forget all; nothing changes if it was so before."""
+        if is_on != self.is_on:
+            self.is_on = is_on
+            self.restart(index)
+
+    def restart(self, index: int) -> None:
+        """Forget all changes up to an entry, behind which the state stands now."""
+        self._forget()
+        self.first = (index + 1, 0)
+        self._index, self._place = index, 0
+        self._before = {}
+        self.on_restart()
+
+    @property
+    def first_index(self) -> int:
+        """The first entry of which all changes are there."""
+        index, place = self.first
+        return index + 1 if place else index
+
+    def next_in(self, index: int) -> Position:
+        """Return the position of the next change of an entry that is half applied."""
+        return max(self.first, (index, self._place if index == self._index else 0))
+
+    def since(self, position: Position, count: int) -> list[Change]:
+        """Return up to ``count`` changes from a position on, which is not before ``first``."""
+        first = self._number_of(position)
+        return self._changes_of(first, first + count, None)
+
+    def among(self, position: Position, count: int, scopes: list[Keys] | None) -> tuple[list[Change], Position | None]:
+        """Return those of ``since`` that concern some keys, and the position of the next change if there is one."""
+        first = self._number_of(position)
+        end = first + count
+        return self._changes_of(first, end, scopes), self._position_of(end) if end < len(self) else None
+
+    def between(self, position: Position, end: Position) -> list[Change]:
+        """Return the changes from a position on, which is not before ``first``, that lie before a later one."""
+        return self._changes_of(self._number_of(position), self._number_of(end), None)
+
+    def _number_of(self, position: Position) -> int:
+        assert position >= self.first
+        return bisect_left(range(len(self)), position, key=self._position_of)

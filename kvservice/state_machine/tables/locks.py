@@ -1,0 +1,201 @@
+"""Who holds which lock, and who waits for one: the part of the leases that knows names (state_machine/tables/leases).
+
+A lock is held by a lease. Calls wait for it in the order in which the log brought them. When it is free, it goes to the
+lease of the first, and all calls of that lease learn so: somebody who lost a connection may wait at two nodes at once.
+
+Guarantees: a lock that nobody holds has nobody who waits, but between ``release`` and ``give``.
+Leaves to the caller: tokens, and which leases have passed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final, NamedTuple, TypeVar
+
+import google_crc32c
+
+from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
+from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.state_machine.tables.registry import Record
+
+LOCKS_MAX: Final = 10_000
+"""Of one lease: passing so many on takes some 30 ms."""
+LOCKS_BYTES_MAX: Final = 64 * 1024 * 1024
+"""What all locks may take that are held: about 200,000 of 20 letters."""
+LOCK_BYTES: Final = 300
+"""What a lock costs besides its name."""
+WAITS_MAX: Final = 100_000
+
+Key = TypeVar("Key")
+Part = TypeVar("Part")
+
+
+class Lock(NamedTuple):
+    """A lock that is held."""
+
+    name: bytes
+    lease: int
+    token: int
+    """Greater than those of all holders before, of any lock."""
+
+
+class LockWait(NamedTuple):
+    """A call that waits."""
+
+    call: bytes
+    """Name of the call, which no other has."""
+    lock: bytes
+    lease: int
+
+
+def _digest_of(part: Lock | LockWait) -> int:
+    return int(google_crc32c.value(repr(part).encode()))
+
+
+def _discard(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes) -> None:
+    """Take a name out of its group, and the group away if that was the last."""
+    group = groups[key]
+    del group[name]
+    if not group:
+        del groups[key]
+
+
+class Locks:
+    """All locks."""
+
+    def __init__(self) -> None:
+        self._held: dict[bytes, Lock] = {}
+        self._names: dict[int, dict[bytes, None]] = {}
+        """Names of the locks that each lease holds, if it holds any."""
+        self._waits: dict[bytes, LockWait] = {}
+        """By call, in the order in which they came."""
+        self._queues: dict[bytes, dict[bytes, LockWait]] = {}
+        """The same by lock."""
+        self._calls: dict[int, dict[bytes, None]] = {}
+        """Calls of each lease, if any waits."""
+        self.digest = 0
+        self.bytes_used = 0
+        self.on_end: Callable[[bytes, Reply], None] = lambda _call, _reply: None
+        """Told each call that waits no more, and why: the token, 0 if its lease wants the lock no more, an error if the
+        lease has ended."""
+
+    @property
+    def held_count(self) -> int:
+        """How many locks are held."""
+        return len(self._held)
+
+    @property
+    def wait_count(self) -> int:
+        """How many calls wait."""
+        return len(self._waits)
+
+    # -- holding ------------------------------------------------------------------------------------------------------
+
+    def holder(self, name: bytes) -> Lock | None:
+        """Return a lock if it is held."""
+        return self._held.get(name)
+
+    def names_of(self, lease: int) -> list[bytes]:
+        """Return the locks that a lease holds."""
+        return [*self._names.get(lease, ())]
+
+    def make_room(self, lease: int, name: bytes) -> None:
+        """See that a lease can hold one more. Raise LeaseFull or Overloaded."""
+        if len(self._names.get(lease, ())) >= LOCKS_MAX:
+            raise LeaseFull(f"the lease has {LOCKS_MAX} locks, and more are not allowed")
+        if self.bytes_used + LOCK_BYTES + len(name) > LOCKS_BYTES_MAX:
+            raise Overloaded("too many locks of the cluster are held")
+
+    def give(self, name: bytes, lease: int, token: int) -> None:
+        """Let a lease hold a lock that nobody holds."""
+        self._hold(Lock(name, lease, token))
+        for call in [wait.call for wait in self._queues.get(name, {}).values() if wait.lease == lease]:
+            self.leave(call, token)
+
+    def _hold(self, lock: Lock) -> None:
+        self._held[lock.name] = lock
+        self._names.setdefault(lock.lease, {})[lock.name] = None
+        self.bytes_used += LOCK_BYTES + len(lock.name)
+        self.digest += _digest_of(lock)
+
+    def release(self, name: bytes) -> None:
+        """Let nobody hold a lock that is held; ``first_of`` is the next."""
+        lock = self._held.pop(name)
+        _discard(self._names, lock.lease, name)
+        self.bytes_used -= LOCK_BYTES + len(name)
+        self.digest -= _digest_of(lock)
+
+    # -- waiting ------------------------------------------------------------------------------------------------------
+
+    def wait(self, call: bytes, name: bytes, lease: int) -> None:
+        """Let a call wait behind all others; nothing if it does already. Raise Overloaded."""
+        if call in self._waits:
+            return
+        if len(self._waits) >= WAITS_MAX:
+            raise Overloaded("too many calls of the cluster wait for locks")
+        self._wait(LockWait(call, name, lease))
+
+    def _wait(self, wait: LockWait) -> None:
+        self._waits[wait.call] = self._queues.setdefault(wait.lock, {})[wait.call] = wait
+        self._calls.setdefault(wait.lease, {})[wait.call] = None
+        self.digest += _digest_of(wait)
+
+    def is_waiting(self, call: bytes) -> bool:
+        """Tell whether a call waits."""
+        return call in self._waits
+
+    def first_of(self, name: bytes) -> int | None:
+        """Return the lease whose turn is next, or None if nobody waits."""
+        queue = self._queues.get(name)
+        return None if queue is None else next(iter(queue.values())).lease
+
+    def count_waiting(self, name: bytes) -> int:
+        """Return how many leases wait for a lock."""
+        return len({wait.lease for wait in self._queues.get(name, {}).values()})
+
+    def leave(self, call: bytes, reply: Reply) -> None:
+        """Let a call wait no more, if it does."""
+        wait = self._waits.pop(call, None)
+        if wait is None:
+            return
+        _discard(self._queues, wait.lock, call)
+        _discard(self._calls, wait.lease, call)
+        self.digest -= _digest_of(wait)
+        self.on_end(call, reply)
+
+    def stop_waiting(self, name: bytes, lease: int) -> None:
+        """Let no call of a lease wait for a lock."""
+        for call in [call for call in self._calls.get(lease, ()) if self._waits[call].lock == name]:
+            self.leave(call, 0)
+
+    def forget(self, lease: int) -> list[bytes]:
+        """Learn that a lease has ended; return the locks that nobody holds now."""
+        for call in [*self._calls.get(lease, ())]:
+            self.leave(call, ErrorReply(LeaseNotFound()))
+        names = self.names_of(lease)
+        for name in names:
+            self.release(name)
+        return names
+
+    # -- as a part of the state ---------------------------------------------------------------------------------------
+
+    def records(self) -> Iterable[Record]:
+        """Return a record for each lock, and one for each call that waits, in order."""
+        parts: list[Lock | LockWait] = [*self._held.values(), *self._waits.values()]
+        return ([*part] for part in parts)
+
+    def load(self, record: Record) -> None:
+        """Add what a snapshot has."""
+        match record:
+            case [bytes(name), int(lease), int(token)] if name not in self._held:
+                self._hold(Lock(name, lease, token))
+            case [bytes(call), bytes(name), int(lease)] if name in self._held and call not in self._waits:
+                self._wait(LockWait(call, name, lease))
+            case _:
+                raise ValueError("no lease")
+
+    def take(self, other: Locks) -> None:
+        """Hold what others hold."""
+        self._held, self._names, self._waits = other._held, other._names, other._waits
+        self._queues, self._calls = other._queues, other._calls
+        self.digest, self.bytes_used = other.digest, other.bytes_used

@@ -1,0 +1,125 @@
+"""The scripts that EVALSHA knows by their digest: replicated, so that they outlive a restart and a failover.
+
+SCRIPT LOAD keeps a script until SCRIPT FLUSH. EVAL keeps its script as well, but only the ``PASSING_MAX`` that were
+used last: programs that build a new text for each call would fill the memory.
+
+An entry for each use would make a write of every EVALSHA. So a script is kept anew, which moves it to the end of the
+order, only when it is used after ``RECENT_MAX`` others were kept. The table holds that many scripts more to make up for
+it. Below feature level 3 the order is that of the first use.
+
+Guarantees: the same calls give the same content, order and digest on every node.
+"""
+
+from __future__ import annotations
+
+from hashlib import sha1
+from typing import Final, NamedTuple
+
+import google_crc32c
+
+from kvservice.state_machine.tables.registry import Form, Record, register
+from replication.feature_level import CORRECTED_LEVEL
+
+PASSING_MAX: Final = 500
+RECENT_MAX: Final = 100
+
+
+class Script(NamedTuple):
+    """A script that is known."""
+
+    source: bytes
+    is_lasting: bool
+    """Whether it was loaded to stay."""
+
+    @property
+    def digest(self) -> int:
+        """A number that differs when any part differs."""
+        return int(google_crc32c.value(b"%d" % self.is_lasting + self.source))
+
+
+def script_digest(source: bytes) -> bytes:
+    """Return the name that EVALSHA knows a script by."""
+    return sha1(source, usedforsecurity=False).hexdigest().encode()
+
+
+class Scripts:
+    """Scripts by digest, the oldest first."""
+
+    def __init__(self) -> None:
+        self._scripts: dict[bytes, Script] = {}
+        self._passing: dict[bytes, int] = {}
+        """Digests of those that are not to stay, the oldest first, each with its number."""
+        self._last_number = self._last_new_number = 0
+        """The number of the script that was kept last, and of the last one that was new.
+
+        Numbers are not in snapshots and differ between nodes. They only help the leader to decide what it logs."""
+        self.digest = 0
+
+    def __len__(self) -> int:
+        return len(self._scripts)
+
+    @property
+    def bytes_used(self) -> int:
+        """Bytes of all sources."""
+        return sum(len(script.source) for script in self._scripts.values())
+
+    def find(self, digest: bytes) -> bytes | None:
+        """Return the source of a script, by its digest in any letter case."""
+        script = self._scripts.get(digest.lower())
+        return None if script is None else script.source
+
+    def needs_keeping(self, digest: bytes, level: int) -> bool:
+        """Tell whether the use of a script has to be logged, because it is unknown or has grown old; hot."""
+        number = self._passing.get(digest)
+        if number is None:
+            return digest not in self._scripts
+        # Without new scripts none is evicted, and many that are in use would only push each other back for ever.
+        return number < self._last_new_number and self._last_number - number >= RECENT_MAX and level >= CORRECTED_LEVEL
+
+    def keep(self, source: bytes, is_lasting: bool, level: int) -> None:
+        """Know a script from now on, as the one that was used last."""
+        digest = script_digest(source)
+        known, is_by_use = self._scripts.get(digest), level >= CORRECTED_LEVEL
+        if known is not None and (known.is_lasting or not (is_lasting or is_by_use)):
+            return
+        self._drop(digest)
+        script = self._scripts[digest] = Script(source, is_lasting)
+        self.digest += script.digest
+        if is_lasting:
+            return
+        self._passing[digest] = self._last_number = self._last_number + 1
+        if known is None:
+            self._last_new_number = self._last_number
+        if len(self._passing) > PASSING_MAX + (RECENT_MAX if is_by_use else 0):
+            self._drop(next(iter(self._passing)))
+
+    def _drop(self, digest: bytes) -> None:
+        script = self._scripts.pop(digest, None)
+        self._passing.pop(digest, None)
+        if script is not None:
+            self.digest -= script.digest
+
+    def clear(self) -> None:
+        """Know no script any more."""
+        self._scripts = {}
+        self._passing = {}
+        self.digest = 0
+
+    def records(self) -> list[Record]:
+        """Return all scripts, oldest first."""
+        return [(script.source, script.is_lasting) for script in self._scripts.values()]
+
+    def load(self, record: Record) -> None:
+        """Add a script of a snapshot."""
+        source, is_lasting = record
+        if type(source) is not bytes or type(is_lasting) is not bool:
+            raise ValueError("a script is a source, and whether it is to stay")
+        self.keep(source, is_lasting, CORRECTED_LEVEL)
+
+    def take(self, other: Scripts) -> None:
+        """Know what another table knows."""
+        self._scripts, self._passing, self.digest = other._scripts, other._passing, other.digest
+        self._last_number, self._last_new_number = other._last_number, other._last_new_number
+
+
+register(Scripts, Form("scripts", 3, level=2))

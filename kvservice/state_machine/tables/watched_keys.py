@@ -1,0 +1,216 @@
+"""Keys that callers watch until their EXEC: part of the replicated state, so that a failover forgets none.
+
+States of a watch: whole → broken, by the first change of one of its keys → forgotten, by EXEC, or when its caller needs
+it no more. Its name says which node has it, and since which start, so that what a node left behind is forgotten
+together.
+
+Databases tell of changes only while a watch is whole (``Database.watches``). Removing a key whose deadline has passed
+is no change: nodes do that at different times. Instead EXEC looks whether a key that was there when it was watched
+still is.
+
+Guarantees: a watch that is not known counts as broken, so forgetting one is always safe. Bounded by ``BYTES_MAX``.
+Leaves to the caller: telling whether keys are there; names that are new.
+Reference: Redis ``multi.c``, ``touchWatchedKey`` and ``isWatchedKeyExpired``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import google_crc32c
+
+from kvservice.errors import Overloaded
+from kvservice.keyspace.listeners import Interest
+from kvservice.state_machine.tables.registry import Form, Record, register
+
+if TYPE_CHECKING:
+    from kvservice.keyspace.database import Database
+
+BYTES_MAX: Final = 16 * 1024 * 1024
+"""About 50,000 keys of all callers together."""
+KEY_BYTES: Final = 300
+"""What a watched key costs besides its text, twice in a dict and once in a list."""
+SEPARATOR: Final = b"/"
+"""Stands between the parts of a name: node, number of its start, number of the watch."""
+
+Place = tuple[int, bytes]
+"""Database and key."""
+
+
+class Watch:
+    """The keys of one caller."""
+
+    __slots__ = ("is_broken", "keys")
+
+    def __init__(self) -> None:
+        self.keys: dict[Place, bool] = {}
+        """Whether each was there when it was watched; empty once the watch is broken."""
+        self.is_broken = False
+
+
+class WatchTable:
+    """All watches."""
+
+    def __init__(self) -> None:
+        self._watches: dict[bytes, Watch] = {}
+        self._names: dict[bytes, list[tuple[int, bytes]]] = {}
+        """Whole watches by key: the database and the name of each."""
+        self.interest = Interest((self._names,))
+        self.bytes_used = 0
+        self.on_use: Callable[[], None] = lambda: None
+        """Told when ``is_needed`` has changed."""
+
+    def __len__(self) -> int:
+        return len(self._watches)
+
+    def __contains__(self, name: bytes) -> bool:
+        return name in self._watches
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether changes of keys matter to anybody."""
+        return bool(self._names)
+
+    def save_before(self, slot: int) -> None:
+        """Do nothing: watches stand in the place of a saver only so that databases look for listeners once."""
+
+    # -- watching -----------------------------------------------------------------------------------------------------
+
+    def watch(self, name: bytes, db: Database, keys: Sequence[bytes]) -> None:
+        """Add keys to a watch, which begins if it is new. Raise Overloaded."""
+        if self.bytes_used + sum(map(len, keys)) + KEY_BYTES * (len(keys) + 1) > BYTES_MAX:
+            raise Overloaded("too many keys are watched in the cluster")
+        was_needed = self.is_needed
+        watch = self._watches.get(name)
+        if watch is None:
+            watch = self._watches[name] = Watch()
+            self.bytes_used += KEY_BYTES + len(name)
+        for key in keys:
+            place = (db.index, key)
+            if not watch.is_broken and place not in watch.keys:
+                watch.keys[place] = db.get(key) is not None
+                self._names.setdefault(key, []).append((db.index, name))
+                self.bytes_used += KEY_BYTES + len(key)
+        if not was_needed:
+            self.on_use()
+
+    def end(self, name: bytes, databases: Sequence[Database]) -> bool:
+        """Forget a watch; tell whether it was whole."""
+        watch = self._watches.get(name)
+        if watch is None:
+            return False
+        is_whole = not watch.is_broken and all(
+            databases[index].get(key) is not None for (index, key), was_there in watch.keys.items() if was_there
+        )
+        self._forget([name])
+        return is_whole
+
+    def forget(self, names: Iterable[bytes]) -> None:
+        """Forget some watches, of which some may be forgotten already."""
+        self._forget([name for name in names if name in self._watches])
+
+    def forget_others(self, start: bytes, kept: bytes) -> None:
+        """Forget the watches whose names begin with ``start``, but for those that begin with ``kept``, if it is set."""
+        self._forget(self._others(start, kept))
+
+    def has_others(self, start: bytes, kept: bytes) -> bool:
+        """Tell whether ``forget_others`` would forget any."""
+        return bool(self._others(start, kept))
+
+    def _others(self, start: bytes, kept: bytes) -> list[bytes]:
+        return [name for name in self._watches if name.startswith(start) and not (kept and name.startswith(kept))]
+
+    def nodes(self) -> set[bytes]:
+        """Return the names of the nodes that have watches, each with the separator behind it."""
+        return {name[: name.index(SEPARATOR) + 1] for name in self._watches}
+
+    def _forget(self, names: Iterable[bytes]) -> None:
+        was_needed = self.is_needed
+        for name in names:
+            watch = self._watches[name]
+            self._drop_keys(name, watch)
+            del self._watches[name]
+            self.bytes_used -= KEY_BYTES + len(name)
+        if was_needed and not self.is_needed:
+            self.on_use()
+
+    def _drop_keys(self, name: bytes, watch: Watch) -> None:
+        for index, key in watch.keys:
+            names = self._names[key]
+            names.remove((index, name))
+            if not names:
+                del self._names[key]
+            self.bytes_used -= KEY_BYTES + len(key)
+        watch.keys = {}
+
+    # -- what databases tell ------------------------------------------------------------------------------------------
+
+    def changed(self, index: int, key: bytes) -> None:
+        """Break the watches of a key that is there and changes, or comes to be."""
+        names = self._names.get(key)
+        if names is None:
+            return
+        for name in [name for its_index, name in names if its_index == index]:
+            watch = self._watches[name]
+            watch.is_broken = True
+            self._drop_keys(name, watch)
+        if not self._names:
+            self.on_use()
+
+    def lapsed(self, index: int, key: bytes) -> None:
+        """Do nothing: EXEC looks whether a key is still there."""
+
+    def emptied(self, db: Database) -> None:
+        """Break the watches of all keys that a database has."""
+        for key in list(self._names):
+            if db.get(key) is not None:
+                self.changed(db.index, key)
+
+    def swapped(self, left: Database, right: Database) -> None:
+        """Break the watches of keys that one of two databases has, whose keys are about to be exchanged."""
+        for key in list(self._names):
+            if not (left.get(key) is None and right.get(key) is None):
+                self.changed(left.index, key)
+                self.changed(right.index, key)
+
+    # -- as a part of the state ---------------------------------------------------------------------------------------
+
+    @property
+    def digest(self) -> int:
+        """A number that differs when the content differs."""
+        return sum(google_crc32c.value(repr(record).encode()) for record in self.records())
+
+    def records(self) -> list[Record]:
+        """Return one record for each watch."""
+        return [
+            [name, watch.is_broken, [[index, key, was_there] for (index, key), was_there in watch.keys.items()]]
+            for name, watch in self._watches.items()
+        ]
+
+    def load(self, record: Record) -> None:
+        """Add a watch of a snapshot."""
+        match record:
+            case [bytes(name), bool(is_broken), list(keys)] if name not in self._watches:
+                watch = self._watches[name] = Watch()
+                watch.is_broken = is_broken
+                self.bytes_used += KEY_BYTES + len(name)
+            case _:
+                raise ValueError("no watch")
+        for each in keys:
+            match each:
+                case [int(index), bytes(key), bool(was_there)]:
+                    watch.keys[index, key] = was_there
+                    self._names.setdefault(key, []).append((index, name))
+                    self.bytes_used += KEY_BYTES + len(key)
+                case _:
+                    raise ValueError("no watched key")
+
+    def take(self, other: WatchTable) -> None:
+        """Hold what another table holds."""
+        self._watches, self._names, self.bytes_used = other._watches, other._names, other.bytes_used
+        self.interest = other.interest
+        self.on_use()
+
+
+register(WatchTable, Form("watched keys", 2, level=2))

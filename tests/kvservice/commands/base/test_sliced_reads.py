@@ -1,0 +1,179 @@
+"""Reads of large collections answer in pieces what Redis answers, and what was there when they began."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+
+import hiredis
+import pytest
+
+from kvservice.commands.base.random_members import picked
+from kvservice.commands.base.random_members_sliced import picked_later
+from kvservice.commands.base.sliced_reads import LONG_FROM, at_once
+from kvservice.errors import RequestError
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.reply_codec import decode_replies, encode_replies
+from kvservice.protocol.reply_forms import made_for
+from kvservice.protocol.session import Session
+from kvservice.structures import Set
+from tests.harness.inprocess import InProcess
+from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDER, SIZE, filling, short
+
+
+def test_every_read_with_long_replies_is_tried() -> None:
+    tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER}
+    assert tried == {row.name for row in TABLE.rows if row.start is not None}
+    assert not any(row.is_quick or row.is_write for row in TABLE.rows if row.start), "the runner times each alone"
+
+
+@pytest.fixture(scope="module")
+def filled() -> InProcess:
+    ours = InProcess()
+    ours.send(filling())
+    return ours
+
+
+@pytest.fixture(scope="module")
+def redis() -> Iterator[Oracle]:
+    """A redis-server that no other test changes."""
+    if REDIS_SERVER is None:
+        pytest.skip("redis-server is not installed, so there is nothing to compare with")
+    with Oracle() as own:
+        own.send(filling())
+        yield own
+
+
+def started(ours: InProcess, line: str) -> Any:
+    """Return what the row's ``start`` does."""
+    args = line.encode().split()
+    start = TABLE.row_for(args).start
+    assert start is not None
+    return start(ours.context, args)
+
+
+def texts_in(encoded: bytes) -> list[bytes]:
+    """Return the texts of a reply in RESP2, sorted; of a scan, those behind the cursor."""
+    reader = hiredis.Reader()
+    reader.feed(encoded)
+    reply: Any = reader.gets()
+    return sorted(reply[1] if reply and isinstance(reply[-1], list) else reply)
+
+
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER, ids=short)
+def test_a_long_reply_is_that_of_redis(filled: InProcess, redis: Oracle, line: str) -> None:
+    reply = started(filled, line)
+    assert isinstance(reply, LongReply)
+    ours, [theirs] = encode_resp2([reply.whole()]), redis.send([line.encode().split()])
+    assert ours == theirs if line in IN_ORDER else texts_in(ours) == texts_in(theirs)
+
+
+def test_a_long_reply_has_what_was_there_when_it_began(filled: InProcess) -> None:
+    ours = InProcess()
+    ours.send(filling())
+    replies = {line: started(ours, line) for line in IN_ORDER + IN_ANY_ORDER}
+    for key in ("zset", "zset2", "zeros", "lex", "geo"):
+        ours.say(f"ZREMRANGEBYRANK {key} 9 1500")
+    for line in (
+        "HSET hash m5 other", "HDEL hash m6", "LSET list 500 1", "LTRIM heavy 9 99", "SPOP set 1500", "SPOP set2 1500",
+        "SADD ints 9", "XDEL stream 300-1", "XADD stream 9999-0 f v",
+    ):  # fmt: skip
+        ours.say(line)
+    for line, reply in replies.items():
+        assert reply.whole() == filled.say(line), line
+
+
+def caller(kind: str, protocol: int = 2, fd: int = -1) -> Session:
+    """Return a session of some kind."""
+    session = Session(1, "", "", 0.0)
+    session.kind, session.protocol, session.fd = kind, protocol, fd
+    return session
+
+
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER, ids=short)
+def test_each_kind_of_caller_gets_the_same_and_the_keys_stay_as_they_are(filled: InProcess, line: str) -> None:
+    def made(session: Session, reply: Reply) -> Reply:
+        if not isinstance(reply, LongReply):
+            return reply
+        result = at_once(made_for(session, reply))
+        for copy in reply.copies:
+            while copy.free(1000):
+                pass
+        return result
+
+    whole = filled.say(line)
+    for protocol, encode in ((2, encode_resp2), (3, encode_resp3)):
+        client = caller("normal", protocol, fd=9)
+        assert encode([made(client, started(filled, line))]) == encode([whole])
+        [passed_on] = decode_replies(encode_replies([made(caller("remote"), started(filled, line))]))
+        assert encode([made(client, passed_on)]) == encode([whole])
+    assert encode_resp3([started(filled, line)]) == encode_resp3([whole])
+    assert encode_replies([started(filled, line)]) == encode_replies([whole])
+    values = made(caller("normal"), started(filled, line))
+    assert (type(values), values) == (type(whole), whole)
+
+
+@pytest.mark.parametrize("line", IN_ORDER + IN_ANY_ORDER + BY_CHANCE, ids=short)
+def test_no_piece_has_much_of_a_reply(filled: InProcess, line: str) -> None:
+    lengths = [len(piece) for piece in started(filled, line).pieces]
+    assert max(lengths) < SIZE // 2
+
+
+def test_long_texts_are_not_copied_for_a_client_that_does_not_read(filled: InProcess) -> None:
+    parts: Any = at_once(made_for(caller("normal", fd=9), started(filled, "LRANGE heavy 0 -1")))
+    assert parts[1:] == filled.say("LRANGE heavy 0 -1")
+
+
+@pytest.mark.parametrize("count", [-SIZE, SIZE - 100, SIZE + 1])
+def test_many_picks_are_those_that_are_picked_at_once(count: int) -> None:
+    members = Set()
+    members.extend([b"%d" % number for number in range(SIZE)])
+    later = picked_later(list, random.Random(7), members, count, list)
+    assert later.whole() == picked(random.Random(7), members, count)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        f"LRANGE list 1 {LONG_FROM - 1}", "ZRANGE zset 0 9", "XRANGE stream - + COUNT 10", "XREVRANGE stream 9 -",
+        "HSCAN hash 0", "SINTER set ints", "ZINTER 2 zset ints", "SRANDMEMBER set 5", "SRANDMEMBER ints 100000",
+        "GEOSEARCH geo FROMLONLAT 13.5 52.1 BYRADIUS 1 km", "GEORADIUS_RO geo 13.5 52.1 500 km COUNT 3 ANY",
+    ],
+)  # fmt: skip
+def test_a_short_read_of_a_large_collection_is_answered_at_once(filled: InProcess, line: str) -> None:
+    assert not isinstance(started(filled, line), LongReply)
+
+
+@pytest.mark.parametrize("line", ["SORT_RO set", "SORT_RO set LIMIT 0 0"])
+def test_an_element_that_is_no_number_is_an_error_of_the_pieces(filled: InProcess, line: str) -> None:
+    reply = started(filled, line)
+    with pytest.raises(RequestError, match="converted into double"):
+        reply.whole()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "ZUNIONSTORE to 3 zset zset2 set WEIGHTS 2 1 3", "ZINTERSTORE to 2 zset2 zset", "ZDIFFSTORE to 2 zset2 set",
+        "ZRANGESTORE to zset 5 -5 REV", "SORT list DESC STORE to", "SORT zset BY nosort STORE to",
+        "SUNIONSTORE to set set2", "SINTERSTORE to set set2", "SDIFFSTORE to set2 set",
+    ],
+)  # fmt: skip
+def test_what_is_stored_of_large_collections_is_that_of_redis(filled: InProcess, redis: Oracle, line: str) -> None:
+    asked = {"Z": "ZRANGE to 0 -1 WITHSCORES", "S": "SORT_RO to ALPHA"}[line[0]]
+    commands = [each.encode().split() for each in (line, "LRANGE to 0 -1" if "SORT" in line else asked, "DEL to")]
+    assert filled.send(commands) == redis.send(commands)
+
+
+def test_alpha_looks_behind_a_zero_byte_only_if_it_stores(redis: Oracle) -> None:
+    texts = [b"a\0c", b"b", b"a\0a", b"a", b"\0z", b"a\0b"]
+    commands = [[b"RPUSH", b"zero", *texts], [b"RPUSH", b"by", b"0", b"1", b"2", b"3", b"4", b"5"]]
+    commands += [[b"SET", b"w%d" % at, text] for at, text in enumerate(texts)]
+    for line in ("SORT zero ALPHA", "SORT zero ALPHA DESC", "SORT by BY w* ALPHA"):
+        commands += [each.encode().split() for each in (line, f"{line} STORE to", "LRANGE to 0 -1", "DEL to")]
+    assert InProcess().send(commands) == redis.send(commands)

@@ -1,0 +1,112 @@
+"""HyperLogLogs: the strings of Redis, the same from both twins, and what PFCOUNT leaves alone."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.commands.hyperloglog import registers
+from kvservice.protocol.reply import OK, ErrorReply
+from tests.harness.inprocess import InProcess
+from tests.harness.oracle import Oracle
+from tests.harness.resp2 import bulk_of
+from tests.kvservice.commands.twins import in_python
+
+USUAL_BYTES_MAX = 3000
+
+
+def elements_of(chance: Random, count: int) -> list[bytes]:
+    """Return texts of all lengths around the eight bytes that are hashed at a time."""
+    return [chance.randbytes(chance.choice([0, 1, 3, 7, 8, 9, 15, 16, 17, 40])) for _ in range(count)]
+
+
+@pytest.mark.parametrize("sparse_bytes_max", [0, 18, 19, 40, 300, USUAL_BYTES_MAX, 20_000])
+def test_both_twins_write_the_same_strings(sparse_bytes_max: int) -> None:
+    python = in_python(registers)
+    chance = Random(sparse_bytes_max)
+    text = registers.EMPTY
+    for count in (1, 2, 5, 30, 200, 700, 3000, 20_000):
+        elements = elements_of(chance, count)
+        raised, changes = registers.with_elements(text, elements, 0, sparse_bytes_max)
+        assert (raised, changes) == python.with_elements(text, elements, 0, sparse_bytes_max)
+        united = registers.united(registers.NO_REGISTERS, raised)
+        assert united is not None
+        assert united == python.united(registers.NO_REGISTERS, raised)
+        assert registers.united(united, text) == python.united(united, text) == united
+        assert registers.histogram(united) == python.histogram(united)
+        merged = registers.with_registers(registers.EMPTY, united, sparse_bytes_max)
+        assert merged == python.with_registers(registers.EMPTY, united, sparse_bytes_max)
+        assert registers.united(registers.NO_REGISTERS, merged) == united
+        text = bytes(raised)
+
+
+def test_both_twins_refuse_the_same_strings() -> None:
+    python = in_python(registers)
+    chance = Random(1)
+    sound = 0
+    for _ in range(3000):
+        body = bytearray(registers.with_elements(registers.EMPTY, elements_of(chance, 20), 0, USUAL_BYTES_MAX)[0])
+        for _ in range(chance.randrange(4)):
+            body[chance.randrange(registers.HEAD_BYTES, len(body))] = chance.randrange(256)
+        text = bytes(body[: len(body) - chance.choice([0, 0, 1, 2])])
+        found = registers.united(registers.NO_REGISTERS, text)
+        assert found == python.united(registers.NO_REGISTERS, text)
+        element = elements_of(chance, 3)
+        assert registers.with_elements(text, element, 0, 60) == python.with_elements(text, element, 0, 60)
+        sound += found is not None
+    assert 0 < sound < 3000
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_string_and_the_estimate_are_those_of_redis(ours: InProcess, oracle: Oracle, seed: int) -> None:
+    chance = Random(seed)
+    oracle.send([[b"FLUSHALL"]])
+    added = 0
+    while added < 60_000:
+        elements = elements_of(chance, chance.choice([1, 1, 2, 10, 100, 1 + added]))
+        added += len(elements)
+        changed, text = oracle.send([[b"PFADD", b"h", *elements], [b"GET", b"h"]])
+        assert b":%d\r\n" % ours.run(b"PFADD", b"h", *elements) == changed  # type: ignore[str-format]
+        mine = ours.run(b"GET", b"h")
+        assert isinstance(mine, bytes)
+        theirs = bulk_of(text)
+        # Redis has noted its estimate, and keeps it with a mark once it is out of date.
+        assert mine[:8] + mine[16:] == theirs[:8] + theirs[16:]
+        if changed == b":1\r\n":
+            assert mine[15] == theirs[15] == registers.OUT_OF_DATE
+        (estimate,) = oracle.send([[b"PFCOUNT", b"h"]])
+        assert b":%d\r\n" % ours.run(b"PFCOUNT", b"h") == estimate  # type: ignore[str-format]
+    assert mine[4] == registers.DENSE
+
+
+def test_pfcount_changes_nothing(ours: InProcess) -> None:
+    ours.run(b"PFADD", b"h", b"a", b"b")
+    before, changes = ours.run(b"GET", b"h"), ours.context.db.changes
+    assert ours.run(b"PFCOUNT", b"h") == 2
+    assert (ours.run(b"GET", b"h"), ours.context.db.changes) == (before, changes)
+
+
+def test_an_estimate_that_redis_noted_is_answered(ours: InProcess) -> None:
+    ours.run(b"SET", b"h", registers.EMPTY[:8] + (77).to_bytes(8, "little") + registers.EMPTY[16:])
+    assert ours.run(b"PFCOUNT", b"h") == 77
+    assert ours.run(b"PFADD", b"h", b"a") == 1
+    assert ours.run(b"PFCOUNT", b"h") == 1
+
+
+def test_a_damaged_string_is_refused_and_stays(ours: InProcess) -> None:
+    text = registers.EMPTY[:-1] + b"\x00"
+    ours.run(b"SET", b"h", text)
+    # The first element has its register within what is left, and the last one has not.
+    reply = ours.run(b"PFADD", b"h", *(b"%d" % number for number in range(1000)))
+    assert isinstance(reply, ErrorReply)
+    assert reply.text == b"INVALIDOBJ Corrupted HLL object detected"
+    assert ours.run(b"GET", b"h") == text
+
+
+def test_the_test_of_itself_finds_estimates_that_are_wrong(ours: InProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert ours.run(b"PFSELFTEST") == OK
+    monkeypatch.setattr("kvservice.commands.hyperloglog.hyperloglog.estimated", lambda counts: counts[1])
+    reply = ours.run(b"PFSELFTEST")
+    assert isinstance(reply, ErrorReply)
+    assert reply.text.startswith(b"ERR TESTFAILED")

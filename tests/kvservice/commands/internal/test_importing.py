@@ -1,0 +1,227 @@
+"""The compiled loops of an import and of RESTORE leave the same state and give the same answers as their twins."""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from kvservice.commands.internal import importing
+from kvservice.commands.internal.importing import HELD_SPAN_MS, HOLD, KEYS, REPLACE, import_keys
+from kvservice.keyspace import database
+from kvservice.keyspace.database import Database
+from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.rdb import collections as rdb_collections
+from kvservice.rdb import file as rdb_file
+from kvservice.rdb import values as types
+from kvservice.rdb.listpack import intset_of, listpack_of
+from kvservice.rdb.strings import (
+    BadPayload,
+    encoded_bytes,
+    encoded_length,
+    encoded_scored,
+    encoded_string,
+    encoded_strings,
+)
+from kvservice.structures import COLLECTIONS
+from tests.harness.inprocess import START_MS, InProcess
+from tests.kvservice.commands.generated_collections import NUMBERS, words
+
+pytestmark = pytest.mark.skipif(importing._compiled is None, reason="there is no compiled module to compare with")
+
+SCORES = [b"1", b"-7", b"0", b"1.5", b".5", b"2.", b"+3", b"1e300", b"1E-400", b"1e999", b"9007199254740993", b"007"]
+RARE_SCORES = [b"inf", b"-inf", b"-0", b"-1e-400", b"nan", b"", b"1e", b"1_0", b" 1", b"--1", b".", b"infinity", b"1\0"]
+LIMITS = [
+    Thresholds({}),
+    Thresholds(
+        {f"{kind}-max-listpack-entries": "2" for kind in ("hash", "set", "zset")}
+        | {f"{kind}-max-listpack-value": "3" for kind in ("hash", "set", "zset")}
+        | {"set-max-intset-entries": "3", "list-max-listpack-size": "2"}
+    ),
+    Thresholds({"set-max-intset-entries": "1", "list-max-listpack-size": "-1"}),
+]
+
+
+@contextmanager
+def in_python() -> Iterator[None]:
+    with (
+        patch.object(importing, "_compiled", None),
+        patch.object(rdb_collections, "_compiled", None),
+        patch.object(rdb_file, "_compiled", None),
+    ):
+        yield
+
+
+def a_body(chance: random.Random, count: int) -> bytes:
+    """Return a collection as Redis 7 writes it. Some have a member twice, or a score that is none."""
+    members = words(chance, count)
+    if chance.random() < 0.9:
+        members = list(dict.fromkeys(members))
+    size = encoded_length(len(members))
+    pairs = [text for pair in zip(members, words(chance, len(members)), strict=True) for text in pair]
+    texts = chance.choice([SCORES, SCORES, [*SCORES, chance.choice(RARE_SCORES)]])
+    scored = [text for member in members for text in (member, chance.choice(texts))]
+    scores = [(member, chance.choice([0.0, 1.5, -3.0, float("inf"), chance.choice([-0.0, 2.0])])) for member in members]
+    numbers = sorted({chance.choice([chance.randrange(-999, 999), *NUMBERS[:18]]) for _ in range(count + 1)})
+    node = bytes((types.PACKED_NODE,)) + encoded_bytes(listpack_of(members))
+    kind, content = chance.choice(
+        [
+            (types.HASH_LISTPACK, encoded_bytes(listpack_of(pairs))),
+            (types.SORTED_SET_LISTPACK, encoded_bytes(listpack_of(scored))),
+            (types.SET_LISTPACK, encoded_bytes(listpack_of(members))),
+            (types.SET_INTSET, encoded_bytes(intset_of(numbers))),
+            (types.QUICKLIST, b"\x01" + node),
+            (types.QUICKLIST, b"\x02" + node + bytes((types.PLAIN_NODE,)) + encoded_bytes(b"alone")),
+            (types.LIST, size + encoded_strings(members)),
+            (types.SET, size + encoded_strings(members)),
+            (types.HASH, size + encoded_strings(pairs)),
+            (types.SORTED_SET, size + encoded_scored(scores)),
+        ]
+    )
+    return bytes((kind,)) + content
+
+
+def shown(value: Any) -> object:
+    """Return all that can be told of a value. Texts of items tell -0 from 0."""
+    if type(value) in COLLECTIONS:
+        return type(value), repr(value.items()), value.form, value.cost, value.digest()
+    return type(value), value
+
+
+def read(body: bytes, limits: Thresholds) -> object:
+    try:
+        return shown(rdb_collections.collection_of(body, limits))
+    except BadPayload:
+        return None
+
+
+def test_both_make_the_same_collection_of_any_size() -> None:
+    chance = random.Random(1)
+    counts = [0, 1, 2, 3, 4, 17] * 200 + [128, 129, 512, 513, 1100] * 20
+    cases = [(a_body(chance, count), chance.choice(LIMITS)) for count in counts]
+    with patch.object(rdb_collections, "_collection_in_python", wraps=rdb_collections._collection_in_python) as twin:
+        found = [read(*case) for case in cases]
+    assert twin.call_count < len(cases) / 4
+    assert 0 < found.count(None) < len(cases) / 4
+    with in_python():
+        assert [read(*case) for case in cases] == found
+
+
+@pytest.mark.parametrize("score", SCORES + RARE_SCORES)
+def test_both_read_the_same_score(score: bytes) -> None:
+    body = bytes((types.SORTED_SET_LISTPACK,)) + encoded_bytes(listpack_of([b"member", score]))
+    found = read(body, LIMITS[0])
+    with in_python():
+        assert read(body, LIMITS[0]) == found
+
+
+def test_both_make_the_same_of_damaged_bytes() -> None:
+    chance = random.Random(2)
+    bodies: list[bytes] = []
+    for _ in range(150):
+        body = a_body(chance, 3)
+        for at in range(min(len(body), 60)):
+            changed = (chance.randrange(256), body[at] ^ 1, 0xFF)
+            bodies += [body[:at], *(body[:at] + bytes((byte,)) + body[at + 1 :] for byte in changed)]
+    found = [read(body, LIMITS[0]) for body in bodies]
+    with in_python():
+        assert [read(body, LIMITS[0]) for body in bodies] == found
+
+
+def a_record(chance: random.Random) -> bytes:
+    name = chance.choice([b"k%d", b"{a}%d", b"{b}%d", b"%d", b"a key that is too long %d"]) % chance.randrange(40)
+    body = chance.choice([a_body(chance, chance.randrange(4)), b"\0" + encoded_string(words(chance, 1)[0])])
+    due_ms = chance.choice([-5, START_MS, START_MS + 1, START_MS + 500, START_MS + 10**7, HELD_SPAN_MS])
+    deadline = bytes((rdb_file.DEADLINE_MS,)) + due_ms.to_bytes(8, "little", signed=True)
+    return chance.choice([b"", deadline]) + body[:1] + encoded_string(name) + body[1:]
+
+
+def state_of(db: Database) -> object:
+    values = {key: shown(value) for keys in filter(None, db.values) for key, value in keys.items()}
+    deadlines = [keys for keys in db.expires if keys is not None]
+    rims = [(rim.buckets, rim.crowded, rim.numbers) for rim in (db.expiry.near, db.expiry.far)]
+    accounts = (db.changes, db.key_count, db.expiry_count, db.bytes_used)
+    return list(values.items()), repr(deadlines), repr(rims), accounts, sorted(db.crowded)
+
+
+class Saver:
+    """A snapshot that notes each slot as it was before its first change."""
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self.slots: dict[int, object] = {}
+
+    def save_before(self, slot: int) -> None:
+        self.slots.setdefault(slot, (list(self._db.values[slot]), dict(self._db.expires[slot] or {})))
+
+
+def history(seed: int) -> list[object]:
+    """Import some batches; return each answer and each state."""
+    chance, node = random.Random(seed), InProcess()
+    db = node.context.db
+    db.saver = saver = chance.choice([None, Saver(db)])
+    seen: list[object] = []
+    for _ in range(4):
+        records = b"".join(a_record(chance) for _ in range(70))
+        flags = chance.choice([0, REPLACE, HOLD, REPLACE | HOLD])
+        seen += [import_keys(node.context, [KEYS, b"%d" % flags, b"20", b"200", records]), state_of(db)]
+        node.pass_ms(chance.choice([0, 2]))
+        db.expiry.passed(node.clock.now_ms, 100)  # From here on, new deadlines go to both rims.
+    # The compiled loop also has a slot saved whose key it then leaves alone.
+    return [*seen, saver and {slot: saver.slots[slot] for slot, keys in enumerate(db.values) if keys}]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(database, "SPARSE_MAX", 8)
+    monkeypatch.setattr(database, "CROWDED_MIN", 12)
+    found = history(seed)
+    with in_python():
+        assert history(seed) == found
+    assert not database.EMPTY_SLOT
+    assert not any(database.NO_VALUES)
+    assert database.NO_DEADLINES.count(None) == len(database.NO_DEADLINES)
+
+
+def test_new_keys_are_stored_without_a_python_call_for_each(ours: InProcess) -> None:
+    deadline = bytes((rdb_file.DEADLINE_MS,)) + (START_MS + 1000).to_bytes(8, "little")
+    fields = encoded_bytes(listpack_of([b"field", b"value"]))
+    records = b"".join(
+        deadline + b"\0" + encoded_string(b"s%d" % number) + b"\1v\x10" + encoded_string(b"h%d" % number) + fields
+        for number in range(100)
+    )
+    with patch.object(Database, "set", autospec=True, side_effect=Database.set) as stored:
+        assert import_keys(ours.context, [KEYS, b"0", b"20", b"200", records]) == [0, []]
+    assert stored.call_count == 1
+    assert (ours.say("DBSIZE"), ours.say("PTTL s99"), ours.say("HGET h99 field")) == (200, 1000, b"value")
+
+
+def test_a_key_whose_deadline_is_now_has_expired(ours: InProcess) -> None:
+    records = b"".join(
+        bytes((rdb_file.DEADLINE_MS,)) + due_ms.to_bytes(8, "little") + b"\0\1" + name + b"\1v"
+        for name, due_ms in ((b"a", START_MS + 1), (b"b", START_MS), (b"c", START_MS + 1))
+    )
+    assert import_keys(ours.context, [KEYS, b"0", b"20", b"200", records]) == [1, []]
+    assert ours.say("DBSIZE") == 2
+
+
+@pytest.mark.parametrize("listener", ["watches", "waits", "order"])
+def test_whoever_listens_is_told_of_every_key(ours: InProcess, listener: str) -> None:
+    told: Counter[bytes] = Counter()
+
+    class Listener(Saver):
+        def add(self, *args: Any) -> None:
+            told[args[-1]] += 1
+
+        changed = filled = add
+
+    db = ours.context.db
+    db.saver = Listener(db)
+    setattr(db, listener, db.saver)
+    import_keys(ours.context, [KEYS, b"0", b"20", b"200", b"\0\1a\1v\0\1b\1v\0\1c\1v"])
+    assert list(told) == [b"a", b"b", b"c"]

@@ -1,0 +1,204 @@
+"""Groups of consumers: what scripts/commands/stream_groups.txt does not show, such as times, memory and events."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.commands.streams import pending, reading_groups
+from kvservice.errors import RedanError
+from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
+from kvservice.structures import Stream
+from kvservice.structures.id_map import FULL
+from persistence.compiled import load
+from tests.harness.inprocess import START_MS, InProcess
+from tests.kvservice.commands.strategies import pool_of, stores
+from tests.kvservice.commands.twins import in_python
+
+CALLS = ("xgroup", "xreadgroup", "xack", "xclaim", "xautoclaim", "xadd", "xdel", "xtrim")
+
+
+@pytest.fixture
+def ours() -> InProcess:
+    """Three entries, and a group that has read none."""
+    server = InProcess()
+    for number in (1, 2, 3):
+        server.say(f"XADD s 1-{number} n {number}")
+    server.say("XGROUP CREATE s g 0")
+    return server
+
+
+def stream_of(ours: InProcess) -> Stream:
+    value = ours.databases[0].get(b"s")
+    assert isinstance(value, Stream)
+    return value
+
+
+def described(ours: InProcess, command: str) -> dict[Reply, Reply]:
+    """Return the last of the groups or consumers that a command tells of."""
+    reply = ours.say(command)
+    assert isinstance(reply, list)
+    last = reply[-1]
+    assert isinstance(last, dict)
+    return last
+
+
+def test_a_consumer_is_seen_when_it_asks_and_active_when_it_gets_something(ours: InProcess) -> None:
+    ours.say("XREADGROUP GROUP g ann COUNT 1 STREAMS s >")
+    ours.pass_ms(1000)
+    ours.say("XREADGROUP GROUP g ann STREAMS s 0")
+    ours.pass_ms(500)
+    assert described(ours, "XINFO CONSUMERS s g") == {b"name": b"ann", b"pending": 1, b"idle": 500, b"inactive": 1500}
+    ours.say("XREADGROUP GROUP g bob NOACK STREAMS s >")
+    assert described(ours, "XINFO CONSUMERS s g") == {b"name": b"bob", b"pending": 0, b"idle": 0, b"inactive": -1}
+
+
+def test_idle_times_go_by_the_time_of_the_log(ours: InProcess) -> None:
+    ours.say("XREADGROUP GROUP g ann STREAMS s >")
+    ours.pass_ms(100)
+    assert ours.say("XPENDING s g IDLE 100 - + 1") == [[b"1-1", b"ann", 100, 1]]
+    assert ours.say("XPENDING s g IDLE 101 - + 1") == []
+    assert ours.say("XCLAIM s g bob 101 1-1") == []
+    assert ours.say("XCLAIM s g bob 100 1-1 IDLE 40 JUSTID") == [b"1-1"]
+    assert ours.say("XPENDING s g - + 1") == [[b"1-1", b"bob", 40, 1]]
+    assert ours.say(f"XCLAIM s g bob 0 1-1 TIME {START_MS + 99} JUSTID") == [b"1-1"]
+    assert ours.say("XPENDING s g - + 1") == [[b"1-1", b"bob", 1, 1]]
+    assert ours.say("XAUTOCLAIM s g eve 100 - JUSTID") == [b"0-0", [b"1-2", b"1-3"], []]
+
+
+def test_claiming_looks_at_ten_times_as_many_entries_as_it_may_take(ours: InProcess) -> None:
+    for number in range(4, 31):
+        ours.say(f"XADD s 1-{number} n {number}")
+    ours.say("XREADGROUP GROUP g ann STREAMS s >")
+    assert ours.say("XAUTOCLAIM s g bob 1000 0 COUNT 2") == [b"1-21", [], []]
+    assert ours.say("XAUTOCLAIM s g bob 1000 1-21 COUNT 2") == [b"0-0", [], []]
+
+
+def test_an_entry_that_is_given_out_anew_has_one_owner(ours: InProcess) -> None:
+    ours.say("XREADGROUP GROUP g ann STREAMS s >")
+    ours.say("XGROUP SETID s g 1-1")
+    ours.say("XREADGROUP GROUP g bob STREAMS s >")
+    assert ours.say("XPENDING s g") == [3, b"1-1", b"1-3", [[b"ann", b"1"], [b"bob", b"2"]]]
+
+
+def test_a_stream_may_be_named_twice(ours: InProcess) -> None:
+    reply = ours.say("XREADGROUP GROUP g ann COUNT 2 STREAMS s s > >")
+    assert isinstance(reply, MapReply)
+    assert [len(entries) for entries in reply[1::2] if isinstance(entries, list)] == [2, 1]
+    assert ours.say("XREADGROUP GROUP g ann STREAMS s s > >") is NULL_ARRAY
+
+
+def test_keyspace_events_are_those_of_redis(ours: InProcess) -> None:
+    told: list[tuple[bytes, bytes, bytes]] = []
+    ours.context.on_event = lambda *event: told.append(event)
+    for line, events in {
+        "XGROUP CREATE s h 0": "xgroup-create",
+        "XGROUP CREATE t g 0 MKSTREAM": "xgroup-create",
+        "XGROUP SETID s g 0": "xgroup-setid",
+        "XGROUP CREATECONSUMER s g c": "xgroup-createconsumer",
+        "XREADGROUP GROUP g c COUNT 1 STREAMS s >": "",
+        "XREADGROUP GROUP g new STREAMS s t > >": "xgroup-createconsumer xgroup-createconsumer",
+        "XACK s g 1-1": "",
+        "XCLAIM s g c2 0 1-2": "xgroup-createconsumer",
+        "XAUTOCLAIM s g c3 0 0": "xgroup-createconsumer",
+        "XGROUP DELCONSUMER s g c": "xgroup-delconsumer",
+        "XGROUP DELCONSUMER s g nobody": "",
+        "XGROUP DESTROY s g": "xgroup-destroy",
+        "XGROUP DESTROY s nothing": "",
+    }.items():
+        told.clear()
+        ours.say(line)
+        assert (line, " ".join(name.decode() for _, name, _ in told)) == (line, events)
+        assert {kind for kind, _, _ in told} <= {b"t"}
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_stream_takes_what_its_database_says_and_is_whole_in_pieces(seed: int) -> None:
+    ours, chance = InProcess(), Random(seed)
+    calls = [call for name in CALLS for call in pool_of(name)]
+    db = ours.databases[0]
+    for step in range(1500):
+        ours.run(*chance.choice(calls if step % 4 else stores("groups")))
+        keys = list(db.items())
+        stored = sum(key_cost(key) + cost_of(value) for key, value in keys)
+        assert db.bytes_used == stored + DEADLINE_BYTES * db.expiry_count, f"step {step}"
+        if step % 50 == 0:
+            for _, value in keys:
+                assert isinstance(value, Stream)
+                again = Stream()
+                again.extend(value.items())
+                assert (again.digest(), again.cost) == (value.digest(), value.cost), f"step {step}"
+
+
+def test_a_consumer_with_many_entries_reads_them_again_and_goes_with_them() -> None:
+    ours = InProcess()
+    ours.say("XGROUP CREATE s g 0 MKSTREAM")
+    for number in range(1, 6 * FULL + 1):
+        ours.say(f"XADD s 1-{number} n {number}")
+    # Ann has whole blocks, and parts of others.
+    for name, count in (("bob", 30), ("ann", 3 * FULL), ("bob", 1), ("ann", 9), ("bob", FULL + 60), ("ann", FULL)):
+        ours.say(f"XREADGROUP GROUP g {name} COUNT {count} STREAMS s >")
+    of_ann = [*range(31, 3 * FULL + 31), *range(3 * FULL + 32, 3 * FULL + 41), *range(5 * FULL + 1, 6 * FULL + 1)]
+    ours.say("XDEL s 1-150")
+    ours.say("XCLAIM s g ann 0 1-160 RETRYCOUNT 7")
+    ours.say("COPY s before")
+    before, of_bob = ours.say("XPENDING before g - + 1000"), ours.say("XPENDING s g - + 1000 bob")
+    again = [[b"1-%d" % number, NULL_ARRAY if number == 150 else [b"n", b"%d" % number]] for number in of_ann]
+    assert ours.say("XREADGROUP GROUP g ann STREAMS s 0") == [b"s", again]
+    times = {150: 1, 160: 8}
+    assert ours.say("XPENDING s g - + 1000 ann") == [[b"1-%d" % each, b"ann", 0, times.get(each, 2)] for each in of_ann]
+    assert ours.say("XGROUP DELCONSUMER s g ann") == len(of_ann)
+    assert ours.say("XPENDING s g - + 1000") == of_bob
+    assert ours.say("XPENDING s g") == [FULL + 91, b"1-1", b"1-500", [[b"bob", b"191"]]]
+    assert ours.say("XACK s g 1-30 1-31 1-331 1-500 1-501") == 3
+    assert ours.say("XPENDING before g - + 1000") == before, "a copy shares its blocks and stays as it was"
+
+
+def usual_call(chance: Random, added: int) -> str:
+    """Return what a consumer may say next, or what changes the stream under it."""
+    entry = f"1-{chance.randint(0, added + 1)}"
+    options = chance.choice(
+        ["", "COUNT 1", "count 2 noack", "COUNT 0", "NOACK COUNT 130", "BLOCK 5 COUNT 40", "COUNT 01"]
+    )
+    name = chance.choice(["ann", "bob"])
+    rare = [
+        f"XDEL s {entry}", f"XGROUP SETID s g {entry}", f"XGROUP DELCONSUMER s g {name}", "COPY s t REPLACE",
+        f"XREADGROUP GROUP g {name} COUNT 3 STREAMS t >", f"XACK t g {entry}", "XACK s g 1-01 1 1-", "XACK s none 1-1",
+        f"XTRIM s MINID 1-{added // 4}", "XREADGROUP GROUP g ann COUNT STREAMS s >",
+    ]  # fmt: skip
+    acked = " ".join(f"1-{number}" for number in range(max(1, added - chance.randint(1, 150)), added + 1))
+    usual = [f"XREADGROUP GROUP g {name} {options} STREAMS s >"] * 4 + [f"XACK s g {entry}", f"XACK s g {acked} 0-1"]
+    return chance.choice(rare if chance.random() < 0.2 else usual)
+
+
+@pytest.mark.skipif(load("kvservice.commands.streams.groups_compiled") is None, reason="the module is not compiled")
+@pytest.mark.parametrize("seed", range(3))
+def test_the_compiled_commands_do_what_their_twins_do(seed: int) -> None:
+    compiled = {b"XREADGROUP": reading_groups.xreadgroup, b"XACK": pending.xack}
+    twins = {b"XREADGROUP": in_python(reading_groups).xreadgroup, b"XACK": in_python(pending).xack}
+    sides = [(InProcess(), compiled), (InProcess(), twins)]
+    chance, added = Random(seed), 0
+    for ours, _ in sides:
+        ours.say("XGROUP CREATE s g 0 MKSTREAM")
+    for _ in range(500):
+        numbers = range(added + 1, added + 1 + chance.choice([0, 0, 0, 1, 3, 30]))
+        added += len(numbers)
+        args = usual_call(chance, added).encode().split()
+        states = []
+        for ours, functions in sides:
+            for number in numbers:
+                ours.say(f"XADD s 1-{number} n {number}")
+            ours.pass_ms(1)
+            try:
+                reply = functions[args[0]](ours.context, args) if args[0] in functions else ours.run(*args)
+            except RedanError as error:
+                reply = str(error).encode()
+            db = ours.databases[0]
+            streams = [value for value in map(db.get, (b"s", b"t")) if isinstance(value, Stream)]
+            groups = [group for stream in streams for group in stream.groups.values()]
+            owners = [[*each.pending] for group in groups for each in group.consumers.values()]
+            accounts = [(stream.digest(), stream.cost, len(stream)) for stream in streams]
+            states.append((type(reply), reply, db.changes, db.bytes_used, accounts, owners))
+        assert states[0] == states[1], args

@@ -1,0 +1,126 @@
+"""Streams: what conversations with a few entries do not show, such as the nodes that trimming with ~ goes by."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from kvservice.protocol.reply import ErrorReply
+from kvservice.rdb.lzf import compress, no_compression
+from kvservice.state_machine.tables.cluster_settings import ClusterSettings
+from tests.harness.inprocess import InProcess
+from tests.harness.oracle import Oracle
+from tests.kvservice.commands.comparison import alike
+
+COMPRESSED = pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
+USUAL = {b"stream-node-max-entries": b"100", b"stream-node-max-bytes": b"4096"}
+
+
+def texts(chance: random.Random) -> list[bytes]:
+    """Return fields and values; most entries have the fields of others."""
+    size = chance.choice([1, 3, 30, 60, 62, 63, 64, 70, 130, 700])
+    value = chance.choice([chance.randbytes(size), b"%d" % (chance.choice([1, -1]) << chance.randrange(70))])
+    return chance.choice([[b"f", value], [b"f", value], [b"name", value, value, b"1"], [b"f", b"", b"g", value]])
+
+
+def conversation(chance: random.Random) -> list[list[bytes]]:
+    """Return commands that make a long stream, delete from it and trim it."""
+    ids: list[bytes] = []
+    commands: list[list[bytes]] = []
+    milliseconds = sequence = 1
+    for _ in range(600):
+        match chance.randrange(40):
+            case 0 | 1 | 2:
+                commands.append([b"XDEL", b"k", *chance.sample(ids, min(len(ids), 5)), b"0-9"])
+            case 3:
+                commands.append([b"XDEL", b"k", *ids[-1:], b"0-9"])
+            case 4:
+                trimmed = [b"MAXLEN", b"~", b"%d" % max(0, len(ids) - chance.randrange(400))]
+                commands.append([b"XTRIM", b"k", *trimmed, *chance.choice([[], [], [b"LIMIT", b"150"]])])
+            case 5:
+                commands.append([b"XTRIM", b"k", b"MINID", b"~", chance.choice([*ids, b"5"])])
+            case 6:
+                commands.append([b"XTRIM", b"k", b"MINID", chance.choice([*ids[:50], b"5"])])
+            case _:
+                if chance.random() < 0.3:
+                    milliseconds += chance.choice([1, 100, 5000, 1 << 33])
+                    sequence = chance.choice([0, 1, 1 << 20])
+                sequence += 1
+                ids.append(b"%d-%d" % (milliseconds, sequence))
+                commands.append([b"XADD", b"k", ids[-1], *texts(chance)])
+        commands.append([b"XLEN", b"k"])
+    return commands
+
+
+@pytest.mark.parametrize("limits", [(100, 4096), (10, 4096), (0, 900), (300, 0), (0, 0)])
+def test_trimming_with_a_tilde_takes_away_what_redis_takes_away(
+    limits: tuple[int, int], ours: InProcess, oracle: Oracle
+) -> None:
+    changed = dict(zip(USUAL, (b"%d" % limit for limit in limits), strict=True))
+    for name, value in changed.items():
+        ours.context.tables.of(ClusterSettings).change([name, value])
+        oracle.send([[b"CONFIG", b"SET", name, value]])
+    try:
+        for seed in range(10):
+            commands = [[b"FLUSHALL"], *conversation(random.Random(seed)), [b"XRANGE", b"k", b"-", b"+"]]
+            for command, said, expected in zip(commands, ours.send(commands), oracle.send(commands), strict=True):
+                assert alike(command, said, expected), (seed, command)
+    finally:
+        oracle.send([[b"CONFIG", b"SET", name, value] for name, value in USUAL.items()])
+
+
+@COMPRESSED
+def test_a_payload_has_the_bytes_of_redis(ours: InProcess, oracle: Oracle) -> None:
+    for seed in range(20):
+        commands = [command for command in conversation(random.Random(seed)) if command[0] == b"XADD"]
+        commands = [[b"DEL", b"k"], *commands, [b"DUMP", b"k"]]
+        assert ours.send(commands)[-1] == oracle.send(commands)[-1], seed
+
+
+def test_ids_follow_the_time_of_the_log_and_never_fall(ours: InProcess) -> None:
+    now_ms = ours.clock.now_ms
+    ids = [ours.say("XADD k * f 1"), ours.say("XADD k * f 1")]
+    ours.pass_ms(5)
+    ids += [ours.say("XADD k * f 1"), ours.say(f"XADD k {now_ms + 100}-7 f 1"), ours.say("XADD k * f 1")]
+    after = (f"{now_ms}-0", f"{now_ms}-1", f"{now_ms + 5}-0", f"{now_ms + 100}-7", f"{now_ms + 100}-8")
+    assert ids == [each.encode() for each in after]
+
+
+def test_each_change_of_a_stream_is_told(ours: InProcess) -> None:
+    told: list[bytes] = []
+    ours.context.on_event = lambda _kind, name, key: told.append(name + b" " + key)
+    for command in (
+        "XADD k 1-1 f 1", "XADD k MAXLEN 1 1-2 f 1", "XADD k MAXLEN 5 1-3 f 1", "XDEL k 9-9", "XDEL k 1-2",
+        "XTRIM k MAXLEN 5", "XTRIM k MAXLEN 0", "XSETID k 5-5", "XADD none NOMKSTREAM 1-1 f 1",
+    ):  # fmt: skip
+        assert not isinstance(ours.say(command), ErrorReply), command
+    assert told == [b"xadd k", b"xadd k", b"xtrim k", b"xadd k", b"xdel k", b"xtrim k", b"xsetid k"]
+
+
+def test_entries_of_every_size_are_answered_as_they_came(ours: InProcess) -> None:
+    sizes = [0, 1, 255, 256, 65_535, 65_536]
+    entries = [
+        (b"%d-%d" % (number, chance), [bytes([65 + number]) * size for size in sizes[: 2 * number]])
+        for number, chance in ((1, 0), (2, 10**9), (3, (1 << 64) - 1))
+    ]
+    entries += [(b"%d-7" % ((1 << 64) - 1 - 40_000 + pairs), [b"x", b""] * pairs) for pairs in (7, 8, 40_000)]
+    for entry_id, its_texts in entries:
+        assert ours.run(b"XADD", b"k", entry_id, *its_texts) == entry_id
+    assert ours.say("XRANGE k - +") == [list(entry) for entry in entries]
+    assert ours.say("XREVRANGE k + - COUNT 2") == [list(entry) for entry in entries[:-3:-1]]
+
+
+def test_an_entry_is_added_in_the_same_way_whether_anybody_listens_or_not(ours: InProcess) -> None:
+    """Who listens for events keeps commands from the compiled way."""
+    other = InProcess()
+    other.context.on_event = lambda _kind, _name, _key: None
+    chance = random.Random(1)
+    for _ in range(3000):
+        commands = [b"XADD", b"k", chance.choice([b"*"] * 9 + [b"%d-*" % ours.clock.now_ms]), *texts(chance)]
+        assert ours.run(*commands) == other.run(*commands)
+        for side in (ours, other) if chance.random() < 0.2 else ():
+            side.pass_ms(1)
+    left, right = (side.context.db for side in (ours, other))
+    assert left.get(b"k").digest() == right.get(b"k").digest()
+    assert (left.bytes_used, left.changes) == (right.bytes_used, right.changes)

@@ -1,0 +1,277 @@
+"""Clients that wait for keys: what scripts/several does not show, because nodes come and go."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from kvservice.commands.internal.blocked_clients import DOUBT, UNWAIT_NODE
+from kvservice.dispatch.clients.blocked import RETURNED_SECONDS
+from kvservice.protocol.reply import NULL_ARRAY, Verbatim
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.registry import FeatureLevel
+from replication.errors import OutcomeUnknown
+from tests.kvservice.fake_clients import Clients
+from tests.kvservice.fake_node import Bench, Peer, texts
+
+LOST = OutcomeUnknown(1, 1, "the leader is gone")
+
+
+@pytest.fixture
+def clients() -> Clients:
+    return Clients()
+
+
+def say(clients: Clients, line: str) -> list[object]:
+    """Let a client say something, as scripts do; return all that this client receives then."""
+    client, _, command = line.partition("> ")
+    clients.send(client, command.encode().split())
+    return texts(clients.peers[client].taken())
+
+
+def waits_of(bench: Bench) -> WaitTable:
+    return bench.machine.context.tables.of(WaitTable)
+
+
+def other_node(clients: Clients, *command: bytes, stamp_ms: int = 0) -> object:
+    """Let a command of another node run, of now or of an earlier time."""
+    machine = clients.bench.machine
+    machine.begin_entry(machine.index + 1, 1, stamp_ms or clients.bench.node.now_ms, b"")
+    reply = machine.execute_alike(0, machine.table.row_for(command), [command])[0]
+    machine.end_entry()
+    clients.settle()
+    return reply
+
+
+def test_replicas_and_snapshots_have_the_same_clients_waiting(clients: Clients) -> None:
+    bench = clients.bench
+    say(clients, "a> BLPOP q r 7")
+    say(clients, "b> BLMOVE q s LEFT RIGHT 0")
+    say(clients, "c> BRPOP s 0")
+    say(clients, "d> RPUSH q 1 2")
+    say(clients, "e> BRPOP r 0")
+    twin = Machine(bench.machine.table, 16, random.Random)
+    twin.tables.of(FeatureLevel).raise_to(bench.machine.tables.level)
+    for entry in bench.node.log:
+        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        twin.replay(entry.payload)
+        twin.end_entry()
+    assert twin.is_equal(bench.machine)
+    walk = bench.machine.begin_walk()
+    fresh = Machine(bench.machine.table, 16, random.Random)
+    loader = fresh.loader()
+    while (chunk := walk.next_slice(1000)) is not None:
+        loader.load(chunk)
+    bench.machine.snapshot = None
+    assert fresh.tables.digest == bench.machine.tables.digest != 0
+    bench.machine.replace_by(fresh)
+    assert say(clients, "d> RPUSH r 3") == [1]
+    assert clients.peers["e"].taken() == [[b"r", b"3"]]
+
+
+def test_nobody_waits_and_nothing_is_slower(clients: Clients) -> None:
+    say(clients, "a> BLPOP q 0")
+    assert clients.bench.machine.databases[0].waits is not None
+    say(clients, "d> RPUSH q 1")
+    assert clients.bench.machine.databases[0].waits is None
+    assert waits_of(clients.bench).bytes_used == 0
+
+
+def test_what_came_too_late_for_who_left_is_given_back(clients: Clients) -> None:
+    say(clients, "a> BLPOP q 0")
+    peer = clients.peers["a"]
+    clients.bench.send(clients.bench.peer(), "RPUSH q 1 2")
+    clients.bench.turn()
+    peer.close()
+    clients.settle()
+    assert say(clients, "d> LRANGE q 0 -1") == [[b"1", b"2"]]
+
+
+@pytest.mark.parametrize(
+    "command", ["BLPOP q 0", "BRPOP q 0", "BLMOVE q t LEFT RIGHT 0", "BRPOPLPUSH q t 0", "BLMPOP 0 1 q RIGHT COUNT 2"]
+)
+def test_what_was_given_to_a_node_that_is_gone_is_given_back(clients: Clients, command: str) -> None:
+    name = command.split()[0].encode()
+    other_node(clients, b"REDAN.WAIT." + name, b"n2/7/1", b"0", *command.encode().split())
+    say(clients, "a> BLPOP q 0")
+    index = clients.bench.machine.index
+    assert say(clients, "d> RPUSH q 1 2 3") == [3]
+    clients.peers["a"].taken()
+    left = say(clients, "d> LRANGE q 0 -1")
+    other_node(clients, UNWAIT_NODE, b"n2/7/", b"%d" % clients.bench.machine.index)
+    assert say(clients, "d> LRANGE q 0 -1") == left, "it may have passed on what it knew of"
+    assert b"n2/7/" not in waits_of(clients.bench).lives
+    clients = Clients()
+    other_node(clients, b"REDAN.WAIT." + name, b"n2/7/1", b"0", *command.encode().split())
+    say(clients, "d> RPUSH q 1 2 3")
+    other_node(clients, UNWAIT_NODE, b"n2/7/", b"%d" % (index - 1))
+    assert say(clients, "d> LRANGE q 0 -1") == [[b"1", b"2", b"3"]]
+    assert say(clients, "d> EXISTS t") == [0]
+
+
+def test_the_leader_ends_the_waits_of_a_node_that_it_misses(clients: Clients) -> None:
+    bench = clients.bench
+    other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/1", b"0", b"BLPOP", b"q", b"0")
+    say(clients, "a> BLPOP q 0")
+    say(clients, "d> RPUSH q 1")
+    bench.service.blocked.tidy()
+    assert clients.peers["a"].taken() == []
+    other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/2", b"0", b"BLPOP", b"r", b"0")
+    bench.node.missed["n2"] = 0
+    for _ in range(2):
+        bench.service.blocked.tidy()
+        clients.settle()
+        bench.now_s += 1
+    assert clients.peers["a"].taken() == [[b"q", b"1"]]
+
+
+def test_a_command_whose_fate_is_unknown_is_looked_up_in_the_log(clients: Clients) -> None:
+    """The leader is lost with the command: one that had popped answers, one that was never there asks anew."""
+    bench = clients.bench
+    say(clients, "d> RPUSH q 1")
+    a, b = Peer(901), Peer(902)
+    bench.send(a, "BLPOP q 0")
+    bench.turn()
+    entry, batch = bench.node.queued.popleft()
+    bench.service.runner.refused(batch, LOST)
+    bench.service.runner.apply(entry, None)
+    clients.settle()
+    assert a.taken() == [[b"q", b"1"]]
+    bench.send(b, "BLPOP q 0")
+    bench.turn()
+    bench.refuse(LOST)
+    bench.node.log.pop()
+    clients.settle()
+    assert b.taken() == []
+    say(clients, "d> RPUSH q 2")
+    assert b.taken() == [[b"q", b"2"]]
+
+
+def test_a_follower_answers_from_its_own_log_once_it_has_caught_up(clients: Clients) -> None:
+    bench = clients.bench
+    say(clients, "a> BLPOP q 0")
+    bench.lead("n2", 2)
+    bench.node.lag_entries = 1
+    other_node(clients, b"RPUSH", b"q", b"1")
+    clients.pass_ms(1)
+    assert clients.peers["a"].taken() == []
+    bench.node.lag_entries = 0
+    clients.pass_ms(1)
+    assert clients.peers["a"].taken() == [[b"q", b"1"]]
+
+
+def test_what_the_log_has_told_is_not_lost_when_its_fate_was_asked_for_meanwhile(clients: Clients) -> None:
+    bench = clients.bench
+    say(clients, "a> BLPOP q 0")
+    [wait] = waits_of(bench)._waits
+    bench.lead("n2", 2)
+    bench.node.lag_entries = 1
+    other_node(clients, b"RPUSH", b"q", b"1")
+    other_node(clients, DOUBT, wait)
+    bench.node.lag_entries = 0
+    clients.pass_ms(10)
+    assert clients.peers["a"].taken() == [[b"q", b"1"]]
+
+
+@pytest.mark.parametrize(("late_ms", "waits_s"), [(10, 0), (1000, RETURNED_SECONDS)])
+def test_only_a_node_that_was_cut_off_waits_before_it_passes_on_what_it_learns_late(
+    clients: Clients, late_ms: int, waits_s: float
+) -> None:
+    bench = clients.bench
+    bench.service.runner.wall_clock_ms = lambda: bench.node.now_ms
+    say(clients, "a> BLPOP q 0")
+    bench.lead("n2", 2)
+    given_ms = bench.node.now_ms
+    clients.pass_ms(late_ms)
+    bench.timers.clear()
+    other_node(clients, b"RPUSH", b"q", b"1", stamp_ms=given_ms)
+    assert [seconds for seconds, _ in bench.timers] == [waits_s]
+    bench.fire_timers()
+    assert clients.peers["a"].taken() == [[b"q", b"1"]]
+
+
+def test_who_was_taken_to_be_gone_waits_anew(clients: Clients) -> None:
+    bench = clients.bench
+    say(clients, "a> BLPOP q 0")
+    other_node(clients, UNWAIT_NODE, bench.service.watching.life, b"0")
+    assert clients.peers["a"].taken() == []
+    say(clients, "d> RPUSH q 1")
+    assert clients.peers["a"].taken() == [[b"q", b"1"]]
+
+
+def test_time_passes_for_who_waits_although_nothing_happens(clients: Clients) -> None:
+    say(clients, "a> BLPOP q 0.5")
+    say(clients, "b> BLPOP q 0.2")
+    clients.pass_ms(300)
+    assert (clients.peers["a"].taken(), clients.peers["b"].taken()) == ([], [NULL_ARRAY])
+    clients.pass_ms(300)
+    assert clients.peers["a"].taken() == [NULL_ARRAY]
+
+
+def test_those_who_wait_have_a_bound(clients: Clients, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvservice.state_machine.tables.blocked_clients.BYTES_MAX", 1000)
+    assert say(clients, "a> BLPOP q 0") == []
+    assert say(clients, "b> BLPOP q 0") == ["TRYAGAIN too many clients of the cluster wait for keys"]
+
+
+def test_a_node_that_stops_sends_away_who_waits(clients: Clients) -> None:
+    say(clients, "a> BLPOP q 0")
+    clients.bench.service.drain()
+    clients.settle()
+    assert texts(clients.peers["a"].taken()) == ["CLUSTERDOWN The node is shutting down"]
+    assert len(waits_of(clients.bench)) == 0
+
+
+def test_client_list_shows_who_waits(clients: Clients) -> None:
+    say(clients, "a> BLPOP q 5")
+    [line] = say(clients, f"d> CLIENT LIST ID {clients.id_of('a')}")
+    assert isinstance(line, Verbatim)
+    assert b" flags=b " in line.text
+    assert b" cmd=blpop " in line.text
+    assert clients.bench.service.this_node.timed_clients == 1
+
+
+# -- streams -----------------------------------------------------------------------------------------------------------
+
+
+def test_a_read_of_streams_goes_into_the_log_only_to_wait(clients: Clients) -> None:
+    bench = clients.bench
+    say(clients, "d> XADD s 1-1 f 1")
+    index = bench.machine.index
+    assert say(clients, "a> XREAD BLOCK 0 STREAMS s 0") == [[b"s", [[b"1-1", [b"f", b"1"]]]]]
+    assert bench.machine.index == index
+    assert say(clients, "a> XREAD BLOCK 0 STREAMS s $") == []
+    assert len(waits_of(bench)) == 1
+
+
+def test_who_waits_for_new_entries_gets_the_first_one_whatever_becomes_of_nodes(clients: Clients) -> None:
+    """A wait is lost with the leader, and another ended because its node was taken to be gone: both are asked anew."""
+    bench = clients.bench
+    say(clients, "d> XADD s 1-1 f 1")
+    say(clients, "a> XREAD BLOCK 0 STREAMS s $")
+    entry = [b"s", [[b"1-2", [b"f", b"2"]]]]
+    b = Peer(901)
+    bench.send(b, "XREAD BLOCK 0 STREAMS s $")
+    while not bench.node.queued:
+        bench.turn()
+    bench.refuse(LOST)
+    bench.node.log.pop()
+    other_node(clients, b"XADD", b"s", b"1-2", b"f", b"2")
+    clients.settle()
+    assert clients.peers["a"].taken() == [entry]
+    assert b.taken() == [entry]
+
+
+def test_a_wait_for_entries_is_the_same_after_its_node_was_taken_to_be_gone(clients: Clients) -> None:
+    bench = clients.bench
+    say(clients, "a> XREAD BLOCK 0 STREAMS s $")
+    life = next(iter(waits_of(bench).lives))
+    machine = bench.machine
+    machine.begin_entry(machine.index + 1, 1, bench.node.now_ms, b"")
+    for command in ([UNWAIT_NODE, life, b"0"], [b"XADD", b"s", b"1-1", b"f", b"1"]):
+        machine.execute_alike(0, machine.table.row_for(command), [command])
+    machine.end_entry()
+    clients.settle()
+    assert clients.peers["a"].taken() == [[b"s", [[b"1-1", [b"f", b"1"]]]]]

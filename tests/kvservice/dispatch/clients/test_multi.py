@@ -1,0 +1,287 @@
+"""Transactions as their callers see them, and what of them is in the log."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import OK, PONG, Reply, Verbatim
+from kvservice.state_machine.machine import Machine
+from replication.errors import OutcomeUnknown
+from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.harness.resp2 import encode_reply
+from tests.harness.scripts import SESSIONS, possible, replies_to, steps_of
+from tests.kvservice.fake_node import Bench, Peer, texts
+
+QUEUED = "QUEUED"
+FILES = sorted(SESSIONS.glob("*.txt"))
+ABORTED = "EXECABORT Transaction discarded because of previous errors."
+
+
+@pytest.fixture
+def bench() -> Bench:
+    return Bench()
+
+
+@pytest.fixture
+def peer(bench: Bench) -> Peer:
+    return bench.peer()
+
+
+class Talk:
+    """A conversation with the node of a bench."""
+
+    def __init__(self) -> None:
+        self.bench = Bench()
+        self.peer = self.bench.peer()
+
+    def send(self, commands: list[list[bytes]]) -> list[bytes]:
+        """Run commands in order; return one raw RESP2 reply for each."""
+        return [self._said(command) for command in commands]
+
+    def _said(self, command: list[bytes]) -> bytes:
+        self.bench.service.submit(self.peer, [command], None)
+        for _ in range(4):
+            self.bench.turn()
+            self.bench.end_round()
+            self.bench.commit()
+        [reply] = self.peer.taken()
+        return encode_reply(reply)
+
+
+@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+def test_a_session_follows_the_script(path: Path) -> None:
+    steps = possible(steps_of(path.read_text()), TABLE)
+    for step, reply in zip(steps, replies_to(steps, Talk()), strict=True):
+        assert reply == step.expected, f"{path.name}:{step.line_number}"
+
+
+@pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
+def test_a_session_of_a_real_redis_server_follows_the_script(path: Path) -> None:
+    if REDIS_SERVER is None:
+        pytest.skip("redis-server is not installed, so there is nothing to compare with")
+    steps = steps_of(path.read_text())
+    with Oracle() as oracle:
+        for step, reply in zip(steps, replies_to(steps, oracle), strict=True):
+            assert reply == step.expected or step.since > oracle.version, f"{path.name}:{step.line_number}"
+
+
+def exec_of(bench: Bench, peer: Peer, *lines: str) -> Reply:
+    """Run a transaction, which must be queued, and return EXEC's reply."""
+    *queued, reply = bench.run(peer, "MULTI", *lines, "EXEC")
+    assert texts(queued) == ["OK"] + [QUEUED] * len(lines)
+    return reply
+
+
+def test_a_transaction_is_one_command_of_the_log(bench: Bench, peer: Peer) -> None:
+    assert texts(bench.run(peer, "MULTI", "SET k 1", "INCR k", "GET k", "EXEC")) == [
+        "OK", QUEUED, QUEUED, QUEUED, [OK, 2, b"2"],
+    ]  # fmt: skip
+    [payload] = bench.payloads()
+    assert payload.startswith(b"*12\r\n$18\r\nREDAN.EXEC.GROWING\r\n$0\r\n\r\n$1\r\n3\r\n$3\r\nSET\r\n")
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["SET k 1", "SET k 22"],
+        ["SET k *3\r\n$3\r\nSET\r\n", "SET j 1"],
+        ["SET k *3\r\n$3\r\nSET\r\n", "GET k"],
+        ["SET k 1", "MSET a 1 b 2 c 3 d 4 e 5"],
+        ["set k 1", "set j 2"],
+        ["SET k 1", "INCR k"],
+        ["SET k 1 EX 100", "SET j 2"],
+        ["GET k", "GET j"],
+        ["SET k 1", "CLIENT GETNAME"],
+        ["SET k 1", "SET j"],
+        ["MSET k 1 j 2", "MSET k 2"],
+    ],
+)
+def test_one_that_comes_in_one_piece_is_answered_and_stored_as_one_that_does_not(lines: list[str]) -> None:
+    commands = [line.encode().split(b" ") for line in ("MULTI", *lines, "EXEC")]
+    benches = Bench(), Bench()
+    replies = []
+    for bench, pieces in zip(benches, ([commands], [[command] for command in commands]), strict=True):
+        peer = bench.peer()
+        for piece in pieces:
+            bench.service.submit(peer, piece, encode_commands(piece))
+            settle(bench)
+        replies.append(peer.taken())
+    assert texts(replies[0]) == texts(replies[1])
+    assert benches[0].payloads() == benches[1].payloads()
+    assert benches[0].machine.is_equal(benches[1].machine)
+    assert benches[0].stats.commands_processed == benches[1].stats.commands_processed
+
+
+def settle(bench: Bench) -> None:
+    for _ in range(3):
+        bench.turn()
+        bench.commit()
+
+
+def test_it_may_come_command_by_command(bench: Bench, peer: Peer) -> None:
+    for line, reply in (("MULTI", "OK"), ("SET k 1", QUEUED), ("GET k", QUEUED)):
+        assert texts(bench.run(peer, line)) == [reply]
+    other = bench.peer()
+    assert bench.run(other, "GET k") == [None], "nothing runs before EXEC"
+    assert bench.run(peer, "EXEC") == [[OK, b"1"]]
+
+
+def test_transactions_follow_each_other_without_waiting(bench: Bench, peer: Peer) -> None:
+    bench.send(peer, "SET k 1", "MULTI", "INCR k", "EXEC", "INCR k", "MULTI", "INCR k", "EXEC", "GET k")
+    bench.turn()
+    assert len(bench.node.log) == 1
+    bench.commit()
+    assert texts(peer.taken()) == ["OK", "OK", QUEUED, [2], 3, "OK", QUEUED, [4], b"4"]
+
+
+def test_one_that_only_reads_is_not_in_the_log(bench: Bench, peer: Peer) -> None:
+    bench.run(peer, "MSET a 1 b 2")
+    before = len(bench.node.log)
+    assert exec_of(bench, peer, "GET a", "GET b", "PING", "KEYS *") == [b"1", b"2", PONG, [b"b", b"a"]]
+    assert len(bench.node.log) == before
+
+
+def test_an_error_when_it_runs_stays_in_its_place(bench: Bench, peer: Peer) -> None:
+    reply = exec_of(bench, peer, "SET k text", "INCR k", "SETBIT k x 1", "SET j 1")
+    assert isinstance(reply, list)
+    assert texts(reply) == [
+        "OK", "ERR value is not an integer or out of range", "ERR bit offset is not an integer or out of range", "OK",
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["NOSUCH a", "SET k", "OBJECT NOSUCH k", "SAVE", "SHUTDOWN", "SET " + "k" * 300 + " v"],
+)
+def test_what_cannot_be_queued_spoils_the_whole(line: str) -> None:
+    bench = Bench(key_bytes_max=256)
+    peer = bench.peer()
+    replies = texts(bench.run(peer, "MULTI", "SET k 1", line, "SET k 2", "EXEC", "EXISTS k"))
+    assert str(replies[2]).startswith("ERR ")
+    assert [replies[1], *replies[3:]] == [QUEUED, QUEUED, ABORTED, 0]
+
+
+def test_mistakes_about_the_transaction_itself_spoil_nothing(bench: Bench, peer: Peer) -> None:
+    assert texts(bench.run(peer, "EXEC", "DISCARD", "MULTI", "MULTI", "SET k 1", "EXEC")) == [
+        "ERR EXEC without MULTI", "ERR DISCARD without MULTI", "OK", "ERR MULTI calls can not be nested", QUEUED,
+        [OK],
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize("end", ["DISCARD", "RESET"])
+def test_what_was_queued_can_be_dropped(bench: Bench, peer: Peer, end: str) -> None:
+    bench.run(peer, "MULTI", "SET k 1", end)
+    assert bench.run(peer, "EXISTS k") == [0]
+
+
+def test_memory_that_is_short_is_told_when_queueing_and_when_running(bench: Bench, peer: Peer) -> None:
+    short = "OOM command not allowed when used memory > 'maxmemory'."
+    bench.run(peer, "SET j 1", "MULTI", "SET k 1")
+    bench.run(bench.peer(), "CONFIG SET maxmemory 1")
+    assert texts(bench.run(peer, "EXEC")) == [f"EXECABORT Transaction discarded because of: {short}"]
+    assert texts(bench.run(peer, "MULTI", "SET k 1", "DEL k", "EXEC")) == ["OK", f"{short}", QUEUED, ABORTED]
+    assert exec_of(bench, peer, "DEL k", "GET k") == [0, None]
+
+
+def test_together_commands_make_no_value_longer_than_one_may() -> None:
+    bench = Bench(value_bytes_max=1024, key_bytes_max=256)
+    peer = bench.peer()
+    long = "x" * 600
+    replies = texts(bench.run(peer, "MULTI", f"SET k {long}", f"APPEND k {long}", "EXEC", "EXISTS k"))
+    assert replies[1:3] == [QUEUED, QUEUED]
+    assert str(replies[3]).startswith("EXECABORT Transaction discarded because of: string exceeds maximum allowed size")
+    assert replies[4] == 0
+    assert exec_of(bench, peer, "SETRANGE k 500 x", "APPEND k " + "x" * 400) == [501, 901]
+
+
+def test_one_that_cannot_travel_is_refused_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("admission", "service"):
+        monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
+    bench = Bench()
+    bench.node.is_sole_voter = False
+    peer = bench.peer()
+    lines = [f"SET k{number} {'v' * 300}" for number in range(4)]
+    for pieces in ([lines], [[line] for line in lines]):
+        replies = texts(bench.run(peer, "MULTI"))
+        for piece in pieces:
+            replies += texts(bench.run(peer, *piece))
+        [reply] = texts(bench.run(peer, "EXEC"))
+        assert replies == ["OK", *[QUEUED] * 4]
+        assert str(reply).startswith("EXECABORT Transaction discarded because of: 'exec' is 12")
+        assert str(reply).endswith("and a cluster takes commands of at most 1000 bytes")
+    assert bench.payloads() == []
+
+
+def test_commands_about_the_node_answer_in_their_places(bench: Bench, peer: Peer) -> None:
+    reply = exec_of(bench, peer, "SET k 0", "CLIENT SETNAME me", "SELECT 3", "SET k 3", "CLIENT GETNAME", "SELECT 99")
+    assert isinstance(reply, list)
+    assert texts(reply) == ["OK", "OK", "OK", "OK", b"me", "ERR DB index is out of range"]
+    assert peer.db == 3
+    assert bench.run(peer, "GET k", "SELECT 0", "GET k") == [b"3", OK, b"0"]
+
+
+def test_commands_about_the_node_alone_need_no_log(bench: Bench, peer: Peer) -> None:
+    assert texts(bench.run(peer, "MULTI", "CLIENT GETNAME", "EXEC", "MULTI", "EXEC")) == [
+        "OK", QUEUED, [None], "OK", [],
+    ]  # fmt: skip
+    assert bench.node.log == []
+
+
+def test_hello_answers_in_its_place_too(bench: Bench, peer: Peer) -> None:
+    reply = exec_of(bench, peer, "GET k", "HELLO 3")
+    assert isinstance(reply, list)
+    assert isinstance(reply[1], dict)
+    assert peer.protocol == 3
+
+
+def test_an_outcome_that_is_unknown_is_said_once_for_all(bench: Bench, peer: Peer) -> None:
+    bench.send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
+    bench.turn()
+    bench.refuse(OutcomeUnknown(1, 1, "lost"))
+    bench.turn()
+    replies = texts(peer.taken())
+    assert replies[:3] == ["OK", QUEUED, QUEUED]
+    assert str(replies[3]).startswith("UNKNOWN ")
+    assert len(replies) == 4
+
+
+def test_a_pause_of_writes_holds_exec_and_not_what_is_queued(bench: Bench, peer: Peer) -> None:
+    bench.run(peer, "CLIENT PAUSE 100000 WRITE")
+    assert texts(bench.run(peer, "MULTI", "INCR k")) == ["OK", QUEUED]
+    assert bench.run(peer, "EXEC", "INCR k") == []
+    assert bench.run(bench.peer(), "CLIENT UNPAUSE") == [OK]
+    bench.turn()
+    bench.commit()
+    assert peer.taken() == [[1], 2]
+
+
+def test_a_replica_that_replays_has_the_same_state(bench: Bench, peer: Peer) -> None:
+    exec_of(bench, peer, "SET k text", "INCR k", "DBSIZE", "RANDOMKEY", "SET j 1", "SET i 2")
+    exec_of(bench, peer, "SET a 1", "SET b 2")
+    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    for entry in bench.node.log:
+        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        twin.replay(entry.payload)
+        twin.end_entry()
+    assert twin.is_equal(bench.machine)
+    assert [dict(one.items()) for one in twin.databases] == [dict(one.items()) for one in bench.machine.databases]
+
+
+def test_every_command_is_counted_as_redis_does(bench: Bench, peer: Peer) -> None:
+    exec_of(bench, peer, "SET a 1", "SET b 1", "INCR b", "LCS a b LEN")
+    counts = {row.name: stats.calls for row, stats in bench.stats.told()}
+    assert counts == {"multi": 1, "exec": 1, "set": 2, "incr": 1, "lcs": 1}
+
+
+def test_a_queue_is_seen_in_client_list(bench: Bench, peer: Peer) -> None:
+    bench.run(peer, "MULTI", "SET k 1", "GET k")
+    [listed] = bench.run(bench.peer(), "CLIENT LIST")
+    assert isinstance(listed, Verbatim)
+    [line] = [line for line in listed.text.splitlines() if b"id=%d " % peer.id in line]
+    assert b" multi=2 " in line
+    assert b" multi-mem=0 " not in line
+    assert b" flags=x " in line

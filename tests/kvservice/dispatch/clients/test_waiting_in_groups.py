@@ -1,0 +1,69 @@
+"""Clients that wait in a group of a stream: what becomes of entries when clients and nodes go, alike on every node."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from kvservice.commands.internal.blocked_clients import UNWAIT_NODE
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.registry import FeatureLevel
+from tests.kvservice.dispatch.clients.test_blocked import other_node, say, waits_of
+from tests.kvservice.fake_clients import Clients
+from tests.kvservice.fake_node import texts
+
+READ = "XREADGROUP GROUP g {} BLOCK 0 STREAMS s >"
+
+
+@pytest.fixture
+def clients() -> Clients:
+    """A group that waits for its first entry."""
+    clients = Clients()
+    say(clients, "d> XGROUP CREATE s g $ MKSTREAM")
+    return clients
+
+
+def test_what_came_too_late_for_who_left_stays_pending_for_its_consumer(clients: Clients) -> None:
+    say(clients, "a> " + READ.format("ann"))
+    peer = clients.peers["a"]
+    clients.bench.send(clients.bench.peer(), "XADD s 1-1 n 1")
+    clients.bench.turn()
+    peer.close()
+    clients.settle()
+    assert say(clients, "d> XPENDING s g") == [[1, b"1-1", b"1-1", [[b"ann", b"1"]]]]
+    say(clients, "b> " + READ.format("bob"))
+    assert say(clients, "d> XADD s 1-2 n 2") == [b"1-2"]
+    assert clients.peers["b"].taken() == [[b"s", [[b"1-2", [b"n", b"2"]]]]]
+    assert say(clients, "b> XAUTOCLAIM s g bob 0 0 JUSTID") == [[b"0-0", [b"1-1", b"1-2"], []]]
+
+
+def test_what_a_node_got_that_is_gone_stays_pending_and_is_not_given_out_again(clients: Clients) -> None:
+    index = clients.bench.machine.index
+    other_node(clients, b"REDAN.WAIT.XREADGROUP", b"n2/7/1", b"0", *READ.format("ann").encode().split())
+    say(clients, "b> " + READ.format("bob"))
+    say(clients, "d> XADD s 1-1 n 1")
+    other_node(clients, UNWAIT_NODE, b"n2/7/", b"%d" % index)
+    assert clients.peers["b"].taken() == []
+    assert say(clients, "d> XPENDING s g") == [[1, b"1-1", b"1-1", [[b"ann", b"1"]]]]
+    assert b"n2/7/" not in waits_of(clients.bench).lives
+
+
+def test_replicas_agree_on_who_lost_the_stream_and_who_got_entries(clients: Clients) -> None:
+    bench = clients.bench
+    say(clients, "a> " + READ.format("ann"))
+    say(clients, "b> XREADGROUP GROUP g bob COUNT 1 BLOCK 0 STREAMS s >")
+    say(clients, "c> " + READ.format("eve"))
+    assert say(clients, "d> XADD s 1-1 n 1") == [b"1-1"]
+    assert say(clients, "d> XADD s 1-2 n 2") == [b"1-2"]
+    peer = bench.peer()
+    bench.send(peer, "SET s text", "SET t text")
+    clients.settle()
+    assert texts(clients.peers["c"].taken())[0] == ("WRONGTYPE Operation against a key holding the wrong kind of value")
+    twin = Machine(bench.machine.table, 16, random.Random)
+    twin.tables.of(FeatureLevel).raise_to(bench.machine.tables.level)
+    for entry in bench.node.log:
+        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        twin.replay(entry.payload)
+        twin.end_entry()
+    assert twin.is_equal(bench.machine)

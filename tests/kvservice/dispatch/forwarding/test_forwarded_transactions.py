@@ -1,0 +1,76 @@
+"""Transactions and watches of callers whose node does not lead."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply
+from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, link_from
+from tests.kvservice.fake_node import Peer, texts
+
+
+@pytest.fixture
+def cluster() -> FakeCluster:
+    return cluster_led_by_n1()
+
+
+def say(cluster: FakeCluster, name: str, peer: Peer, *lines: str) -> list[Reply]:
+    """Send commands to a node in one piece, let everything happen, and return the replies."""
+    cluster.benches[name].send(peer, *lines)
+    cluster.settle()
+    return peer.taken()
+
+
+def is_null(reply: Reply) -> bool:
+    return repr(reply) == repr(NULL_ARRAY)
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_replies_inside_keep_errors_and_nulls(cluster: FakeCluster, name: str) -> None:
+    peer = cluster.benches[name].peer()
+    replies = say(cluster, name, peer, "MULTI", "SET k text", "INCR k", "GET none", "MGET k none", "EXEC", "GET k")
+    assert texts(replies[:5]) == ["OK", *["QUEUED"] * 4]
+    assert isinstance(replies[5], list)
+    stored, error, *others = replies[5]
+    assert (stored, others) == (OK, [None, [b"text", None]])
+    assert isinstance(error, ErrorReply)
+    assert error.cause.line == "ERR value is not an integer or out of range"
+    assert replies[6] == b"text"
+
+
+def test_commands_about_the_node_are_those_of_the_node_that_is_asked(cluster: FakeCluster) -> None:
+    peer = cluster.benches["n2"].peer()
+    replies = say(cluster, "n2", peer, "MULTI", "INCR k", "CLIENT ID", "INCR k", "EXEC")
+    assert replies[-1] == [1, peer.id, 2]
+
+
+def test_a_change_by_way_of_another_node_is_noticed(cluster: FakeCluster) -> None:
+    watching, other = cluster.benches["n2"].peer(), cluster.benches["n3"].peer()
+    for line, is_broken in (("SET j 1", False), ("SET k 1", True)):
+        assert say(cluster, "n2", watching, "WATCH k", "GET k") == [OK, None]
+        say(cluster, "n3", other, line)
+        assert is_null(say(cluster, "n2", watching, "MULTI", "PING", "EXEC")[-1]) == is_broken
+
+
+def test_a_watch_outlives_its_leader(cluster: FakeCluster) -> None:
+    watching, unchanged = cluster.benches["n2"].peer(), cluster.benches["n2"].peer()
+    say(cluster, "n2", watching, "WATCH k")
+    say(cluster, "n2", unchanged, "WATCH j")
+    say(cluster, "n1", cluster.benches["n1"].peer(), "SET k 1")
+    cluster.elect("n3")
+    cluster.tell_all()
+    cluster.settle()
+    assert is_null(say(cluster, "n2", watching, "MULTI", "SET k 2", "EXEC")[-1])
+    assert say(cluster, "n2", unchanged, "MULTI", "GET k", "EXEC")[-1] == [b"1"]
+
+
+def test_an_exec_whose_leader_is_gone_is_unknown_once(cluster: FakeCluster) -> None:
+    peer = cluster.benches["n2"].peer()
+    cluster.benches["n2"].send(peer, "MULTI", "INCR k", "INCR k", "EXEC")
+    link = link_from(cluster, "n2")
+    link.carry()
+    link.cut()
+    cluster.settle()
+    replies = texts(peer.taken())
+    assert replies[:3] == ["OK", "QUEUED", "QUEUED"]
+    assert [str(reply).split(" ")[0] for reply in replies[3:]] == ["UNKNOWN"]

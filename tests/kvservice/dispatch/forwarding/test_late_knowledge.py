@@ -1,0 +1,209 @@
+"""A node acts on what it knew earlier: it was deposed, cut off, or skipped entries. Its answers are still right."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.internal.transactions import UNWATCH_ALL
+from kvservice.errors import LeadershipLost
+from kvservice.protocol.reply import NULL_ARRAY, OK, QUEUED, ErrorReply
+from replication.core.membership import Configuration
+from replication.core.messages import InstallSnapshot
+from tests.kvservice.dispatch.forwarding.fake_cluster import FakeCluster, cluster_led_by_n1, error_of, link_from
+from tests.kvservice.fake_node import Bench, texts
+from tests.kvservice.state_machine.snapshot_copies import loaded_from
+
+
+@pytest.fixture
+def cluster():
+    cluster = cluster_led_by_n1(is_marking=True)
+    cluster.settle()
+    return cluster
+
+
+def run(cluster, name, *lines):
+    peer = cluster.benches[name].peer()
+    cluster.benches[name].send(peer, *lines)
+    cluster.settle()
+    return peer.taken()
+
+
+def run_on_leader(cluster, *lines):
+    """Let the leader alone apply commands."""
+    leader = cluster.benches[cluster.leader]
+    peer = leader.peer()
+    leader.send(peer, *lines)
+    leader.turn()
+    cluster.commit()
+    return peer.taken()
+
+
+def install_snapshot(cluster: FakeCluster, name):
+    """Let a follower skip the entries that it has not applied."""
+    bench, leader = cluster.benches[name], cluster.benches[cluster.leader].machine
+    bench.service.runner.on_restore = lambda _snapshot: bench.machine.replace_by(loaded_from(leader))
+    bench.service.runner.restore(InstallSnapshot(cluster.term, leader.index, leader.term, Configuration(("n1",))))
+    cluster.applied[name] = len(cluster.log)
+
+
+@pytest.mark.parametrize("reads", [["GET k"], ["MGET k"], ["MULTI", "GET k", "EXEC"]])
+def test_a_read_behind_a_late_write_on_a_deposed_leader_sees_the_new_value(cluster, reads):
+    old = cluster.benches["n1"]
+    assert run(cluster, "n1", "SET k old") == [OK]
+    peer = old.peer()
+    old.send(peer, "SET other 1")
+    old.turn()
+    cluster.elect("n2")
+    assert run_on_leader(cluster, "SET k new") == [OK]
+    old.send(peer, *reads)
+    old.turn()
+    cluster.learn("n1", 1)
+    cluster.tell_all()
+    cluster.settle()
+    first, *_, last = peer.taken()
+    assert first == OK
+    assert last in (b"new", [b"new"])
+
+
+def test_a_second_watch_does_not_revive_a_watch_that_the_leader_forgot(cluster):
+    follower = cluster.benches["n2"]
+    peer = follower.peer()
+    follower.send(peer, "WATCH a")
+    cluster.settle()
+    cluster.benches["n1"].service.ask(0, [[UNWATCH_ALL, b"n2/", b""]], lambda _replies: None)
+    assert run(cluster, "n1", "SET a other") == [OK]
+    follower.send(peer, "WATCH b", "MULTI", "SET a mine", "EXEC")
+    cluster.settle()
+    assert peer.taken() == [OK, OK, OK, QUEUED, NULL_ARRAY]
+    assert run(cluster, "n1", "GET a") == [b"other"]
+
+
+def test_a_second_watch_adds_its_keys(cluster):
+    follower = cluster.benches["n2"]
+    peer = follower.peer()
+    for changed, reply in (("c", [OK]), ("a", NULL_ARRAY), ("b", NULL_ARRAY)):
+        follower.send(peer, "WATCH a", "WATCH b")
+        cluster.settle()
+        run(cluster, "n1", f"SET {changed} 1")
+        follower.send(peer, "MULTI", "SET done 1", "EXEC")
+        cluster.settle()
+        assert peer.taken()[-1] == reply
+
+
+def forward_and_apply_on_leader(cluster, *lines):
+    peer = cluster.benches["n2"].peer()
+    cluster.benches["n2"].send(peer, *lines)
+    link = link_from(cluster, "n2")
+    link.send()
+    link.arrive()
+    cluster.turn()
+    cluster.commit()
+    return peer, link
+
+
+@pytest.mark.parametrize(
+    ("fill", "pop", "length"),
+    [("RPUSH q first second", "BLPOP q 0", "LLEN q"), ("ZADD q 1 first 2 second", "BZPOPMIN q 0", "ZCARD q")],
+)
+def test_a_blocking_pop_whose_entry_was_skipped_is_not_sent_again(cluster, fill, pop, length):
+    run(cluster, "n1", fill)
+    peer, link = forward_and_apply_on_leader(cluster, pop)
+    link.cut()
+    install_snapshot(cluster, "n2")
+    cluster.settle()
+    assert error_of(peer) is LeadershipLost
+    assert run(cluster, "n1", length) == [1]
+
+
+@pytest.mark.parametrize("is_cut", [True, False])
+def test_a_client_gets_what_it_was_served_in_skipped_entries(cluster, is_cut):
+    peer, link = forward_and_apply_on_leader(cluster, "BLPOP q 0")
+    assert run_on_leader(cluster, "RPUSH q first second") == [2]
+    if is_cut:
+        link.cut()
+    install_snapshot(cluster, "n2")
+    cluster.settle()
+    assert peer.taken() == [[b"q", b"first"]]
+    assert run(cluster, "n1", "LRANGE q 0 -1") == [[b"second"]]
+
+
+def test_a_client_that_still_waits_after_skipped_entries_is_served_later(cluster):
+    peer, _link = forward_and_apply_on_leader(cluster, "BLPOP q 0")
+    install_snapshot(cluster, "n2")
+    cluster.settle()
+    assert peer.taken() == []
+    run(cluster, "n1", "RPUSH q first")
+    assert peer.taken() == [[b"q", b"first"]]
+
+
+def test_a_call_gets_the_lock_that_it_was_given_in_skipped_entries(cluster):
+    def ask(*command):
+        replies = []
+        cluster.benches["n1"].service.ask(0, [command], replies.extend)
+        cluster.benches["n1"].turn()
+        cluster.commit()
+        return replies[0]
+
+    first, second = (b"%d" % ask(b"REDAN.LEASE.GRANT", b"60000") for _ in range(2))
+    ask(b"REDAN.LOCK", b"door", first, b"")
+    follower, tokens = cluster.benches["n2"], []
+    follower.service.wait_for_lock(follower.peer(), b"door", second).then(tokens.append)
+    link = link_from(cluster, "n2")
+    link.send()
+    link.arrive()
+    cluster.turn()
+    cluster.commit()
+    assert ask(b"REDAN.UNLOCK", b"door", first) == 1
+    install_snapshot(cluster, "n2")
+    cluster.settle()
+    assert [type(token) for token in tokens] == [int]
+
+
+@pytest.mark.parametrize("cause", ["rules of the user", "length of keys"])
+def test_a_follower_does_not_answer_ok_for_sets_that_the_leader_refused(cluster, cause):
+    leader, follower = cluster.benches["n1"], cluster.benches["n2"]
+    peer = follower.peer()
+    if cause == "rules of the user":
+        run(cluster, "n1", "ACL SETUSER app on nopass +@all ~*")
+        assert follower.run(peer, "AUTH app any") == [OK]
+        run_on_leader(cluster, "ACL SETUSER app resetkeys ~open")
+    else:
+        leader.service.config = leader.config.model_copy(update={"key_bytes_max": len("open")})
+        leader.service._config_changed(frozenset())
+    follower.send(peer, "SET open 1", "SET secret 1")
+    link = link_from(cluster, "n2")
+    link.send()
+    link.arrive()
+    cluster.turn()
+    cluster.commit()
+    cluster.learn("n2")
+    cluster.settle()
+    allowed, refused = peer.taken()
+    assert allowed == OK
+    assert isinstance(refused, ErrorReply)
+
+
+def full_node(policy):
+    bench = Bench(maxmemory_policy=policy)
+    peer = bench.peer()
+    bench.run(peer, "SET order paid EX 60")
+    bench.run(peer, f"CONFIG SET maxmemory {bench.machine.memory.used_bytes + 5_000}")
+    assert bench.run(peer, f"SET filler {'x' * 10_000}") == [OK]
+    return bench, peer
+
+
+@pytest.mark.parametrize("policy", ["volatile-ttl", "volatile-lru", "volatile-random"])
+@pytest.mark.parametrize("keeping", ["PERSIST order", "GETEX order PERSIST"])
+def test_a_key_that_loses_its_deadline_before_its_eviction_is_applied_stays(policy, keeping):
+    bench, peer = full_node(policy)
+    bench.send(peer, keeping)
+    bench.limit.tick()
+    assert texts(bench.run(peer, "GET order")) in ([1, b"paid"], [b"paid", b"paid"])
+    assert bench.stats.evicted_keys == 0
+
+
+def test_no_key_is_evicted_behind_the_entry_that_forbids_it():
+    bench, peer = full_node("allkeys-random")
+    bench.send(peer, "CONFIG SET maxmemory-policy noeviction")
+    bench.limit.tick()
+    assert bench.run(peer, "EXISTS order filler") == [OK, 2]

@@ -1,0 +1,264 @@
+"""A follower learns from its own log what became of the calls that it sent, though their leader is gone."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.errors import LeadershipLost
+from kvservice.protocol import origins as marks
+from kvservice.protocol.origins import end_of_mark
+from kvservice.protocol.reply import OK, ErrorReply
+from replication.core.membership import Configuration
+from replication.core.messages import InstallSnapshot
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from tests.kvservice.dispatch.forwarding.fake_cluster import (
+    FakeCluster,
+    WireLink,
+    cluster_led_by_n1,
+    error_of,
+    link_from,
+)
+from tests.kvservice.fake_node import Peer, resp, texts
+
+
+@pytest.fixture
+def cluster() -> FakeCluster:
+    cluster = cluster_led_by_n1(is_marking=True)
+    cluster.settle()
+    return cluster
+
+
+def sent_and_cut(cluster: FakeCluster, peer: Peer, *chunks: str) -> None:
+    """Let the leader propose what a caller of n2 sends, one chunk after the other, and be cut off then."""
+    for chunk in chunks:
+        cluster.benches["n2"].send(peer, *chunk.split("; "))
+    link = link_from(cluster, "n2")
+    link.send()
+    while link.requests:
+        link.arrive()
+    cluster.turn()
+    link.cut()
+
+
+def test_a_write_that_the_next_leader_has_is_answered_with_its_reply(cluster: FakeCluster) -> None:
+    other, peer = cluster.benches["n3"].peer(), cluster.benches["n2"].peer()
+    cluster.benches["n3"].send(other, "INCRBY k 11")
+    link_from(cluster, "n3").carry()
+    sent_and_cut(cluster, peer, "INCR k")
+    assert peer.taken() == []
+    cluster.elect("n3")
+    cluster.settle()
+    assert (other.taken(), peer.taken()) == ([11], [12])
+    assert not peer.is_in_doubt
+
+
+def test_a_write_that_the_next_leader_does_not_have_is_done_by_it_once(cluster: FakeCluster) -> None:
+    peer = cluster.benches["n2"].peer()
+    sent_and_cut(cluster, peer, "INCR k", "INCR k")
+    cluster.elect("n3", surviving=0)
+    cluster.settle()
+    assert peer.taken() == [1, 2]
+    assert cluster.benches["n1"].machine.databases[0].get(b"k") == 2
+
+
+def test_reads_around_a_write_see_what_they_would_have_seen(cluster: FakeCluster) -> None:
+    peer = cluster.benches["n2"].peer()
+    sent_and_cut(cluster, peer, "SET k 1; GET k", "GET k", "SELECT 3", "INCR k; GET k; INCR k", "GET k")
+    cluster.elect("n3")
+    cluster.settle()
+    assert peer.taken() == [OK, b"1", b"1", OK, 1, b"1", 2, b"2"]
+
+
+def test_a_read_and_a_write_that_arrived_together_and_became_two_calls_keep_their_order(cluster: FakeCluster) -> None:
+    peer = cluster.benches["n2"].peer()
+    cluster.benches["n2"].send(peer, "SET a text")
+    cluster.settle()
+    cluster.benches["n2"].send(peer, "GET a", "COPY a b")
+    link = link_from(cluster, "n2")
+    link.send()
+    link.arrive()
+    # The leader takes the write when the read is answered; the follower sees its entry before either answer.
+    cluster.turn()
+    cluster.end_rounds()
+    cluster.turn()
+    cluster.commit()
+    cluster.learn("n2")
+    assert cluster.benches["n2"].machine.databases[0].get(b"b") == b"text"
+    cluster.settle()
+    assert peer.taken() == [OK, b"text", 1]
+
+
+def test_commands_of_others_in_the_same_entry_change_the_same_everywhere(cluster: FakeCluster) -> None:
+    callers = [cluster.benches[name].peer() for name in ("n1", "n2", "n3", "n2")]
+    for number, peer in enumerate(callers):
+        peer.db = number % 2
+        node = ("n1", "n2", "n3", "n2")[number]
+        cluster.benches[node].send(peer, "APPEND k a", f"APPEND k {number}", "SET j 1")
+        if node != "n1":
+            link_from(cluster, node).carry()
+    cluster.turn()
+    link_from(cluster, "n2").cut()
+    cluster.elect("n2")
+    cluster.settle()
+    states = [bench.machine for bench in cluster.benches.values()]
+    assert all(states[0].is_equal(other) for other in states[1:])
+    assert [callers[1].taken(), callers[3].taken()] == [[1, 2, OK], [3, 4, OK]]
+
+
+def test_the_reply_of_a_script_is_in_the_log(cluster: FakeCluster) -> None:
+    n2 = cluster.benches["n2"]
+    peer = n2.peer()
+    n2.service.submit(peer, [[b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"k"]], None)
+    sent_and_cut(cluster, peer)
+    cluster.elect("n3")
+    cluster.settle()
+    assert peer.taken() == [1]
+
+
+def test_a_script_whose_reply_is_too_long_for_the_log_ends_as_unknown(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvservice.dispatch.batch.ANSWER_BYTES_MAX", 10)
+    n2 = cluster.benches["n2"]
+    peer = n2.peer()
+    n2.service.submit(peer, [[b"EVAL", b"redis.call('INCR', 'k') return 'eleven bytes'", b"0"]], None)
+    sent_and_cut(cluster, peer)
+    cluster.elect("n3")
+    cluster.settle()
+    assert error_of(peer) is LeadershipLost
+
+
+def test_a_call_of_which_the_leader_refused_a_part_is_not_run_as_a_whole() -> None:
+    cluster = cluster_led_by_n1(is_marking=True, key_bytes_max=512, value_bytes_max=1024)
+    cluster.settle()
+    peer = cluster.benches["n2"].peer()
+    sent_and_cut(cluster, peer, "INCR k; SETRANGE k 2000 x", "INCR k")
+    cluster.elect("n3")
+    cluster.settle()
+    replies = texts(peer.taken())
+    assert [str(reply).split(" ")[0] for reply in replies] == ["UNKNOWN", "UNKNOWN", "2"]
+
+
+def test_what_a_snapshot_may_have_skipped_ends_as_unknown(cluster: FakeCluster) -> None:
+    n2 = cluster.benches["n2"]
+    peer = n2.peer()
+    sent_and_cut(cluster, peer, "INCR k")
+    n2.service.runner.on_restore = lambda _snapshot: None
+    n2.service.runner.restore(InstallSnapshot(1, 1, 1, Configuration(("n1",))))
+    n2.turn()
+    assert error_of(peer) is LeadershipLost
+
+
+def test_a_leader_takes_what_it_holds_back_into_no_later_term(cluster: FakeCluster) -> None:
+    n1, n2 = cluster.benches["n1"], cluster.benches["n2"]
+    peer = n2.peer()
+    n2.send(peer, "GET k")
+    n2.send(peer, "INCR k")
+    link = link_from(cluster, "n2")
+    link.send()
+    link.arrive()
+    [session] = link.stream._sessions.values()
+    assert session.backlog, "a write waits behind a read"
+    n1.turn()
+    n1.lead("n1", 2, is_leader=True)
+    n1.end_round()
+    n1.turn()
+    assert resp("INCR k") not in b"".join(n1.payloads())
+
+
+def test_the_log_names_no_calls_while_a_member_could_not_read_it() -> None:
+    cluster = FakeCluster(is_marking=True)
+    for bench in cluster.benches.values():
+        bench.machine.level_told = OLDEST_LEVEL
+    cluster.elect("n1")
+    cluster.tell_all()
+    cluster.settle()
+    peer = cluster.benches["n2"].peer()
+    for level in (OLDEST_LEVEL, NEWEST_LEVEL):
+        for bench in cluster.benches.values():
+            bench.machine.level_told = level
+        for _ in range(2):
+            cluster.benches["n2"].send(peer, "SET k v")
+            cluster.settle()
+    assert peer.taken() == [OK] * 4
+    payloads = [entry.payload for entry in cluster.log if entry.payload]
+    assert payloads[:2] == [resp("SET k v")] * 2
+    assert end_of_mark(payloads[-1]) > 0
+    assert payloads[-1].startswith(marks.BEGINNING)
+    assert payloads[-1].endswith(resp("SET k v"))
+
+
+def test_a_reply_that_the_log_tells_first_is_given_once(cluster: FakeCluster) -> None:
+    n2 = cluster.benches["n2"]
+    peer = n2.peer()
+    n2.send(peer, "INCR k", "NOSUCH")
+    link = link_from(cluster, "n2")
+    link.send()
+    link.arrive()
+    cluster.turn()
+    cluster.commit()
+    cluster.learn("n2")
+    [first, refused] = peer.taken()
+    assert first == 1
+    assert isinstance(refused, ErrorReply)
+    link.carry()
+    cluster.settle()
+    assert peer.taken() == []
+
+
+def log_comes_first(cluster: FakeCluster, peer: Peer, *chunks: list[list[bytes]]) -> WireLink:
+    """Let n2 apply the entries of what its caller sends, while the leader's answers are not on the wire yet."""
+    link = link_from(cluster, "n2")
+    for chunk in chunks:
+        cluster.benches["n2"].service.submit(peer, chunk, None)
+        cluster.turn()
+        link.send()
+        link.arrive()
+        for _ in chunk:
+            cluster.turn()
+            cluster.commit()
+            cluster.learn("n2")
+    cluster.turn()
+    return link
+
+
+COUNT = [b"INCR", b"k"]
+SCRIPT = [b"EVAL", b"return redis.call('INCR', 'k')", b"0"]
+LONG_SCRIPT = [
+    b"EVAL",
+    b"redis.call('INCR', 'k') return string.rep('x', ARGV[1])",
+    b"0",
+    b"%d" % marks.ANSWER_BYTES_MAX,
+]
+LONG_REPLY = b"x" * marks.ANSWER_BYTES_MAX
+
+
+@pytest.mark.parametrize(
+    ("chunks", "replies"),
+    [
+        ([[LONG_SCRIPT]], [LONG_REPLY]),
+        ([[LONG_SCRIPT], [COUNT], [COUNT]], [LONG_REPLY, 2, 3]),
+        ([[COUNT, SCRIPT, COUNT, SCRIPT], [COUNT]], [1, 2, 3, 4, 5]),
+        ([[SCRIPT] * 400], list(range(1, 401))),
+    ],
+    ids=["long reply", "writes behind it", "scripts among writes", "many short replies"],
+)
+def test_a_reply_that_the_log_cannot_tell_comes_from_the_leader(cluster: FakeCluster, chunks, replies) -> None:
+    peer = cluster.benches["n2"].peer()
+    log_comes_first(cluster, peer, *chunks)
+    cluster.settle()
+    assert peer.taken() == replies
+
+
+@pytest.mark.parametrize("is_deposed", [False, True])
+def test_a_write_of_the_log_whose_answer_is_lost_is_not_sent_again(cluster: FakeCluster, is_deposed: bool) -> None:
+    peer = cluster.benches["n2"].peer()
+    link = log_comes_first(cluster, peer, [LONG_SCRIPT], [COUNT])
+    assert peer.taken() == []
+    link.cut()
+    if is_deposed:
+        cluster.elect("n3")
+    cluster.settle()
+    lost, count = peer.taken()
+    assert (type(lost.cause), count) == (LeadershipLost, 2)
+    assert cluster.benches["n3"].machine.databases[0].get(b"k") == 2

@@ -1,0 +1,199 @@
+"""A few short commands cannot make the node take much more memory than its limit."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.dispatch.forwarding.forwarded import ForwardedStream
+from kvservice.protocol.reply import OK, QUEUED, ErrorReply
+from redan.raft.v1.raft_pb2 import ForwardCall, ForwardRequest
+from tests.kvservice.dispatch.forwarding.fake_cluster import cluster_led_by_n1
+from tests.kvservice.fake_node import Bench, resp, texts
+
+MB = 1024 * 1024
+LIMIT = 8 * MB
+BOUND = LIMIT + 2 * MB + 100_000
+"""The limit, the room that a full node keeps, and one value."""
+OOM = "OOM command not allowed when used memory > 'maxmemory'."
+
+STRING = [f"SETRANGE big {MB} x"]
+SET = ["SADD big " + " ".join(f"{number}{'m' * 10_000}" for number in range(100))]
+SORTED_SET = ["ZADD big " + " ".join(f"1 {number}{'m' * 10_000}" for number in range(100))]
+GROWING = {
+    "setbit": ([], f"SETBIT k{{}} {8 * MB} 1"),
+    "setrange": ([], f"SETRANGE k{{}} {MB} x"),
+    "bitfield": ([], f"BITFIELD k{{}} SET u8 {8 * MB} 1"),
+    "bitop": (STRING, "BITOP NOT k{} big"),
+    "copy": (STRING, "COPY big k{}"),
+    "copy of a renamed key": ([f"SETRANGE other {MB} x", "RENAME other big"], "COPY big k{}"),
+    "sunionstore": (SET, "SUNIONSTORE k{} big"),
+    "sort": (SET, "SORT big ALPHA STORE k{}"),
+    "zunionstore": (SORTED_SET, "ZUNIONSTORE k{} 1 big"),
+    "zrangestore": (SORTED_SET, "ZRANGESTORE k{} big 0 -1"),
+}
+each_kind = pytest.mark.parametrize("kind", GROWING)
+
+
+def lines_of(kind, count=40):
+    before, line = GROWING[kind]
+    return [*before, *(line.format(number) for number in range(count))]
+
+
+def settle(bench):
+    """Let everything happen; return the most memory that was used."""
+    peak = 0
+    for _ in range(300):
+        bench.turn()
+        bench.commit()
+        peak = max(peak, bench.machine.memory.used_bytes)
+        bench.fire_timers()
+    return peak
+
+
+@each_kind
+def test_a_pipeline_gets_oom_once_its_earlier_writes_fill_the_memory(kind):
+    bench = Bench(maxmemory=LIMIT)
+    peer, lines = bench.peer(), lines_of(kind)
+    bench.send(peer, *lines)
+    assert LIMIT < settle(bench) < BOUND
+    replies = texts(peer.taken())
+    taken = replies.index(OOM)
+    assert replies[taken:] == [OOM] * (len(lines) - taken)
+    assert bench.service.coming.size_bytes == 0
+
+
+@each_kind
+def test_many_clients_together_do_not_exceed_the_limit(kind):
+    bench = Bench(maxmemory=LIMIT)
+    peers = []
+    for line in lines_of(kind):
+        peers.append(bench.peer())
+        bench.send(peers[-1], line)
+    assert LIMIT < settle(bench) < BOUND
+    assert [len(peer.taken()) for peer in peers] == [1] * len(peers)
+
+
+@each_kind
+def test_a_cache_takes_the_whole_pipeline_and_evicts(kind):
+    bench = Bench(maxmemory=LIMIT, maxmemory_policy="volatile-random")
+    peer, (before, line) = bench.peer(), GROWING[kind]
+    bench.send(peer, *before, *(each.format(number) for number in range(40) for each in (line, "EXPIRE k{} 100")))
+    assert settle(bench) < BOUND + MB
+    replies = peer.taken()
+    assert len(replies) == len(before) + 80
+    assert not any(isinstance(reply, ErrorReply) for reply in replies)
+
+
+@each_kind
+def test_a_transaction_that_would_exceed_the_limit_is_refused_as_a_whole(kind):
+    bench = Bench(maxmemory=LIMIT)
+    peer = bench.peer()
+    bench.send(peer, "WATCH w", "MULTI", "SET done 1", *lines_of(kind), "EXEC", "EXISTS done")
+    assert settle(bench) < MB
+    *_, refusal, exists = texts(peer.taken())
+    assert refusal.startswith("EXECABORT Transaction discarded because of: OOM these commands would add about")
+    assert exists == 0
+    assert bench.machine.databases[0].watches is None
+
+
+def test_a_key_that_is_renamed_away_counts_each_time_it_is_made():
+    bench = Bench(maxmemory=LIMIT)
+    peer = bench.peer()
+    bench.send(peer, *(line for number in range(40) for line in (f"SETRANGE k {MB} x", f"RENAME k k{number}")))
+    assert LIMIT < settle(bench) < BOUND
+
+
+def test_bits_of_a_string_that_is_there_need_no_room():
+    bench = Bench(maxmemory=LIMIT)
+    peer = bench.peer()
+    lines = [f"SETBIT days {8 * MB - number} 1" for number in range(100)]
+    assert bench.run(peer, "MULTI", *lines, "EXEC")[-1] == [0] * 100
+    assert bench.run(peer, *lines) == [1] * 100
+    assert len(bench.payloads()) == 2
+
+
+def test_overwrites_near_the_limit_wait_for_each_other_and_are_not_refused():
+    bench = Bench(maxmemory=2 * MB)
+    peers = [bench.peer() for _ in range(10)]
+    for peer in peers:
+        bench.send(peer, f"SET k {'v' * MB}")
+    settle(bench)
+    assert [peer.taken() for peer in peers] == [[OK]] * 10
+
+
+def test_plain_writes_of_many_clients_are_counted_before_they_are_applied():
+    bench = Bench(maxmemory=LIMIT)
+    for number in range(40):
+        bench.send(bench.peer(), f"SET k{number} {'v' * MB}")
+    assert LIMIT < settle(bench) < BOUND
+
+
+def test_without_maxmemory_the_memory_of_the_process_is_the_limit():
+    bench = Bench()
+    bench.service.coming.process_bytes = LIMIT
+    peer = bench.peer()
+    bench.send(peer, *lines_of("setbit"), "SET small 1")
+    assert settle(bench) < LIMIT
+    *_, refusal, small = texts(peer.taken())
+    assert refusal.startswith("OOM this command would add about")
+    assert small == "OK"
+
+
+@pytest.mark.parametrize("kind", ["setbit", "bitop", "sunionstore"])
+def test_a_pipeline_through_a_follower_does_not_exceed_the_limit(kind):
+    cluster = cluster_led_by_n1(is_marking=True, maxmemory=LIMIT)
+    peer, lines = cluster.benches["n2"].peer(), lines_of(kind)
+    cluster.benches["n2"].send(peer, *lines)
+    cluster.settle()
+    replies = texts(peer.taken())
+    assert (len(replies), replies[-1]) == (len(lines), OOM)
+    for bench in cluster.benches.values():
+        assert LIMIT < bench.machine.memory.used_bytes < BOUND
+
+
+def waiting_for_a_leader(bench, *lines):
+    peer = bench.peer()
+    bench.lead(None, 2)
+    bench.send(peer, *lines)
+    bench.lead("n1", 3, is_leader=True)
+    settle(bench)
+    return texts(peer.taken())
+
+
+@pytest.mark.parametrize("policy", ["noeviction", "allkeys-random"])
+def test_a_transaction_that_waited_for_a_leader_is_answered_by_a_full_node(policy):
+    bench = Bench(maxmemory=MB, maxmemory_policy=policy)
+    bench.run(bench.peer(), f"SET filler {'v' * 2 * MB}")
+    last = [OK] if policy != "noeviction" else f"EXECABORT Transaction discarded because of: {OOM}"
+    assert waiting_for_a_leader(bench, "MULTI", "SET a 1", "EXEC", "DEL none") == [*texts([OK, QUEUED]), last, 0]
+
+
+def test_writes_that_waited_for_a_leader_are_checked_by_it():
+    bench = Bench(maxmemory=LIMIT, value_bytes_max=2 * MB)
+    too_long, *replies = waiting_for_a_leader(bench, f"SETRANGE long {3 * MB} x", *lines_of("setbit"))
+    assert too_long.startswith("ERR string exceeds maximum allowed size")
+    assert replies[-1] == OOM
+    assert bench.machine.memory.used_bytes < BOUND
+
+
+@pytest.mark.parametrize("has_waited", [False, True])
+def test_a_defect_in_admission_is_answered(has_waited):
+    bench, defects = Bench(maxmemory=LIMIT), []
+    bench.machine.on_defect = lambda row, _error: defects.append(row.name)
+    bench.service.make_room = lambda _commands, _bytes: 1 / 0
+    lines = "SET a 1", "GET a"
+    replies = waiting_for_a_leader(bench, *lines) if has_waited else texts(bench.run(bench.peer(), *lines))
+    assert replies == ["ERR internal error in 'set': ZeroDivisionError", None]
+    assert defects == ["set"]
+
+
+def test_a_call_of_another_node_is_not_given_back_when_a_part_of_it_was_applied():
+    bench = Bench()
+    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    commands = resp("INCR a", f"SETRANGE k {MB} x", "EVAL return(1) 0")
+    stream.received(ForwardRequest(term=1, calls=[ForwardCall(call_id=1, session_id=1, commands=commands)]))
+    bench.turn()
+    bench.commit()
+    bench.lead("n3", 2)
+    [answer] = stream.next_response().replies
+    assert answer.not_applied == (bench.machine.databases[0].get(b"a") is None)

@@ -1,0 +1,126 @@
+"""Keys that expire while somebody listens: told soon, once, and at the same place on every node."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.dispatch.leader.expired_keys import KEYS_MAX
+from kvservice.protocol.reply import OK
+from kvservice.state_machine.machine import Machine
+from tests.kvservice.process.test_housekeeping import Ticker
+from tests.kvservice.state_machine.tables.test_cluster_settings import copy_of
+
+Heard = tuple[bytes, bytes]
+
+
+@pytest.fixture
+def ticker(monkeypatch: pytest.MonkeyPatch) -> Ticker:
+    return Ticker(monkeypatch)
+
+
+def listen(ticker: Ticker, letters: str = "Ex") -> list[Heard]:
+    """Let the cluster publish events; return where this node's subscribers hear them."""
+    bench = ticker.bench
+    assert bench.run(bench.peer(), f"CONFIG SET notify-keyspace-events {letters}") == [OK]
+    return hearing(bench.machine)
+
+
+def hearing(machine: Machine) -> list[Heard]:
+    heard: list[Heard] = []
+    machine.context.publish = lambda _kind, channel, message: heard.append((channel, message))
+    return heard
+
+
+def pass_ticks(ticker: Ticker, count: int) -> None:
+    for _ in range(count):
+        ticker.tick()
+        ticker.settle()
+
+
+def test_a_key_that_expires_is_told_once_and_soon(ticker: Ticker) -> None:
+    bench = ticker.bench
+    heard = listen(ticker)
+    bench.run(bench.peer(), "SET k v PX 250", "SET j v")
+    pass_ticks(ticker, 2)
+    assert heard == []
+    pass_ticks(ticker, 3)
+    assert heard == [(b"__keyevent@0__:expired", b"k")]
+    assert bench.machine.databases[0].key_count == 1
+    entries = len(bench.node.log)
+    pass_ticks(ticker, 10)
+    assert len(heard) == 1
+    assert len(bench.node.log) == entries, "a node with nothing to expire is quiet"
+    assert bench.stats.expired_keys == 1
+
+
+def test_many_keys_that_expire_together_go_some_at_a_time(ticker: Ticker) -> None:
+    bench = ticker.bench
+    heard = listen(ticker)
+    count = 3 * KEYS_MAX + 7
+    bench.run(bench.peer(), *[f"SET k:{number} v PX 200" for number in range(count)])
+    entries = len(bench.node.log)
+    for _ in range(30):
+        ticker.tick()
+        ticker.settle()
+        for _seconds, act in bench.timers:
+            act()
+        bench.timers.clear()
+    assert sorted(key for _, key in heard) == sorted(b"k:%d" % number for number in range(count))
+    assert len(bench.node.log) >= entries + 4
+
+
+def test_a_write_that_meets_an_expired_key_tells_of_it_first(ticker: Ticker) -> None:
+    bench = ticker.bench
+    heard = listen(ticker, "EA")
+    peer = bench.peer()
+    bench.run(peer, "SET a v PX 50", "SET b v PX 50", "SET c v PX 50")
+    heard.clear()
+    bench.node.now_ms += 100
+    bench.run(peer, "SET a 1", "INCR b", "DEL c")
+    assert heard == [
+        (b"__keyevent@0__:expired", b"a"),
+        (b"__keyevent@0__:set", b"a"),
+        (b"__keyevent@0__:expired", b"b"),
+        (b"__keyevent@0__:incrby", b"b"),
+        (b"__keyevent@0__:expired", b"c"),
+    ]
+
+
+def test_what_had_expired_before_somebody_listened_is_told_to_nobody(ticker: Ticker) -> None:
+    bench = ticker.bench
+    bench.run(bench.peer(), "SET k v PX 50")
+    bench.node.now_ms += 100
+    heard = listen(ticker)
+    pass_ticks(ticker, 5)
+    assert heard == []
+    assert bench.machine.databases[0].key_count == 0
+
+
+def test_a_node_that_got_the_state_of_another_tells_the_same(ticker: Ticker) -> None:
+    bench = ticker.bench
+    heard = listen(ticker, "EA")
+    peer = bench.peer()
+    bench.run(peer, "SET a v PX 50", "SET b v PX 50")
+    bench.node.now_ms += 100
+    bench.run(peer, "SET other 1")
+    copy = copy_of(bench.machine)
+    told = hearing(copy)
+    heard.clear()
+    index = bench.machine.index
+    pass_ticks(ticker, 5)
+    for entry in bench.node.log[index:]:
+        copy.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        copy.replay(entry.payload)
+        copy.end_entry()
+    assert told == heard
+    assert sorted(key for _, key in told) == [b"a", b"b"]
+
+
+def test_a_key_that_is_evicted_is_told_as_that(ticker: Ticker) -> None:
+    bench = ticker.bench
+    heard = listen(ticker, "Eeg")
+    peer = bench.peer()
+    bench.run(peer, *[f"SET k:{number} {'x' * 900}" for number in range(50)])
+    bench.run(peer, "CONFIG SET maxmemory 20000 maxmemory-policy allkeys-random")
+    pass_ticks(ticker, 3)
+    assert {channel for channel, _ in heard} == {b"__keyevent@0__:evicted"}

@@ -1,0 +1,187 @@
+"""Functions are loaded once, kept by every node, and called by name; their payloads are those of redis-server."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from kvservice.commands.generic.dump import payload_of
+from kvservice.commands.scripting.functions import OPCODE_BEFORE_7, sources_of
+from kvservice.errors import RequestError
+from kvservice.protocol.reply import OK, ErrorReply, Reply, Verbatim
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.libraries import Libraries
+from kvservice.state_machine.tables.registry import StateTables
+from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.harness.resp2 import bulk_of
+from tests.kvservice.fake_node import Bench, Peer, resp, texts
+
+ONE = b"#!lua name=one\nredis.register_function('up', function(keys) return redis.call('INCR', keys[1]) end)"
+TWO = b"""#!lua name=two
+local function get(keys) return redis.call('GET', keys[1]) end
+redis.register_function{function_name='get', callback=get, flags={'no-writes'}, description='reads a key'}
+redis.register_function('write', function(keys) return redis.call('SET', keys[1], 1) end)
+"""
+
+
+@pytest.fixture
+def bench() -> Bench:
+    return Bench()
+
+
+@pytest.fixture(scope="module")
+def redis() -> Iterator[Oracle]:
+    if REDIS_SERVER is None:
+        pytest.skip("redis-server is not installed")
+    with Oracle() as server:
+        yield server
+
+
+def ask(bench: Bench, *words: bytes | str, peer: Peer | None = None) -> Reply:
+    """Send one command, let everything happen, and return its reply, with errors as text."""
+    peer = peer or bench.peer()
+    bench.service.submit(peer, [[word.encode() if isinstance(word, str) else word for word in words]], None)
+    for _ in range(5):
+        bench.turn()
+        bench.end_round()
+        bench.commit()
+    [reply] = peer.taken()
+    return reply.text.decode() if isinstance(reply, ErrorReply) else reply
+
+
+def replica_of(bench: Bench) -> Machine:
+    """Return a machine that has applied the log."""
+    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    for entry in bench.node.log:
+        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        twin.replay(entry.payload)
+        twin.end_entry()
+    return twin
+
+
+def test_a_function_is_called_in_any_letter_case_and_the_log_gets_what_it_wrote(bench: Bench) -> None:
+    assert ask(bench, "FUNCTION", "LOAD", ONE) == b"one"
+    bench.node.log.clear()
+    bench.node.applied_index = 0
+    assert ask(bench, "FCALL", "UP", "1", "n") == 1
+    assert bench.payloads() == [resp("INCR n")]
+
+
+def test_every_node_and_every_snapshot_has_the_libraries(bench: Bench) -> None:
+    for source in (ONE, TWO):
+        ask(bench, "FUNCTION", "LOAD", source)
+    ask(bench, "FUNCTION", "DELETE", "one")
+    ask(bench, "FUNCTION", "LOAD", "REPLACE", TWO)
+    twin, ours = replica_of(bench).tables, bench.machine.tables
+    copied = StateTables()
+    for code, records in ours.records():
+        for record in records:
+            copied.load(code, record)
+    assert twin.digest == ours.digest == copied.digest != 0
+    assert twin.of(Libraries).all() == ours.of(Libraries).all() == copied.of(Libraries).all()
+    ask(bench, "FUNCTION", "FLUSH")
+    assert bench.machine.tables.digest == 0
+
+
+def test_a_record_that_is_no_library_is_refused() -> None:
+    for record in ([b"source"], "ab", [b"source", b"name", b"f", None, b""]):
+        with pytest.raises(ValueError, match="a library is"):
+            Libraries().load(record)
+
+
+def test_a_library_that_takes_the_name_of_a_function_changes_nothing(bench: Bench) -> None:
+    ask(bench, "FUNCTION", "LOAD", ONE)
+    assert ask(bench, "FUNCTION", "LOAD", ONE) == "ERR Library 'one' already exists"
+    assert ask(bench, "FUNCTION", "LOAD", ONE.replace(b"name=one", b"name=three")) == "ERR Function up already exists"
+    assert ask(bench, "FUNCTION", "LOAD", "REPLACE", ONE.replace(b"'up'", b"'down'")) == b"one"
+    assert ask(bench, "FCALL", "up", "1", "n") == "ERR Function not found"
+
+
+def test_a_function_that_may_not_write_is_called_by_fcall_ro_and_no_other(bench: Bench) -> None:
+    ask(bench, "FUNCTION", "LOAD", TWO)
+    assert ask(bench, "FCALL_RO", "get", "1", "k") is None
+    refusal = "ERR Can not execute a script with write flag using *_ro command."
+    assert ask(bench, "FCALL_RO", "write", "1", "k") == refusal
+    assert ask(bench, "EVAL_RO", "#!lua\nreturn 1", "0") == refusal
+    assert ask(bench, "EVAL_RO", "#!lua flags=no-writes\nreturn 1", "0") == 1
+
+
+def test_above_maxmemory_runs_only_what_says_that_it_may(bench: Bench) -> None:
+    ask(bench, "SET", "k", "v" * 100)
+    ask(bench, "CONFIG", "SET", "maxmemory", "1")
+    said = "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'"
+    writing = "\nreturn redis.call('SET', 'x', 1)"
+    assert ask(bench, "EVAL", "#!lua" + writing, "0") == said
+    assert str(ask(bench, "EVAL", writing, "0")).startswith("OOM command not allowed when used memory > 'maxmemory'.")
+    assert ask(bench, "EVAL", "redis.call('DEL', 'k')" + writing, "0") == OK, "it does not stop in between"
+    assert ask(bench, "EVAL", "#!lua flags=allow-oom" + writing, "0") == OK
+    assert ask(bench, "EVAL", "#!lua flags=no-writes\nreturn redis.call('GET', 'x')", "0") == b"1"
+
+
+def test_no_cluster_refuses_a_function_where_clients_see_a_cluster() -> None:
+    bench = Bench(cluster_enabled=True)
+    source = "#!lua flags=no-cluster\nreturn 1"
+    assert ask(bench, "EVAL", source, "0") == "ERR Can not run script on cluster, 'no-cluster' flag is set."
+    assert ask(Bench(), "EVAL", source, "0") == 1
+
+
+def test_redis_restores_our_libraries_and_we_restore_its(bench: Bench, redis: Oracle) -> None:
+    long = b"#!lua name=long\n" + b"-- a comment that repeats\n" * 100 + b"redis.register_function('l', function() end)"
+    for source in (ONE, TWO, long):
+        ask(bench, "FUNCTION", "LOAD", source)
+    ours = ask(bench, "FUNCTION", "DUMP")
+    assert isinstance(ours, bytes)
+    assert redis.send([[b"FUNCTION", b"RESTORE", ours, b"FLUSH"]]) == [b"+OK\r\n"]
+    theirs = bulk_of(redis.send([[b"FUNCTION", b"DUMP"]])[0])
+    assert sorted(sources_of(theirs)) == sorted((ONE, TWO, long))
+    # Which of the libraries is named is a matter of chance there.
+    for refusal in (
+        redis.send([[b"FUNCTION", b"RESTORE", theirs]])[0][1:-2].decode(),
+        str(ask(bench, "FUNCTION", "RESTORE", theirs)),
+    ):
+        assert re.fullmatch(r"ERR Library \w+ already exists", refusal)
+    assert ask(bench, "FUNCTION", "RESTORE", theirs, "REPLACE") == OK
+    assert ask(bench, "FUNCTION", "RESTORE", theirs, "FLUSH") == OK
+    assert ask(bench, "FCALL", "up", "1", "n") == 1
+
+
+def test_a_payload_with_anything_else_is_refused_as_a_whole(bench: Bench) -> None:
+    empty = payload_of(b"")
+    assert ask(bench, "FUNCTION", "RESTORE", empty) == OK
+    for body in (b"\x00\x01a", bytes((OPCODE_BEFORE_7,)), b"\xf5\x09a", b"\xf5"):
+        with pytest.raises(RequestError):
+            sources_of(payload_of(body))
+    damaged = payload_of(b"\xf5" + bytes((len("junk"),)) + b"junk")
+    assert ask(bench, "FUNCTION", "RESTORE", damaged) == "ERR Missing library metadata"
+    assert ask(bench, "FUNCTION", "LIST") == []
+
+
+def test_info_counts_scripts_and_functions(bench: Bench) -> None:
+    ask(bench, "FUNCTION", "LOAD", TWO)
+    ask(bench, "SCRIPT", "LOAD", "return 1")
+    info = ask(bench, "INFO", "memory")
+    assert isinstance(info, Verbatim)
+    fields = dict(line.split(":", 1) for line in info.text.decode().split("\r\n") if ":" in line)
+    assert [fields[f"number_of_{kind}"] for kind in ("cached_scripts", "libraries", "functions")] == ["1", "1", "2"]
+    assert int(fields["used_memory_scripts"]) == len(TWO) + len(b"return 1")
+
+
+def test_function_stats_tells_what_runs(bench: Bench) -> None:
+    ask(bench, "FUNCTION", "LOAD", TWO)
+    peer = bench.peer()
+    bench.send(peer, "FCALL get 1 k")
+    bench.service.router.scripts.take_turn()
+    reply = ask(bench, "FUNCTION", "STATS")
+    assert isinstance(reply, dict)
+    assert reply[b"engines"] == {b"LUA": {b"libraries_count": 1, b"functions_count": 2}}
+    running = reply[b"running_script"]
+    assert isinstance(running, dict)
+    assert (running[b"name"], running[b"command"]) == (b"get", [b"FCALL", b"get", b"1", b"k"])
+    assert texts(peer.taken()) == [None]
+    bench.send(peer, "FCALL get 1 k")
+    bench.service.router.scripts.take_turn()
+    assert ask(bench, "function", "kill") == OK
+    assert texts(peer.taken()) == ["ERR Script killed by user with FUNCTION KILL."]
+    assert ask(bench, "FUNCTION", "KILL") == "NOTBUSY No scripts in execution right now."

@@ -1,0 +1,440 @@
+"""Scripts run between two entries of the log, and the log gets what they wrote."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.internal.request_ids import wrapped
+from kvservice.dispatch.forwarding.forwarded import ForwardedStream
+from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
+from kvservice.protocol.reply_codec import decode_replies
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.scripts import script_digest
+from kvservice.state_machine.tables.watched_keys import WatchTable
+from redan.raft.v1 import raft_pb2
+from replication.errors import NotLeading, OutcomeUnknown
+from replication.feature_level import OLDEST_LEVEL
+from tests.kvservice.fake_interpreter import FakeInterpreter
+from tests.kvservice.fake_node import Bench, Peer, resp, texts
+
+
+def count_up(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
+    return call("INCR", keys[0])
+
+
+def count_twice(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
+    call("INCR", keys[0])
+    return call("INCR", keys[0])
+
+
+def read(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
+    return call("GET", keys[0])
+
+
+def fill_entry(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
+    call("SET", "large", "x" * 9_000_000)
+    return call("INCR", keys[0])
+
+
+def extend(call, keys, *_arguments) -> Reply:  # type: ignore[no-untyped-def]
+    return call("SETRANGE", keys[0], "9000000", "x")
+
+
+BODIES = {b"extend": extend, b"up": count_up, b"twice": count_twice, b"read": read, b"fill": fill_entry}
+
+
+class ScriptBench(Bench):
+    """A bench whose scripts are functions of Python."""
+
+    def __init__(self, **settings: object) -> None:
+        super().__init__(**settings)
+        self.lua = FakeInterpreter(dict(BODIES))
+        self.service.router.scripts.runs.interpreter = self.lua
+        for source in BODIES:
+            self.run(self.peer(), f"SCRIPT LOAD {source.decode()}")
+        self.every_entry = [*self.node.log]
+        self.node.log.clear()
+        self.node.applied_index = 0
+
+    def run(self, peer: Peer, *lines: str) -> list[Reply]:
+        """Submit commands, let everything happen, and return the replies."""
+        self.send(peer, *lines)
+        for _ in range(100):
+            self.turn()
+            if not self.node.queued and not self.node.reads and not self.lua.sent and not self.lua.checked:
+                return peer.taken()
+            self.lua.work()
+            self.turn()
+            self.end_round()
+            self.commit()
+        raise AssertionError("the service works for ever")
+
+
+def test_the_log_gets_the_writes_of_scripts_and_not_the_scripts() -> None:
+    bench = ScriptBench()
+    assert bench.run(bench.peer(), "EVAL twice 1 n") == [2]
+    assert bench.payloads() == [resp("INCR n", "INCR n")]
+
+
+def test_scripts_of_one_turn_see_each_other_and_share_an_entry() -> None:
+    bench = ScriptBench()
+    peers = [bench.peer() for _ in range(3)]
+    for peer in peers:
+        bench.send(peer, "EVAL up 1 n")
+    bench.turn()
+    bench.lua.work()
+    assert bench.machine.databases[0].get(b"n") is None
+    assert all(peer.replies == [] for peer in peers)
+    bench.commit()
+    assert [peer.taken() for peer in peers] == [[1], [2], [3]]
+    assert bench.payloads() == [resp("INCR n", "INCR n", "INCR n")]
+
+
+def test_commands_of_a_pipeline_with_a_script_run_in_order_and_as_a_whole() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    assert bench.run(peer, "SET n 5", "EVAL up 1 n", "GET n", "SELECT 1", "EVAL up 1 n", "SET m 1") == [
+        OK, 6, b"6", OK, 1, OK,
+    ]  # fmt: skip
+    assert bench.payloads() == [resp("SET n 5", "INCR n"), resp("SELECT 1", "INCR n", "SET m 1")]
+
+
+def test_writes_of_others_wait_for_scripts_and_reads_do_not() -> None:
+    bench = ScriptBench()
+    one, another, third = bench.peer(), bench.peer(), bench.peer()
+    bench.run(another, "SET n 1")
+    bench.send(one, "EVAL up 1 n")
+    bench.turn()
+    bench.send(another, "SET n 10")
+    bench.send(third, "GET n")
+    bench.turn()
+    assert third.taken() == [b"1"]
+    assert bench.payloads()[1:] == []
+    bench.lua.work()
+    bench.turn()
+    bench.commit()
+    bench.turn()
+    bench.commit()
+    assert (one.taken(), another.taken()) == ([2], [OK])
+    assert bench.machine.databases[0].get(b"n") == 10
+
+
+@pytest.mark.parametrize("script", ["up", "read"])
+def test_scripts_that_keep_coming_do_not_hold_up_a_write_for_ever(script: str) -> None:
+    bench = ScriptBench()
+    writer = bench.peer()
+    bench.send(bench.peer(), f"EVAL {script} 1 n")
+    bench.turn()
+    bench.send(writer, "SET other 1")
+    for _ in range(3):
+        bench.send(bench.peer(), f"EVAL {script} 1 n")
+        bench.lua.work()
+        bench.turn()
+        bench.commit()
+        bench.fire_timers()
+        bench.turn()
+    assert writer.taken() == [OK]
+
+
+def test_a_script_that_writes_nothing_needs_no_entry() -> None:
+    bench = ScriptBench()
+    assert bench.run(bench.peer(), "EVAL read 1 n") == [None]
+    assert bench.payloads() == []
+
+
+def test_scripts_see_the_time_that_their_entry_has() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.run(peer, "SET n 5 PX 1000")
+    bench.send(peer, "EVAL up 1 n")
+    bench.turn()
+    began_ms = bench.node.now_ms
+    bench.node.now_ms += 5000
+    bench.lua.work()
+    bench.turn()
+    assert bench.node.log[-1].stamp_ms == began_ms
+    bench.commit()
+    assert peer.taken() == [6]
+
+
+def test_what_a_killed_script_did_is_gone_and_the_others_run_anew() -> None:
+    bench = ScriptBench()
+    one, another = bench.peer(), bench.peer()
+    bench.send(one, "EVAL up 1 n")
+    bench.send(another, "EVAL up 1 n")
+    bench.turn()
+    assert bench.run(bench.peer(), "SCRIPT KILL") == [OK]
+    assert texts(one.taken()) == ["ERR Script killed by user with SCRIPT KILL."]
+    assert another.taken() == [1]
+
+
+def test_nothing_to_kill_is_said() -> None:
+    bench = ScriptBench()
+    assert texts(bench.run(bench.peer(), "SCRIPT KILL")) == ["NOTBUSY No scripts in execution right now."]
+
+
+def test_a_lost_leadership_lets_scripts_run_again_somewhere() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.send(peer, "EVAL up 1 n")
+    bench.turn()
+    bench.lead("n2", 2)
+    assert bench.lua.kills
+    bench.lead(None, 3, is_leader=True)
+    bench.turn()
+    bench.lua.work()
+    bench.turn()
+    bench.commit()
+    assert peer.taken() == [1]
+
+
+@pytest.mark.parametrize("error", [OutcomeUnknown(1, 1, "gone"), NotLeading("n2")])
+def test_a_script_whose_entry_is_lost_is_unknown_or_runs_again(error: Exception) -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.send(peer, "EVAL up 1 n")
+    bench.turn()
+    bench.lua.work()
+    bench.turn()
+    bench.refuse(error)  # type: ignore[arg-type]
+    bench.node.log.pop()
+    bench.turn()
+    bench.fire_timers()
+    bench.turn()
+    bench.lua.work()
+    bench.turn()
+    bench.commit()
+    [reply] = peer.taken()
+    assert reply == 1 if isinstance(error, NotLeading) else texts([reply])[0].startswith("UNKNOWN")  # type: ignore[attr-defined]
+
+
+def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() -> None:
+    bench = ScriptBench(busy_reply_threshold=1000, script_time_max=2000)
+    peer, another, third = bench.peer(), bench.peer(), bench.peer()
+    bench.send(peer, "EVAL up 1 n")
+    bench.turn()
+    bench.send(another, "SET n 10")
+    runs = bench.service.router.scripts.runs
+    runs.sent_ns -= 1500 * 10**6
+    bench.fire_timers()
+    bench.fire_timers()
+    bench.send(third, "GET n")
+    for refused in (another, third):
+        [reply] = refused.taken()
+        assert texts([reply]) == [
+            "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
+        ]
+    runs.sent_ns -= 1000 * 10**6
+    bench.fire_timers()
+    bench.fire_timers()
+    bench.turn()
+    bench.end_round()
+    assert texts(peer.taken()) == ["ERR the script ran longer than 2000 ms"]
+    assert bench.run(third, "GET n") == [None]
+
+
+def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
+    bench = ScriptBench(script_time_max=3_600_000)
+    for _ in range(2):
+        bench.send(bench.peer(), "EVAL up 1 n")
+    bench.turn()
+    bench.service.router.scripts.runs.sent_ns -= 2 * 3600 * 10**9
+    bench.lua.ended_count = 1
+    bench.fire_timers()
+    bench.fire_timers()
+    assert bench.lua.kills == []
+
+
+@pytest.mark.parametrize("lines", [["EVAL up 1 n"], ["FCALL f 0"], ["MULTI", "SET n 1", "EXEC"]])
+def test_nothing_of_scripts_or_transactions_is_logged_while_a_member_could_not_read_it(lines: list[str]) -> None:
+    bench = ScriptBench()
+    bench.run(bench.peer(), *lines)
+    logged = bench.payloads()
+    bench.machine.level_told = OLDEST_LEVEL
+    refusals = str(texts(bench.run(bench.peer(), *lines)))
+    assert "needs every member of the cluster to run a newer version" in refusals
+    assert not [payload for payload in bench.payloads()[len(logged) :] if payload != resp("SET n 1")]
+
+
+def test_unknown_digests_and_wrong_counts_are_refused_as_redis_does() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    assert bench.run(peer, f"EVALSHA {script_digest(b'up').decode().upper()} 1 n") == [1]
+    assert texts(bench.run(peer, "EVALSHA 00 0", "EVAL up 2 n", "EVAL up -1", "EVAL up x")) == [
+        "NOSCRIPT No matching script. Please use EVAL.",
+        "ERR Number of keys can't be greater than number of args",
+        "ERR Number of keys can't be negative",
+        "ERR value is not an integer or out of range",
+    ]
+
+
+def test_a_transaction_with_a_script_is_one_entry_of_all_that_was_written() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    sent = ["MULTI", "SET n 5", "EVAL twice 1 n", "SELECT 1", "EVAL up 1 n", "EVALSHA 00 0", "GET n", "EXEC"]
+    *queued, reply = bench.run(peer, *sent)
+    assert texts(queued) == ["OK"] + ["QUEUED"] * 6
+    assert isinstance(reply, list)
+    assert texts(reply) == ["OK", 7, "OK", 1, "NOSCRIPT No matching script. Please use EVAL.", b"1"]
+    assert bench.payloads() == [resp("SET n 5", "INCR n", "INCR n", "SELECT 1", "INCR n")]
+
+
+def replica_of(bench: ScriptBench) -> Machine:
+    """Return a machine that has applied the log."""
+    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    for entry in [*bench.every_entry, *bench.node.log]:
+        twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        twin.replay(entry.payload)
+        twin.end_entry()
+    return twin
+
+
+def test_a_replica_has_the_state_that_the_scripts_made() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.run(peer, "SET n 5 PX 1000", "EVAL up 1 n", "EVAL twice 1 m")
+    bench.run(peer, "SCRIPT FLUSH", "SCRIPT LOAD up", "SELECT 3", "EVAL twice 1 m", "EVAL read 1 m")
+    twin = replica_of(bench)
+    assert twin.digests.state() == bench.machine.digests.state()
+    assert twin.tables.digest == bench.machine.tables.digest
+
+
+def test_scripts_with_one_request_id_run_once_also_in_one_turn_and_on_a_replica() -> None:
+    bench = ScriptBench()
+    script = [b"EVAL", b"up", b"1", b"n"]
+    row = bench.machine.table.by_name[b"EVAL"]
+    peers = [bench.peer() for _ in range(3)]
+    for peer, request_id in zip(peers, (b"a", b"a", b"b"), strict=True):
+        peer.is_trusted = True
+        bench.service.submit(peer, [wrapped(request_id, row, script)], None)
+    bench.run(bench.peer(), "PING")
+    assert [peer.taken() for peer in peers] == [[1], [1], [2]]
+    twin = replica_of(bench)
+    assert twin.once.digest == bench.machine.once.digest != 0
+    assert twin.is_equal(bench.machine)
+
+
+def test_a_killed_script_with_a_request_id_runs_when_it_comes_again() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    peer.is_trusted = True
+    script = wrapped(b"a", bench.machine.table.by_name[b"EVAL"], [b"EVAL", b"up", b"1", b"n"])
+    bench.service.submit(peer, [script], None)
+    bench.turn()
+    bench.run(bench.peer(), "SCRIPT KILL")
+    assert texts(peer.taken()) == ["ERR Script killed by user with SCRIPT KILL."]
+    bench.service.submit(peer, [script], None)
+    bench.run(bench.peer(), "PING")
+    assert peer.taken() == [1]
+
+
+def test_a_watched_key_that_a_script_changes_breaks_a_transaction_with_a_script() -> None:
+    bench = ScriptBench()
+    one, another = bench.peer(), bench.peer()
+    transaction = ["MULTI", "EVAL up 1 m", "SET k 1", "EXEC"]
+    bench.run(one, "WATCH n")
+    assert bench.run(one, *transaction)[-1] == [1, OK]
+    bench.run(one, "WATCH n")
+    bench.send(another, "EVAL up 1 n")
+    assert bench.run(one, *transaction)[-1] is NULL_ARRAY
+    assert bench.run(one, "GET m", *transaction)[::4] == [b"1", [2, OK]]
+
+
+def test_a_script_breaks_the_watch_of_a_transaction_behind_it_in_its_pipeline() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.run(peer, "WATCH n")
+    assert bench.run(peer, "EVAL up 1 n", "MULTI", "SET k 1", "EXEC")[-1] is NULL_ARRAY
+    assert bench.run(peer, "GET k") == [None]
+
+
+def run_one_entry(bench: ScriptBench) -> None:
+    bench.turn()
+    bench.lua.work()
+    bench.turn()
+    bench.commit()
+
+
+@pytest.mark.parametrize("has_next_begun", [False, True])
+def test_a_pipeline_of_several_entries_goes_on_behind_a_failover(has_next_begun: bool) -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.send(peer, *["EVAL fill 1 n"] * 3)
+    bench.send(peer, "GET n")
+    run_one_entry(bench)
+    if has_next_begun:
+        bench.fire_timers()
+        bench.turn()
+    bench.lead("n2", 2)
+    bench.fire_timers()
+    bench.lead(None, 3, is_leader=True)
+    for _ in range(3):
+        run_one_entry(bench)
+        bench.fire_timers()
+    assert (peer.taken(), peer.pending) == ([1, 2, 3, b"3"], 0)
+
+
+@pytest.mark.parametrize("has_next_begun", [False, True])
+def test_a_forwarded_pipeline_that_is_partly_applied_is_not_given_back(has_next_begun: bool) -> None:
+    bench = ScriptBench()
+    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp(*["EVAL fill 1 n"] * 2))
+    stream.received(raft_pb2.ForwardRequest(term=1, calls=[call], origin=b"n2/1"))
+    run_one_entry(bench)
+    if has_next_begun:
+        bench.fire_timers()
+        bench.turn()
+    bench.lead("n3", 2)
+    bench.lead(None, 3, is_leader=True)
+    bench.fire_timers()
+    run_one_entry(bench)
+    response = stream.next_response()
+    assert response is not None
+    [answer] = response.replies
+    assert not answer.not_applied
+    first, second = texts(decode_replies(answer.replies))
+    assert (first, str(second).split()[0]) == (1, "CLUSTERDOWN")
+    assert b"n2/1" in bench.payloads()[0]
+    assert bench.run(bench.peer(), "GET n") == [b"1"]
+
+
+def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = ScriptBench()
+    try_on = bench.machine.try_on
+
+    def failing(context, row, args):  # type: ignore[no-untyped-def]
+        if row.name == "get":
+            raise MemoryError
+        return try_on(context, row, args)
+
+    monkeypatch.setattr(bench.machine, "try_on", failing)
+    peer = bench.peer()
+    bench.send(peer, "EVAL up 1 n", "GET n", "EVAL up 1 n")
+    for _ in range(2):
+        run_one_entry(bench)
+        bench.fire_timers()
+    assert texts(peer.taken()) == [1, "ERR internal error in 'get': MemoryError", 2]
+
+
+def test_a_transaction_that_writes_too_much_leaves_no_watch_behind() -> None:
+    bench = ScriptBench()
+    peer = bench.peer()
+    bench.run(peer, "WATCH k")
+    bench.run(peer, "MULTI", "EVAL fill 1 n", "EVAL fill 1 n")
+    [refusal] = texts(bench.run(peer, "EXEC"))
+    assert "writes more than 16 MiB" in str(refusal)
+    assert len(bench.machine.tables.of(WatchTable)) == 0
+
+
+def test_what_a_script_adds_counts_for_maxmemory_before_its_entry_is_applied() -> None:
+    bench = ScriptBench(maxmemory=8 << 20)
+    writer = bench.peer()
+    bench.send(bench.peer(), "EVAL extend 1 a")
+    bench.turn()
+    bench.lua.work()
+    bench.send(writer, "SETRANGE b 9000000 x")
+    for _ in range(2):
+        run_one_entry(bench)
+        bench.fire_timers()
+    [refusal] = texts(writer.taken())
+    assert str(refusal).startswith("OOM")

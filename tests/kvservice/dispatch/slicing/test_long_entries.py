@@ -1,0 +1,226 @@
+"""Long commands run in slices: with the result that they have in one piece, and seen by nobody half done."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_resp2, encode_resp3
+from kvservice.protocol.reply import OK, PONG, Pending
+from replication.core.messages import Entry, EntryKind
+from tests.harness.inprocess import InProcess
+from tests.harness.oracle import REDIS_SERVER, Oracle
+from tests.kvservice.commands.long_calls import short
+from tests.kvservice.dispatch.slicing.long_work import (
+    AHEAD,
+    IN_THE_ENTRY,
+    NAMES,
+    SIZE,
+    UNLIKE_REDIS,
+    assert_a_follower_agrees,
+    commands,
+    finish,
+    model,
+    next_slices,
+    pausing_bench,
+)
+from tests.kvservice.fake_node import START_MS, Bench, resp
+
+AT_THE_SPEED_OF_C = "It goes through strings or blocks at the speed of C: 3 to 110 ms for a million elements."
+OF_THE_NODE = "It goes through scripts, functions, channels, groups or consumers, which are no collection."
+OF_A_SCRIPT = "Lua runs in a process of its own, and the commands that it calls pause."
+AS_ITS_POP = "It is the pop without waiting."
+IN_ONE_PIECE = {
+    **dict.fromkeys(["getrange", "substr", "setrange", "bitcount", "bitpos", "bitop", "bitfield"], AT_THE_SPEED_OF_C),
+    **dict.fromkeys(["bitfield_ro", "pfadd", "pfcount", "pfmerge", "pfdebug", "lcs", "copy"], AT_THE_SPEED_OF_C),
+    **dict.fromkeys(["lindex", "lpos", "lset", "linsert", "lrem", "ltrim", "xadd", "xtrim"], AT_THE_SPEED_OF_C),
+    **dict.fromkeys(["xgroup|delconsumer", "xgroup|destroy"], AT_THE_SPEED_OF_C),
+    **dict.fromkeys(["script|exists", "script|load", "script|flush", "publish", "spublish"], OF_THE_NODE),
+    **dict.fromkeys([f"function|{name}" for name in ("dump", "list", "flush", "restore")], OF_THE_NODE),
+    **dict.fromkeys([f"pubsub|{name}" for name in ("channels", "numsub", "shardchannels", "shardnumsub")], OF_THE_NODE),
+    **dict.fromkeys(["xinfo|consumers", "xinfo|groups"], OF_THE_NODE),
+    **dict.fromkeys(["eval", "evalsha", "fcall", "eval_ro", "evalsha_ro", "fcall_ro"], OF_A_SCRIPT),
+    **dict.fromkeys(["blpop", "brpop", "blmpop", "bzmpop"], AS_ITS_POP),
+}
+"""Commands whose cost grows, and why they have no pauses of their own."""
+
+
+def test_a_command_whose_cost_grows_has_slices_or_a_reason() -> None:
+    rows = [row for row in TABLE.with_subcommands() if row.is_data and not row.subcommands]
+    growing = [row for row in rows if row.complexity.split(" where ")[0] not in ("O(1)", "O(log(N))")]
+    tried = {TABLE.row_for(line.encode().split()).name for line in AHEAD + IN_THE_ENTRY + UNLIKE_REDIS} | {"restore"}
+    assert {row.name for row in growing if row.start is None and row.begin is None} - tried == set(IN_ONE_PIECE)
+
+
+@pytest.fixture
+def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+    """A leader that runs nothing ahead."""
+    monkeypatch.setattr("kvservice.dispatch.slicing.speculator.Speculator.holds", lambda *_: False)
+    return pausing_bench()
+
+
+@pytest.fixture(scope="module")
+def redis() -> Iterator[Oracle]:
+    """A redis-server with the keys in database 1, to be copied from there."""
+    if REDIS_SERVER is None:
+        pytest.skip("redis-server is not installed, so there is nothing to compare with")
+    with Oracle() as own:
+        own.send([[b"SELECT", b"1"], *commands()])
+        yield own
+
+
+def refill(redis: Oracle) -> None:
+    """Let database 0 have the keys again."""
+    script = b"for _, key in ipairs(redis.call('KEYS', '*')) do redis.call('COPY', key, key, 'DB', 0) end"
+    redis.send([[b"SELECT", b"0"], [b"FLUSHDB"], [b"SELECT", b"1"], [b"EVAL", script, b"0"], [b"SELECT", b"0"]])
+
+
+@pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY, ids=short)
+def test_a_command_that_pauses_does_what_redis_does(bench: Bench, redis: Oracle, line: str) -> None:
+    peer = bench.peer()
+    peer.fd = 9
+    bench.send(peer, line)
+    assert finish(bench)[1] > 15
+    refill(redis)
+    assert [encode_resp2(peer.taken())] == redis.send([line.encode().split()])
+    looks = [
+        "DBSIZE",
+        "OBJECT ENCODING to",
+        "HLEN hash",
+        "XLEN stream",
+        "XPENDING stream busy",
+        "XPENDING stream fresh",
+    ]
+    for key in ("to", "list", "set", "set2", "zset", "zset2", "geo"):
+        kind = redis.send([[b"TYPE", key.encode()]])[0]
+        how = {b"+zset": "ZRANGE {} 0 -1 WITHSCORES", b"+set": "SORT_RO {} ALPHA", b"+list": "LRANGE {} 0 -1"}
+        looks.append(how.get(kind.strip(), "TYPE {}").format(key))
+    ours = InProcess()
+    ours.context.db = bench.machine.databases[0]
+    # Sets of words and lists have no small encoding in Redis 7.0.
+    for look in looks if line.startswith(("Z", "G", "H")) else looks[:1] + looks[2:]:
+        args = look.encode().split()
+        reply = TABLE.row_for(args).run(ours.context, args) if look != "DBSIZE" else ours.context.db.key_count
+        assert [encode_resp2([reply])] == redis.send([args]), look
+
+
+@pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY + UNLIKE_REDIS, ids=short)
+def test_pauses_change_neither_the_reply_nor_the_state(bench: Bench, line: str) -> None:
+    whole = pausing_bench()
+    whole.service.runner.long_entries.first_slice_ns = 1 << 60
+    paused_peer, whole_peer = bench.peer(), whole.peer()
+    paused_peer.fd, paused_peer.protocol = 9, 3
+    for node, peer in ((bench, paused_peer), (whole, whole_peer)):
+        node.service.runner.wall_clock_ms = lambda: START_MS
+        node.send(peer, line)
+    assert (finish(bench)[1] > 15, finish(whole)[1]) == (True, 0)
+    assert encode_resp3(paused_peer.taken()) == encode_resp3(whole_peer.taken())
+    assert_a_follower_agrees(bench)
+
+
+@pytest.mark.parametrize("key", ["hash", "list", "set", "zset", "stream"])
+def test_restore_pauses_whatever_the_type(bench: Bench, key: str) -> None:
+    peer = bench.peer()
+    payload = model().run(b"DUMP", key.encode())
+    bench.service.submit(peer, [[b"RESTORE", b"to", b"5000", payload]], None)
+    assert finish(bench)[1] > 3
+    assert peer.taken() == [OK]
+    assert len(bench.machine.databases[0].get(b"to")) == len(model().databases[0].get(key.encode()))
+
+
+@pytest.mark.parametrize(
+    "line", ["KEYS m*", "SCAN 0 COUNT 99999", "HGETALL hash", "DUMP zset", f"MGET {NAMES}"], ids=short
+)
+def test_a_transaction_that_only_reads_pauses_too(bench: Bench, line: str) -> None:
+    peer = bench.peer()
+    bench.send(peer, "MULTI", line, "EXEC")
+    assert finish(bench)[1] > 15
+    assert peer.taken()[-1] == [model().say(line)]
+    assert bench.payloads() == []
+
+
+def begun(bench: Bench, *lines: str) -> None:
+    """Let an entry with these commands pause."""
+    bench.send(bench.peer(), *lines)
+    bench.turn()
+    bench.commit()
+    next_slices(bench)
+    assert bench.machine.is_paused
+
+
+@pytest.mark.parametrize("lines", [[f"DEL {NAMES}"], ["MULTI", *[f"DEL {name}" for name in NAMES.split()], "EXEC"]])
+def test_nobody_sees_a_command_half_done_and_a_ping_is_answered(bench: Bench, lines: list[str]) -> None:
+    reader, writer, prober = bench.peer(), bench.peer(), bench.peer()
+    begun(bench, *lines)
+    assert bench.machine.databases[0].get(b"m60") is None
+    assert bench.machine.databases[0].get(b"m9000") is not None
+    bench.send(reader, "MGET m60 m9000", "PING")
+    bench.send(writer, "SETNX m9000 later")
+    bench.send(prober, "PING", "CLIENT UNPAUSE")
+    next_slices(bench)
+    assert (reader.taken(), writer.taken(), prober.taken()) == ([], [], [PONG, OK])
+    finish(bench)
+    assert (reader.taken(), writer.taken()) == ([[None, None], PONG], [1])
+    assert not bench.service.holds.is_paused
+
+
+def test_a_walk_that_began_before_sees_the_keys_as_they_were(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvservice.dispatch.slicing.long_reads.SLICE_NS", 0)
+    reader = bench.peer()
+    bench.send(reader, "KEYS m*")
+    begun(bench, f"DEL {NAMES}")
+    assert reader.taken() == []
+    finish(bench)
+    assert len(reader.taken()[0]) == SIZE
+
+
+def test_a_digest_begins_behind_the_entry(bench: Bench) -> None:
+    digests = []
+    begun(bench, f"DEL {NAMES}")
+    for _ in range(2):
+        pending = Pending()
+        pending.then(digests.append)
+        bench.service.digest(pending)
+        finish(bench)
+    assert digests == [digests[1]] * 2
+
+
+def test_a_follower_sends_commands_on_and_holds_only_reads_of_its_own_keys(bench: Bench) -> None:
+    bench.lead("n2", 2)
+    bench.node.reads_at_once = False
+    entry = Entry(2, 1, EntryKind.COMMANDS, START_MS, resp("SUNIONSTORE set set set2"))
+    assert bench.service.runner.apply(entry, None)
+    usual, stale = bench.peer(), bench.peer()
+    stale.is_stale = True
+    stale.look_at_state()
+    bench.send(usual, "SET a b", "GET a")
+    bench.send(stale, "SCARD set")
+    assert (bench.service.forwarder.calls_pending, stale.taken()) == (1, [])
+    while bench.machine.is_paused:
+        next_slices(bench)
+    assert stale.taken() == [SIZE + 200]
+
+
+def test_a_client_that_waited_is_served_however_much_it_takes(bench: Bench) -> None:
+    waiter = bench.peer()
+    bench.send(waiter, "BZMPOP 0 1 to MIN COUNT 99999")
+    bench.turn()
+    bench.commit()
+    bench.send(bench.peer(), "COPY zset to")
+    finish(bench)
+    assert len(waiter.taken()[0][1]) == SIZE
+
+
+def test_a_caller_that_went_on_at_another_leader_is_not_let_go_again_when_the_entry_ends(bench: Bench) -> None:
+    peer = bench.peer()
+    bench.node.reads_at_once = False
+    begun(bench, f"DEL {NAMES}")
+    bench.send(peer, "BLPOP queue 0", "PING")
+    bench.lead("n2", 2)
+    # As it is when the last of its earlier commands is answered.
+    bench.service.release(peer)
+    while bench.machine.is_paused:
+        next_slices(bench)
+    assert (peer.held, [*peer.backlog]) == (True, [[[b"PING"]]])

@@ -1,0 +1,155 @@
+"""KEYS and SCAN over very many keys leave turns to others, and answer as if nothing had changed meanwhile."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.generic.dump import dumped
+from kvservice.dispatch.slicing import long_reads
+from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.protocol.reply import OK
+from kvservice.structures import Hash
+from tests.kvservice.fake_node import Bench, Peer
+
+COUNT = 7_000
+
+
+@pytest.fixture
+def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+    """A node with very many keys that has time for one step in a slice."""
+    made = Bench()
+    database = made.machine.databases[0]
+    for number in range(COUNT):
+        database.set(b"key:%d" % number, b"v")
+    monkeypatch.setattr(long_reads, "SLICE_NS", 0)
+    return made
+
+
+def finish(bench: Bench) -> int:
+    """Let all timers come due until none is set; return how often that took."""
+    for rounds in range(COUNT):
+        if not bench.timers:
+            return rounds
+        bench.fire_timers()
+        bench.turn()
+        bench.commit()
+    raise AssertionError("the read does not end")
+
+
+def ask(bench: Bench, peer: Peer, *lines: str) -> None:
+    """Submit commands and end the turn, and the round if there is one."""
+    bench.send(peer, *lines)
+    bench.turn()
+    bench.end_round()
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+def test_others_are_served_while_keys_are_listed(bench: Bench, at_once: bool) -> None:
+    bench.node.reads_at_once = at_once
+    one, other = bench.peer(), bench.peer()
+    ask(bench, one, "KEYS key:*", "GET key:1")
+    assert one.taken() == []
+    bench.send(one, "SET key:1 mine")
+    bench.send(other, "DEL key:1 key:2 key:3", "SET key:new v", "RENAME key:4 key:5", "FLUSHALL")
+    bench.turn()
+    bench.commit()
+    assert other.taken() == [3, OK, OK, OK]
+    assert one.taken() == [], "what the caller asks later stays behind"
+    assert finish(bench) > COUNT // long_reads.SLICE_KEYS // 2
+    for _ in range(3):
+        bench.end_round()
+        bench.turn()
+        bench.commit()
+    keys, after, stored = one.taken()
+    assert isinstance(keys, list)
+    assert sorted(keys) == sorted(b"key:%d" % number for number in range(COUNT)), "those of the moment it began"
+    assert (after, stored) == (None, OK)
+    assert bench.machine.databases[0].saver is None
+
+
+def test_a_scan_with_a_large_count_meets_every_key_once_and_only_those_asked_for(bench: Bench) -> None:
+    one, other = bench.peer(), bench.peer()
+    ask(bench, one, "SCAN 0 COUNT 1000000 MATCH key:*5 TYPE string")
+    assert one.taken() == []
+    assert bench.run(other, "GET key:1") == [b"v"]
+    finish(bench)
+    [[end, found]] = one.taken()  # type: ignore[misc]
+    assert end == b"0"
+    assert sorted(found) == sorted(b"key:%d" % number for number in range(5, COUNT, 10))  # type: ignore[arg-type]
+    ask(bench, one, "SCAN 0 COUNT 6000")
+    finish(bench)
+    [[cursor, first]] = one.taken()  # type: ignore[misc]
+    ask(bench, one, f"SCAN {cursor.decode()} COUNT 6000")  # type: ignore[union-attr]
+    finish(bench)
+    [[end, second]] = one.taken()  # type: ignore[misc]
+    assert end == b"0"
+    assert len(first) >= 6000  # type: ignore[arg-type]
+    assert len({*first, *second}) == len(first) + len(second) == COUNT  # type: ignore[arg-type, misc]
+
+
+def test_a_long_read_ends_with_its_caller(bench: Bench) -> None:
+    one = bench.peer()
+    ask(bench, one, "KEYS key:*")
+    one.is_closed = True
+    assert finish(bench) <= 1
+    assert (one.taken(), one.pending) == ([], 0)
+    assert bench.machine.databases[0].saver is None
+
+
+def test_what_is_wrong_with_a_long_read_is_said_at_once(bench: Bench) -> None:
+    one = bench.peer()
+    assert len(bench.run(one, "SCAN x COUNT 10000", "SCAN 0 COUNT 10000 TYPE", "KEYS key:1")) == 3
+    assert not bench.timers
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+def test_others_are_served_while_very_many_keys_are_read(bench: Bench, at_once: bool) -> None:
+    bench.node.reads_at_once = at_once
+    one, other = bench.peer(), bench.peer()
+    bench.run(other, "APPEND key:6001 +", "PEXPIRE key:6002 999999999999")
+    names = [b"key:%d" % number for number in range(COUNT + 1)]
+    for command, expected in (
+        (b"MGET", [*[b"v"] * 6001, b"v+", *[b"v"] * (COUNT - 6002), None]),
+        (b"EXISTS", COUNT),
+        (b"TOUCH", COUNT),
+    ):
+        bench.service.submit(one, [[command, *names]], None)
+        bench.turn()
+        bench.end_round()
+        assert one.taken() == []
+        bench.send(other, "APPEND key:6001 +", "DEL key:6003 key:6004", "SET key:6999 new", "PERSIST key:6002")
+        bench.turn()
+        bench.commit()
+        assert len(other.taken()) == 4
+        assert finish(bench) > COUNT // long_reads.SLICE_KEYS // 2
+        assert one.taken() == [expected], "as it was when the read began"
+        bench.run(other, "SET key:6001 v+", "MSET key:6003 v key:6004 v key:6999 v")
+    assert bench.machine.databases[0].saver is None
+
+
+def test_keys_of_a_long_read_count_as_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = Bench(maxmemory=1 << 30, maxmemory_policy="allkeys-lru")
+    database = bench.machine.databases[0]
+    used: list[bytes] = []
+    bench.service.runner.touch = lambda call: used.extend(call.rows[0].keys_of(call.commands[0]))
+    names = [b"key:%d" % number for number in range(COUNT)]
+    for name in names:
+        database.set(name, b"v")
+    monkeypatch.setattr(long_reads, "SLICE_NS", 0)
+    bench.service.submit(bench.peer(), [[b"TOUCH", *names]], None)
+    finish(bench)
+    assert used == names
+
+
+def test_others_are_served_while_a_large_hash_is_dumped(bench: Bench) -> None:
+    fields = Hash()
+    fields.extend([(b"%d" % number, b"v") for number in range(COUNT)])
+    fields.form = 1
+    bench.machine.databases[0].set(b"hash", fields)
+    one, other = bench.peer(), bench.peer()
+    payload = dumped(fields, Thresholds({}))
+    ask(bench, one, "DUMP hash")
+    assert one.taken() == []
+    assert bench.run(other, "HSET hash 1 changed", "DEL hash") == [0, 1]
+    assert finish(bench) > 10
+    assert one.taken() == [payload], "as it was when the read began"

@@ -1,0 +1,202 @@
+"""A leader runs a long write beside all other commands, and its entry then takes no time; unless its keys change."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.commands.internal import request_ids as once
+from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.protocol.encoding import encode_resp2
+from kvservice.protocol.reply import OK
+from tests.kvservice.commands.long_calls import short
+from tests.kvservice.dispatch.slicing.long_work import (
+    AHEAD,
+    NAMES,
+    SIZE,
+    assert_a_follower_agrees,
+    finish,
+    next_slices,
+    pausing_bench,
+)
+from tests.kvservice.fake_node import Bench, Peer, texts
+
+UNION = "SUNIONSTORE to set set2"
+UNITED = SIZE + 200
+
+
+@pytest.fixture
+def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+    monkeypatch.setattr("kvservice.dispatch.slicing.speculator.SLICE_NS", 0)
+    return pausing_bench()
+
+
+def at_once(bench: Bench, *lines: str) -> list[object]:
+    """Run short commands of another client without a further slice of anything long."""
+    peer = bench.peer()
+    bench.send(peer, *lines)
+    bench.turn()
+    bench.commit()
+    return texts(peer.taken())
+
+
+def run_ahead(bench: Bench, peer: Peer) -> None:
+    """Let the slices of a caller pass, until its command is proposed."""
+    while peer.held:
+        next_slices(bench)
+
+
+@pytest.mark.parametrize("line", AHEAD, ids=short)
+def test_others_go_on_and_the_result_is_that_of_the_entry(bench: Bench, line: str) -> None:
+    peer, listener = bench.peer(), bench.peer()
+    at_once(bench, "CONFIG SET notify-keyspace-events KA")
+    bench.send(listener, "PSUBSCRIBE __keyspace@0__:[^o]*")
+    finish(bench)
+    bench.send(peer, line)
+    for count in range(1, 11):
+        assert at_once(bench, "INCR other", "GET other") == [count, b"%d" % count]
+        next_slices(bench)
+    assert peer.taken() == []
+    run_ahead(bench, peer)
+    within = finish(bench)[1]
+    [reply] = peer.taken()
+    # Only the digest of a long reply pauses.
+    assert within == 0 or isinstance(reply, list)
+    assert not bench.machine.speculations
+    assert_a_follower_agrees(bench)
+
+    usual = pausing_bench()
+    usual.service._speculator.holds = lambda *_: False
+    usual_peer, usual_listener = usual.peer(), usual.peer()
+    at_once(usual, "CONFIG SET notify-keyspace-events KA")
+    usual.send(usual_listener, "PSUBSCRIBE __keyspace@0__:[^o]*")
+    finish(usual)
+    usual.send(usual_peer, line)
+    finish(usual)
+    assert encode_resp2([reply, *listener.taken()]) == encode_resp2([*usual_peer.taken(), *usual_listener.taken()])
+
+
+@pytest.mark.parametrize("is_finished", [False, True], ids=["while it runs", "before its entry"])
+@pytest.mark.parametrize(
+    ("change", "members"),
+    [
+        ("SADD set2 new", UNITED + 1),
+        ("SREM set m0", UNITED - 1),
+        ("DEL set2", SIZE),
+        ("RENAME ints set2", SIZE + 3),
+        ("SADD to m7", UNITED),
+        ("PEXPIREAT set2 1", SIZE),
+        ("FLUSHALL", 0),
+        ("SWAPDB 0 1", 0),
+        ("CONFIG SET set-max-listpack-entries 99999", UNITED),
+    ],
+)
+def test_what_changes_its_keys_makes_it_run_again(bench: Bench, change: str, members: int, is_finished: bool) -> None:
+    peer = bench.peer()
+    bench.send(peer, UNION)
+    next_slices(bench)
+    if is_finished:
+        # The change is proposed first, and applied when the other command has run ahead.
+        bench.send(bench.peer(), change)
+        bench.turn()
+        run_ahead(bench, peer)
+    else:
+        at_once(bench, change)
+    is_unread = change.startswith("SADD to") and not is_finished
+    assert (finish(bench)[1] > 15) is (members > 0 and not is_unread)
+    assert peer.taken() == [members]
+    assert not bench.machine.speculations
+    assert_a_follower_agrees(bench)
+
+
+def test_a_key_that_expires_before_the_entry_is_not_used(bench: Bench) -> None:
+    peer = bench.peer()
+    bench.service.runner.wall_clock_ms = lambda: bench.node.now_ms
+    assert at_once(bench, "PEXPIRE set2 50") == [1]
+    bench.send(peer, UNION)
+    bench.node.now_ms += 50
+    finish(bench)
+    assert peer.taken() == [SIZE]
+    assert_a_follower_agrees(bench)
+
+
+def test_a_caller_finds_its_own_writes_and_still_holds_up_nobody(bench: Bench) -> None:
+    peer = bench.peer()
+    bench.send(peer, "SADD set2 new", UNION, "SCARD to")
+    assert finish(bench)[1] == 0
+    assert peer.taken() == [1, UNITED + 1, UNITED + 1]
+
+
+@pytest.mark.parametrize(("before", "members", "pauses"), [("INCR other", UNITED, False), ("DEL set2", SIZE, True)])
+def test_a_command_of_a_transaction_runs_ahead(bench: Bench, before: str, members: int, pauses: bool) -> None:
+    peer = bench.peer()
+    bench.send(peer, "WATCH hash")
+    finish(bench)
+    bench.send(peer, "MULTI", before, UNION, "EXPIRE to 100", "EXEC")
+    ahead, within = finish(bench)
+    assert (ahead > 15, within > 15) == (True, pauses)
+    assert peer.taken()[-1] == [1, members, 1]
+    assert_a_follower_agrees(bench)
+
+
+def test_a_command_with_a_request_id_runs_ahead(bench: Bench) -> None:
+    peer = bench.peer()
+    peer.is_trusted = True
+    bench.send(peer, f"{once.GROWING.decode()} id {UNION}")
+    assert finish(bench)[1] == 0
+    assert peer.taken() == [UNITED]
+
+
+def test_it_breaks_the_watches_that_the_command_breaks_and_no_other(bench: Bench) -> None:
+    of_source, of_target, of_unchanged = bench.peer(), bench.peer(), bench.peer()
+    for peer, key in ((of_source, "set"), (of_target, "to"), (of_unchanged, "set2")):
+        bench.send(peer, f"WATCH {key}")
+    bench.send(bench.peer(), UNION, f"SREM set2 {NAMES.replace('m', 'x')}")
+    assert finish(bench)[1] == 0
+    for peer in (of_source, of_target, of_unchanged):
+        bench.send(peer, "MULTI", "SET a b", "EXEC")
+    finish(bench)
+    assert [peer.taken()[-1] == [OK] for peer in (of_source, of_target, of_unchanged)] == [True, False, True]
+    assert_a_follower_agrees(bench)
+
+
+def test_a_snapshot_that_began_before_the_entry_has_the_collection_as_it_was(bench: Bench) -> None:
+    saved = []
+    peer, database = bench.peer(), bench.machine.databases[0]
+
+    class Saver:
+        def save_before(self, _slot: int) -> None:
+            saved.append(len(database.get(b"set")))
+
+    bench.machine.snapshot = Saver()
+    bench.send(peer, f"SREM set {NAMES}")
+    finish(bench)
+    assert (saved[0], len(database.get(b"set"))) == (SIZE, 50)
+
+
+def test_the_work_for_a_caller_that_has_left_ends_and_frees_nothing_that_is_in_use(bench: Bench) -> None:
+    peer = bench.peer()
+    bench.send(peer, UNION)
+    next_slices(bench)
+    peer.close()
+    assert finish(bench) == (1, 0)
+    for _seconds, act in bench.timers:
+        act()
+    while reap_slice(bench.machine.databases, 1000):
+        pass
+    assert (bench.node.log, bench.machine.speculations, bench.machine.databases[0].saver) == ([], [], None)
+    assert at_once(bench, "SISMEMBER set m7", "SISMEMBER set2 m7000") == [1, 1]
+
+
+def test_a_node_that_leads_no_more_sends_the_command_on(bench: Bench) -> None:
+    peer = bench.peer()
+    bench.send(peer, UNION)
+    bench.lead("n2", 2)
+    next_slices(bench)
+    assert (peer.held, bench.service.forwarder.calls_pending, bench.node.log) == (False, 1, [])
+
+
+def test_a_follower_sends_such_a_command_as_the_first_of_a_call(bench: Bench) -> None:
+    bench.lead("n2", 2)
+    bench.send(bench.peer(), "SET a b", UNION, "SET c d")
+    calls = [waiting.call for waiting in bench.service.forwarder.waiting.values()]
+    assert [[row.name for row in call.rows] for call in calls] == [["set"], ["sunionstore", "set"]]

@@ -1,0 +1,27 @@
+"""Changes as responses of Watch have them: the compiled module writes the bytes that protobuf does."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kvservice.grpc.changes import encoded, encoded_in_python
+from kvservice.keyspace.events import WHOLE
+from kvservice.state_machine.tables.history import Change, Other
+
+TEXTS = st.binary(max_size=4) | st.sampled_from([100, 127, 128, 16_384]).map(bytes)
+HELD = st.none() | TEXTS | st.integers(-(2**63), 2**63 - 1) | st.sampled_from([Other(b"hash"), Other(b"string")])
+POSITIONS = st.tuples(st.integers(0, 2**64 - 1), st.integers(0, 2**32 - 1))
+OF_A_KEY = st.builds(Change, POSITIONS, st.just(0), st.just(b"$"), st.sampled_from([b"set", b"del"]), TEXTS, HELD, HELD)
+OF_ALL_KEYS = st.builds(
+    lambda position, name: Change(position, 0, WHOLE, name, b"", None, None),
+    POSITIONS,
+    st.sampled_from([b"flushdb", b"swapdb"]),
+)
+
+
+@pytest.mark.skipif(encoded is encoded_in_python, reason="the module is not compiled, or not wanted")
+@given(st.lists(OF_A_KEY | OF_ALL_KEYS, max_size=6), st.booleans(), st.integers(1, 400) | st.just(1 << 20))
+def test_the_compiled_module_writes_what_protobuf_writes(
+    changes: list[Change], with_previous: bool, enough_bytes: int
+) -> None:
+    assert encoded(changes, with_previous, enough_bytes) == encoded_in_python(changes, with_previous, enough_bytes)

@@ -1,0 +1,99 @@
+"""The calls of KVService about hashes, over real gRPC."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest_asyncio
+
+from redan.kv.v1 import kv_pb2
+from tests.kvservice.grpc.local_node import Client, failure_of, serving
+
+
+@pytest_asyncio.fixture
+async def client() -> AsyncIterator[Client]:
+    async with serving() as (_node, running):
+        yield running
+
+
+async def set_fields(client: Client, key: bytes, fields: dict[bytes, bytes], **more: object) -> int:
+    entries = [kv_pb2.FieldValue(field=field, value=value) for field, value in fields.items()]
+    request = kv_pb2.HashSetRequest(key=key, entries=entries, **more)  # type: ignore[arg-type]
+    return (await client.kv.HashSet(request)).added
+
+
+async def all_fields(client: Client, key: bytes) -> dict[bytes, bytes]:
+    response = await client.kv.HashGetAll(kv_pb2.HashGetAllRequest(key=key))
+    return {entry.field: entry.value for entry in response.entries}
+
+
+async def test_fields_are_set_read_and_deleted(client: Client) -> None:
+    assert await set_fields(client, b"h", {b"a": b"1", b"\x00": b"\xff", b"": b""}) == 3
+    assert await set_fields(client, b"h", {b"a": b"2", b"b": b"3"}) == 1
+    lookups = (await client.kv.HashGet(kv_pb2.HashGetRequest(key=b"h", fields=[b"a", b"none", b""]))).lookups
+    assert [lookup.value if lookup.HasField("value") else None for lookup in lookups] == [b"2", None, b""]
+    deleted = await client.kv.HashDelete(kv_pb2.HashDeleteRequest(key=b"h", fields=[b"a", b"none", b""]))
+    assert deleted.deleted == 2
+    assert await all_fields(client, b"h") == {b"\x00": b"\xff", b"b": b"3"}
+    assert await all_fields(client, b"none") == {}
+
+
+async def test_a_field_is_set_only_if_it_is_absent(client: Client) -> None:
+    assert await set_fields(client, b"h", {b"a": b"1"}, if_absent=True) == 1
+    assert await set_fields(client, b"h", {b"a": b"2"}, if_absent=True) == 0
+    assert await all_fields(client, b"h") == {b"a": b"1"}
+    failure = await failure_of(set_fields(client, b"h", {b"a": b"1", b"b": b"1"}, if_absent=True))
+    assert failure.fields == {"if_absent": "goes with one entry only"}
+
+
+async def test_an_integer_in_a_field_is_incremented_once_for_a_request_id(client: Client) -> None:
+    request = kv_pb2.HashIncrementRequest(key=b"h", field=b"n", delta=-5, request_id="one")
+    assert [(await client.kv.HashIncrement(request)).value for _ in range(2)] == [-5, -5]
+    assert (await client.kv.HashIncrement(kv_pb2.HashIncrementRequest(key=b"h", field=b"n"))).value == -4
+
+
+async def test_a_scan_goes_over_all_fields_in_pages(client: Client) -> None:
+    fields = {b"field:%d" % number: b"%d" % number for number in range(2_000)}
+    await set_fields(client, b"h", fields)
+    found: dict[bytes, bytes] = {}
+    request = kv_pb2.HashScanRequest(key=b"h", page_size=100)
+    pages = 0
+    while pages == 0 or request.page_token:
+        page = await client.kv.HashScan(request)
+        found |= {entry.field: entry.value for entry in page.entries}
+        request.page_token = page.next_page_token
+        pages += 1
+    assert found == fields
+    assert pages >= 10
+    request.match = b"field:1?"
+    request.page_size = 10_000
+    matched = await client.kv.HashScan(request)
+    assert len(matched.entries) == 10
+    assert matched.next_page_token == ""
+
+
+async def test_a_page_token_is_good_for_its_hash_and_pattern_only(client: Client) -> None:
+    await set_fields(client, b"h", {b"%d" % number: b"" for number in range(2_000)})
+    token = (await client.kv.HashScan(kv_pb2.HashScanRequest(key=b"h", page_size=10))).next_page_token
+    for wrong in (
+        kv_pb2.HashScanRequest(key=b"other", page_token=token),
+        kv_pb2.HashScanRequest(key=b"h", match=b"1*", page_token=token),
+        kv_pb2.HashScanRequest(key=b"h", database=1, page_token=token),
+    ):
+        assert "page_token" in (await failure_of(client.kv.HashScan(wrong))).fields
+
+
+async def test_pages_of_long_values_are_short(client: Client) -> None:
+    for number in range(40):
+        await set_fields(client, b"h", {b"%d" % number: b"x" * 200_000})
+    page = await client.kv.HashScan(kv_pb2.HashScanRequest(key=b"h"))
+    assert 0 < len(page.entries) < 20
+    assert page.next_page_token
+
+
+async def test_what_is_wrong_is_named(client: Client) -> None:
+    assert "entries" in (await failure_of(set_fields(client, b"h", {}))).fields
+    assert "fields" in (await failure_of(client.kv.HashGet(kv_pb2.HashGetRequest(key=b"h")))).fields
+    assert "key" in (await failure_of(client.kv.HashIncrement(kv_pb2.HashIncrementRequest()))).fields
+    await client.kv.Set(kv_pb2.SetRequest(key=b"text", value=b"1"))
+    assert (await failure_of(all_fields(client, b"text"))).reason == "WRONG_TYPE"

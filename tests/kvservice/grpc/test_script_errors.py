@@ -1,0 +1,36 @@
+"""What gRPC says of a script that has failed: "rejected" only if nothing of it was done."""
+
+from __future__ import annotations
+
+import pytest
+
+from redan.kv.v1 import kv_pb2
+from tests.kvservice.grpc.local_node import failure_of, serving
+
+ENDINGS = (b"error('late')", b"return redis.call('LPOP', 'k')", b"return redis.error_reply('MINE late')")
+PREFIXES = ("ERR", "WRONGTYPE", "MINE")
+
+
+def script(first: bytes, ending: bytes) -> list[bytes]:
+    return [b"EVAL", b"redis.call('%b', 'k') %b" % (first, ending), b"0"]
+
+
+@pytest.mark.parametrize(("ending", "prefix"), list(zip(ENDINGS, PREFIXES, strict=True)))
+async def test_a_script_that_fails_is_rejected_only_if_it_has_not_written(ending: bytes, prefix: str) -> None:
+    async with serving() as (_node, client):
+        await client.execute(b"SET", b"k", b"1")
+        reading, writing = [
+            await failure_of(client.kv.Execute(kv_pb2.ExecuteRequest(args=script(first, ending))))
+            for first in (b"GET", b"INCR")
+        ]
+        assert dict(reading.info.metadata) == {"outcome": "rejected", "prefix": prefix}
+        assert dict(writing.info.metadata) == {"outcome": "unknown", "prefix": prefix}
+        assert writing.reason == "SCRIPT_FAILED_AFTER_WRITES"
+        assert (await client.kv.Get(kv_pb2.GetRequest(key=b"k"))).value == b"2"
+
+
+async def test_each_script_of_a_transaction_has_its_own_outcome() -> None:
+    async with serving() as (_node, client):
+        commands = [kv_pb2.Command(args=script(first, ENDINGS[0])) for first in (b"INCR", b"GET")]
+        response = await client.kv.Txn(kv_pb2.TxnRequest(success=commands))
+        assert [value.error.outcome for value in response.values] == [kv_pb2.OUTCOME_UNKNOWN, kv_pb2.OUTCOME_REJECTED]

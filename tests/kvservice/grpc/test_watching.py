@@ -1,0 +1,313 @@
+"""Watch: changes of keys as they happen, from now on or from any entry that is kept."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+from unittest.mock import Mock
+
+import grpc
+import pytest
+import pytest_asyncio
+from google.protobuf.duration_pb2 import Duration
+
+from kvservice.commands.internal.key_ranges import behind_prefix
+from kvservice.grpc import feeds, watching
+from kvservice.grpc.changes import CHANGES_TOGETHER, encoded
+from kvservice.grpc.feeds import RESPONSE_BYTES
+from kvservice.settings.config import MB
+from redan.kv.v1 import kv_pb2
+from tests.kvservice.grpc.local_node import Client, Failure, LocalNode, failure_of, serving, until
+
+Node = tuple[LocalNode, Client]
+
+
+@pytest_asyncio.fixture
+async def node() -> AsyncIterator[Node]:
+    async with serving(watch_history_bytes=MB) as running:
+        yield running
+
+
+class Stream:
+    """One who watches; begun when the first response is there."""
+
+    def __init__(self, client: Client, **fields: Any) -> None:
+        self._call = client.kv.Watch(kv_pb2.WatchRequest(**fields))
+        self.next = kv_pb2.WatchPosition()
+
+    async def response(self) -> kv_pb2.WatchResponse:
+        """Return the next response."""
+        response: kv_pb2.WatchResponse = await self._call.read()
+        assert response is not grpc.aio.EOF
+        self.next = response.next
+        return response
+
+    async def read(self) -> list[kv_pb2.KeyChange]:
+        """Return the changes of the next response."""
+        return list((await self.response()).changes)
+
+    async def take(self, count: int) -> list[kv_pb2.KeyChange]:
+        """Return so many changes."""
+        changes: list[kv_pb2.KeyChange] = []
+        while len(changes) < count:
+            changes += await self.read()
+        assert len(changes) == count
+        return changes
+
+    def end(self) -> None:
+        """Watch no more."""
+        self._call.cancel()
+
+
+async def watch(client: Client, **fields: Any) -> Stream:
+    stream = Stream(client, **fields)
+    assert await stream.read() == []
+    return stream
+
+
+def told(changes: list[kv_pb2.KeyChange]) -> list[tuple[str, bytes]]:
+    return [(change.event, change.key) for change in changes]
+
+
+async def test_a_change_comes_with_what_the_key_holds_and_held(node: Node) -> None:
+    _, client = node
+    await client.execute(b"SET", b"k", b"old")
+    stream = await watch(client, key=b"k", with_previous=True)
+    await client.execute(b"SET", b"k", b"17", b"EX", b"100")
+    await client.execute(b"DEL", b"k")
+    await client.execute(b"HSET", b"k", b"f", b"v")
+    stored, deadline, removed, other = await stream.take(4)
+    assert (stored.event, stored.value, stored.previous_value) == ("set", b"17", b"old")
+    assert (deadline.event, deadline.value, deadline.previous_value) == ("expire", b"17", b"17")
+    assert (stored.index, stored.place, deadline.place) == (deadline.index, 0, 1)
+    assert removed.index > stored.index
+    assert (removed.kind, removed.event, removed.type) == (kv_pb2.CHANGE_KIND_REMOVED, "del", "")
+    assert (removed.previous_type, removed.previous_value) == ("string", b"17")
+    assert not removed.HasField("value")
+    assert (other.kind, other.event, other.type) == (kv_pb2.CHANGE_KIND_STORED, "hset", "hash")
+    assert not other.HasField("value")
+    assert other.previous_type == ""
+
+
+async def test_who_watches_hears_of_the_keys_that_were_asked_for_only(node: Node) -> None:
+    _, client = node
+    streams = [
+        await watch(client, key=b"b"),
+        await watch(client, prefix=b"b"),
+        await watch(client, range=kv_pb2.KeyRange(first=b"b", end=b"c")),
+        await watch(client, range=kv_pb2.KeyRange(first=b"ba")),
+        await watch(client, prefix=b""),
+        await watch(client, prefix=b"", database=1),
+    ]
+    for key in (b"a", b"b", b"b\xff\xff", b"c"):
+        await client.execute(b"SET", key, b"1")
+    await client.kv.Set(kv_pb2.SetRequest(database=1, key=b"b", value=b"1"))
+    heard = [told(await stream.take(count)) for stream, count in zip(streams, (1, 2, 2, 2, 4, 1), strict=True)]
+    assert [[key for _, key in keys] for keys in heard] == [
+        [b"b"],
+        [b"b", b"b\xff\xff"],
+        [b"b", b"b\xff\xff"],
+        [b"b\xff\xff", b"c"],
+        [b"a", b"b", b"b\xff\xff", b"c"],
+        [b"b"],
+    ]
+
+
+async def test_a_stream_goes_on_where_another_one_ended(node: Node) -> None:
+    _, client = node
+    first = await watch(client, prefix=b"k")
+    commands = [kv_pb2.Command(args=[b"SET", b"k:%d" % number, b"v"]) for number in range(5)]
+    await client.kv.Txn(kv_pb2.TxnRequest(success=commands))
+    await client.execute(b"SET", b"k:5", b"v")
+    changes = await first.take(6)
+    first.end()
+    assert [change.place for change in changes] == [0, 1, 2, 3, 4, 0]
+    for at, change in enumerate(changes):
+        start = kv_pb2.WatchPosition(index=change.index, place=change.place + 1)
+        again = await watch(client, prefix=b"k", start=start)
+        await client.execute(b"SET", b"k:last", b"%d" % at)
+        last = [("set", b"k:last")] * (at + 1)
+        assert told(await again.take(5 - at + len(last))) == told(changes[at + 1 :]) + last
+        again.end()
+
+
+async def test_what_is_not_kept_any_more_is_refused_with_the_first_entry_that_is(node: Node) -> None:
+    running, client = node
+    first = await watch(client, prefix=b"")
+    start = first.next
+    for number in range(20):
+        await client.execute(b"SET", b"k", b"%d" % number * 50_000)
+    with pytest.raises(grpc.aio.AioRpcError) as refused:
+        await Stream(client, prefix=b"", start=start).read()
+    failure = Failure(refused.value)
+    assert (failure.code, failure.reason) == (grpc.StatusCode.OUT_OF_RANGE, "COMPACTED")
+    index = int(failure.info.metadata["first_index"])
+    assert start.index < index <= running.machine.index
+    again = await watch(client, prefix=b"", start=kv_pb2.WatchPosition(index=index))
+    assert (await again.take(running.machine.index - index + 1))[0].index == index
+
+
+async def test_a_client_that_does_not_read_is_told_what_it_missed(node: Node) -> None:
+    _, client = node
+    stream = await watch(client, prefix=b"")
+    for number in range(200):
+        await client.execute(b"SET", b"k", b"%03d" % number * 30_000)
+    read: list[int] = []
+
+    async def read_all() -> None:
+        while True:
+            read.extend([int(change.value[:3]) for change in await stream.read()])
+
+    assert (await failure_of(read_all())).reason == "COMPACTED"
+    assert read == [*range(len(read))], "what it gets has no gap"
+    assert 0 < len(read) < 200
+
+
+async def test_time_alone_brings_a_client_forward(node: Node) -> None:
+    _, client = node
+    stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))
+    before = stream.next.index
+    await client.execute(b"SET", b"other", b"1")
+    while stream.next.index == before:
+        assert await stream.read() == []
+    await client.execute(b"SET", b"k", b"1")
+    assert told(await stream.take(1)) == [("set", b"k")]
+
+
+async def test_what_happens_to_all_keys_is_one_change(node: Node) -> None:
+    _, client = node
+    stream = await watch(client, key=b"k")
+    await client.execute(b"FLUSHALL")
+    await client.execute(b"SWAPDB", b"0", b"1")
+    await client.execute(b"SWAPDB", b"2", b"3")
+    flushed, swapped = await stream.take(2)
+    assert (flushed.kind, flushed.key) == (kv_pb2.CHANGE_KIND_FLUSHED, b"")
+    assert (swapped.kind, swapped.event) == (kv_pb2.CHANGE_KIND_SWAPPED, "swapdb")
+
+
+async def test_nothing_is_kept_before_the_first_watch(node: Node) -> None:
+    running, client = node
+    await client.execute(b"SET", b"k", b"1")
+    assert running.machine.context.on_event is None
+    assert len(running.machine.news.history) == 0
+    stream = await watch(client, key=b"k")
+    await client.execute(b"SET", b"k", b"2")
+    assert [change.value for change in await stream.take(1)] == [b"2"]
+
+
+async def test_wrong_fields_are_named(node: Node) -> None:
+    _, client = node
+    wrong: dict[str, dict[str, Any]] = {
+        "keys": {},
+        "database": {"key": b"k", "database": 99},
+        "range.end": {"range": kv_pb2.KeyRange(first=b"b", end=b"a")},
+        "progress_interval": {"key": b"k", "progress_interval": Duration(nanos=1)},
+    }
+    for field, fields in wrong.items():
+        failure = await failure_of(client.kv.Watch(kv_pb2.WatchRequest(**fields)).read())
+        assert (failure.code, [*failure.fields]) == (grpc.StatusCode.INVALID_ARGUMENT, [field])
+
+
+@pytest.mark.parametrize(
+    ("prefix", "behind"), [(b"a", b"b"), (b"a\xff", b"b"), (b"", None), (b"\xff\xff", None), (b"az", b"a{")]
+)
+def test_the_end_of_a_prefix_is_behind_all_its_keys(prefix: bytes, behind: bytes | None) -> None:
+    assert behind_prefix(prefix) == behind
+
+
+async def test_those_who_come_while_keys_change_get_each_change_once(node: Node) -> None:
+    _, client = node
+    first = await watch(client, prefix=b"k")
+    start = first.next
+    commands = [kv_pb2.Command(args=[b"SET", b"k:%d" % number, b"v"]) for number in range(100)]
+
+    async def change() -> None:
+        for _ in range(20):
+            await client.kv.Txn(kv_pb2.TxnRequest(success=commands))
+
+    async def come_and_read(number: int) -> list[tuple[int, int]]:
+        while number * 40 > len(seen):
+            await asyncio.sleep(0)
+        stream = await watch(client, prefix=b"k", start=start, with_previous=number % 2 == 0)
+        return [(change.index, change.place) for change in await stream.take(2000)]
+
+    seen: list[tuple[int, int]] = []
+
+    async def note() -> None:
+        while len(seen) < 2000:
+            seen.extend((change.index, change.place) for change in await first.read())
+
+    _, _, *heard = await asyncio.gather(change(), note(), *(come_and_read(number) for number in range(40)))
+    assert len(seen) == 2000
+    assert sorted(set(seen)) == seen
+    assert all(changes == seen for changes in heard)
+
+
+async def test_a_node_that_is_behind_comes_as_far_as_the_client_was_elsewhere(node: Node) -> None:
+    running, client = node
+    earlier = await watch(client, key=b"k")
+    running.log.is_held = True
+    write = asyncio.ensure_future(client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"not told")))
+    await until(lambda: running.service.node.proposals_pending > 0)
+    beginning = asyncio.ensure_future(watch(client, key=b"k", start=kv_pb2.WatchPosition(index=earlier.next.index + 1)))
+    await until(lambda: running.api.gate.running == 3)
+    running.log.release()
+    await write
+    stream = await beginning
+    await client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"told"))
+    assert [change.value for change in await stream.take(1)] == [b"told"]
+
+
+async def test_a_client_that_is_far_behind_gets_each_change_once_in_responses_of_bounded_size() -> None:
+    async with serving() as (_, client):
+        live = await watch(client, prefix=b"k")
+        start = live.next
+        # More changes of other keys than are looked at together, and more bytes than are read without a pause.
+        await client.execute(b"MSET", *[b"other:%d" % (number // 2) for number in range(2 * CHANGES_TOGETHER + 2)])
+        keys = [b"k:%d" % number for number in range(12)]
+        await client.execute(b"MSET", *[part for key in keys for part in (key, bytes(RESPONSE_BYTES // 4))])
+        late = await asyncio.gather(*(watch(client, prefix=b"k", start=start) for _ in range(3)))
+        for stream in (live, *late):
+            responses = [await stream.read() for _ in range(3)]
+            assert [[change.key for change in changes] for changes in responses] == [keys[:4], keys[4:8], keys[8:]]
+        await client.execute(b"SET", b"k:last", b"v")
+        for stream in (live, *late):
+            assert told(await stream.take(1)) == [("set", b"k:last")]
+
+
+async def test_those_who_go_on_at_one_place_together_share_responses_if_they_watch_alike(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running, client = node
+    first = await watch(client, key=b"none")
+    keys = [b"k:%d" % number for number in range(95)]
+    await client.execute(b"MSET", *[part for key in keys for part in (key, b"v")])
+    monkeypatch.setattr(watching, "CHANGES_TOGETHER", 10)
+    encoding = Mock(wraps=encoded)
+    monkeypatch.setattr(feeds, "encoded", encoding)
+    watchers = running.machine.news.history.on_restart.__self__  # type: ignore[attr-defined]
+    async with watchers._reading:
+        streams = [await watch(client, prefix=prefix, start=first.next) for prefix in (b"k", b"k:9", b"k", b"k")]
+        await until(lambda: watchers._readers == 4)
+    for stream, expected in zip(streams, (keys, [keys[9], *keys[90:]], keys, keys), strict=True):
+        assert [change.key for change in await stream.take(len(expected))] == expected
+    made = sum(len(call.args[0]) for call in encoding.call_args_list)
+    assert made == 95 + 6 + 5 + 5, "only the end of the history is encoded for each"
+    await until(lambda: not watchers._shared)
+
+
+async def test_changes_that_come_behind_a_round_wait_for_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    running, client = node
+    monkeypatch.setattr(watching, "SECONDS_A_WATCHER", 3600.0)
+    stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))
+    await client.execute(b"SET", b"k", b"1")
+    await stream.take(1)
+    place = stream.next
+    await client.execute(b"SET", b"k", b"2")
+    await client.execute(b"SET", b"k", b"3")
+    while (response := await stream.response()).header.index < running.machine.index:
+        assert not response.changes
+    assert (len(response.changes), response.next) == (0, place), "time does not bring it past what it was not given"
+    again = await watch(client, key=b"k", start=place)
+    assert [change.value for change in await again.read()] == [b"2", b"3"]

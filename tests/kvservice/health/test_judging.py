@@ -1,0 +1,197 @@
+"""Verdict, alarms and events, as tables of facts."""
+
+import re
+
+import pytest
+
+from kvservice.health.alarms import DAY_SECONDS, KINDS, Alarms
+from kvservice.health.events import EVENTS_MAX, Events
+from kvservice.health.facts import Facts, MemberFacts
+from kvservice.health.report import DiskSpace, Report
+from kvservice.health.speed import speed_in_words
+from kvservice.health.summary import verdict_of
+from kvservice.health.traffic import Traffic
+from kvservice.observability.latency_buckets import bucket_of
+from tests.harness.process import ROOT
+
+NOW = 1_000_000_000
+
+
+def facts(count=3, *, gone="", learners="", leader="n1", after_s=0, **more):
+    """Return what n1 knows of a cluster; n1=…, n2=… are reports."""
+    members = []
+    for name in (f"n{number + 1}" for number in range(count)):
+        is_up, report = name not in gone, more.pop(name, Report())
+        members.append(
+            MemberFacts(name, name not in learners, is_up, 0 if is_up else after_s, report if is_up else None)
+        )
+    return Facts(NOW + after_s, "n1", members[0].report, members, leader, "--endpoint h:7400", "-h h -p 6379", **more)
+
+
+def lasting(seconds, **scene):
+    """Return the alarms after a scene has lasted."""
+    alarms = Alarms()
+    alarms.update(facts(**scene))
+    return alarms.update(facts(after_s=seconds, **scene))
+
+
+def taking(milliseconds, count=100):
+    return Traffic(writes=count, ran={bucket_of(int(milliseconds * 1000)): count})
+
+
+def saying(reason):
+    return Report(not_ready=[reason])
+
+
+def ending(purpose, days):
+    return Report(certificate_ends={purpose: int(NOW + days * DAY_SECONDS)})
+
+
+FULL = Report(memory_bytes=100 << 20, memory_bytes_max=100 << 20)
+N3_DIFFERS = {"n1": Report(differs_from=["n3"]), "n3": Report(differs_from=["n1", "n2"])}
+
+VERDICTS = [
+    ({}, "well", "Healthy", "One more node may fail."),
+    ({"count": 1}, "well", "Healthy", "One node alone: if it fails, nobody is served."),
+    ({"count": 2}, "well", "Healthy", "No other node may fail."),
+    ({"count": 4}, "well", "Healthy", "One more node may fail."),
+    ({"count": 9}, "well", "Healthy", "4 more nodes may fail."),
+    ({"n2": None, "n3": None}, "well", "Healthy", "One more node may fail."),
+    ({"count": 5, "learners": "n4 n5"}, "well", "Healthy", "One more node may fail."),
+    ({"count": 4, "learners": "n4", "gone": "n4"}, "attention", "Serving without n4", "One more node may fail."),
+    ({"gone": "n3"}, "attention", "Serving without n3", "No other node may fail."),
+    ({"count": 5, "gone": "n2 n3"}, "attention", "Serving without n2 and n3", "No other node may fail."),
+    ({"count": 7, "gone": "n2 n3 n4"}, "attention", "Serving without 3 nodes", "No other node may fail."),
+    ({"n3": saying("quarantined")}, "attention", "Serving without n3", "No other node may fail."),
+    ({"n3": saying("no leader")}, "attention", "Serving without n3", "No other node may fail."),
+    ({"n1": saying("draining")}, "attention", "n1 is not ready", "One more node may fail."),
+    ({"gone": "n2 n3", "leader": None}, "down", "Not serving", "No majority: 1 of 3 can vote, 2 are needed."),
+    ({"leader": None}, "down", "Not serving", "Enough nodes answer, but they elect no leader."),
+    ({"recent": taking(80)}, "attention", "Serving, but slow", "One more node may fail."),
+    ({"n1": FULL}, "attention", "Serving, but needs attention", "One more node may fail."),
+    (N3_DIFFERS, "down", "The data of n3 differs", "One more node may fail."),
+    ({"n1": saying("loading")}, "attention", "Starting", "n1 loads its data, or waits for the other nodes."),
+    (
+        {"n1": saying("not a member")},
+        "attention",
+        "Not a member",
+        "n1 does not belong to the cluster. Ask another node.",
+    ),
+]
+
+
+@pytest.mark.parametrize(("scene", "state", "headline", "spare"), VERDICTS)
+def test_the_verdict_says_how_it_is_and_how_many_may_fail(scene, state, headline, spare):
+    assert verdict_of(facts(**scene), lasting(60, **scene))[:3] == (state, headline, spare)
+
+
+def test_an_election_changes_the_verdict_and_raises_no_alarm():
+    scene = {"gone": "n3", "leader": None}
+    assert lasting(7, **scene) == []
+    assert verdict_of(facts(**scene), []).headline == "Choosing a new leader"
+
+
+ALARMS = [
+    ({"gone": "n3"}, ["n3 does not answer"]),
+    ({"gone": "n2 n3", "leader": None}, ["No majority: nothing is written"]),
+    ({"gone": "n3", "n2": saying("quarantined"), "leader": None}, ["No majority: nothing is written"]),
+    ({"leader": None}, ["No leader: nothing is written"]),
+    ({"gone": "n2 n3", "leader": None, "n1": saying("loading")}, []),
+    ({"gone": "n2 n3", "leader": None, "n1": saying("not a member")}, ["n1 is not a member"]),
+    ({"n2": saying("catching up")}, ["n2 is not ready"]),
+    (N3_DIFFERS, ["The data of n3 differs"]),
+    ({"count": 2, "n1": Report(differs_from=["n2"])}, ["The data of n1 differs", "The data of n2 differs"]),
+    ({"recent": taking(80)}, ["Slow: 1 command in 100 takes over 50 ms"]),
+    ({"n1": Report(memory_bytes=89, memory_bytes_max=100)}, []),
+    ({"n1": Report(memory_bytes=90, memory_bytes_max=100)}, ["Memory is nearly full"]),
+    ({"n1": FULL, "recent": Traffic(evicted=1)}, ["Memory is full: keys are evicted"]),
+    (
+        {"n1": FULL, "recent": Traffic(refused=1), "gone": "n3"},
+        ["Memory is full: writes are refused", "n3 does not answer"],
+    ),
+    ({"n2": Report(disk=DiskSpace(200, 999, 100))}, []),
+    ({"n2": Report(disk=DiskSpace(199, 999, 100))}, ["The disk of n2 is nearly full"]),
+    ({"n2": Report(snapshot_failed=True)}, ["n2 cannot write snapshots"]),
+    ({"n2": ending("clients", 30.5)}, []),
+    ({"n2": ending("clients", 29.5)}, ["The certificate of n2 for clients ends in 29 days"]),
+    ({"n3": ending("peers", -1)}, ["The certificate of n3 for peers has ended"]),
+    ({"backup_s": NOW - 25 * 3600}, []),
+    ({"backup_s": NOW - 27 * 3600}, ["The last backup is 27 hours old"]),
+]
+
+
+@pytest.mark.parametrize(("scene", "titles"), ALARMS)
+def test_what_lasts_raises_its_alarm_and_no_other(scene, titles):
+    assert [alarm.title for alarm in lasting(60, **scene)] == titles
+
+
+def test_every_kind_of_alarm_has_a_scene_and_a_section_of_the_manual():
+    assert {alarm.kind for scene, _ in ALARMS for alarm in lasting(60, **scene)} == KINDS.keys()
+    headings = re.findall(r"^## (.+)$", (ROOT / "docs" / "trouble.md").read_text(), re.MULTILINE)
+    assert {kind.section for kind in KINDS.values()} <= {heading.lower().replace(" ", "-") for heading in headings}
+
+
+def test_since_stays_while_the_cause_lasts_and_begins_anew_with_it():
+    alarms = Alarms()
+    scenes = enumerate([FULL, FULL, Report(), FULL])
+    since = [[alarm.since - NOW for alarm in alarms.update(facts(n1=report, after_s=at))] for at, report in scenes]
+    assert since == [[0], [0], [], [3]]
+
+
+SLOW = {"recent": taking(80)}
+SLOW_DISK = Report(sync_ms=65)
+SPEEDS = [
+    ({}, "Nobody sends commands."),
+    ({"leader": "n2", "n2": None}, "The leader has sent no figures."),
+    ({"recent": Traffic(reads=5)}, "The commands are not timed."),
+    ({"recent": taking(1.5)}, "Nothing is slow: 99 of 100 commands take under 2 ms."),
+    ({"recent": taking(80, 3)}, "Few commands; the slowest took over 50 ms."),
+    (SLOW | {"usual_ms": 60}, "Nothing is slow: 99 of 100 commands take under 100 ms."),
+    (SLOW | {"usual_ms": 1.5}, "Slow: 1 command in 100 takes over 50 ms. Usual is under 2 ms."),
+    ({"recent": taking(700), "usual_ms": 700}, "Slow: 1 command in 100 takes over 500 ms."),
+    (SLOW | {"n1": Report(command_ms=70, stall_ms=70)}, "Long commands hold up n1."),
+    (SLOW | {"n1": SLOW_DISK, "n2": SLOW_DISK}, "Writes wait for the disk of n1 and n2."),
+    (SLOW | {"n2": SLOW_DISK, "gone": "n3"}, "Writes wait for the disk of n2."),
+    (SLOW | {"n2": SLOW_DISK}, "The network or the load is the likely cause."),
+    (SLOW | {"n1": Report(stall_ms=70)}, "n1 is short of CPU."),
+    (
+        {"recent": taking(1), "n2": Report(stall_ms=900)},
+        "Slow: a node stood still for over 500 ms. n2 is short of CPU.",
+    ),
+]
+
+
+@pytest.mark.parametrize(("scene", "words"), SPEEDS)
+def test_the_speed_is_told_with_its_cause(scene, words):
+    assert words in speed_in_words(facts(**scene))
+
+
+EVENTS = [
+    ({}, {}, []),
+    (
+        {"leader": "n2"},
+        {"gone": "n2", "n1": Report(term=2)},
+        ["n1 leads in term 2", "n2 stopped answering; it was the leader"],
+    ),
+    ({"gone": "n3"}, {}, ["n3 answers"]),
+    ({"n3": saying("catching up")}, {}, ["n3 is ready"]),
+    ({}, {"n3": Report(started_s=5)}, ["n3 was restarted"]),
+    ({}, {"count": 4}, ["n4 was added"]),
+    ({"learners": "n3"}, {}, ["n3 has a vote now"]),
+    ({}, {"count": 2}, ["n3 was removed"]),
+]
+
+
+@pytest.mark.parametrize(("before", "after", "texts"), EVENTS)
+def test_a_change_is_an_event(before, after, texts):
+    events = Events()
+    events.update(facts(**before))
+    events.update(facts(after_s=1, **after))
+    assert [event.text for event in events.newest if event.time > NOW] == texts
+
+
+def test_only_the_last_events_are_kept():
+    events = Events()
+    for term in range(100):
+        events.update(facts(n1=Report(term=term)))
+    assert (len(events.newest), events.newest[0].text) == (EVENTS_MAX, "n1 leads in term 99")

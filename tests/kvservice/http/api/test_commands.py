@@ -1,0 +1,154 @@
+"""Commands and transactions over HTTP, and what their errors say about the outcome."""
+
+import json
+import socket
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+
+from kvservice.errors import CommitTimeout, LeadershipLost
+from kvservice.http.api.commands import ARGUMENTS_MAX
+from kvservice.http.api.errors import failure_of, status_of
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.process import TIMEOUT_S, NodeProcess
+from tests.kvservice.http.api.calling import command, http_of, refusal
+
+
+def transaction(http, **body):
+    return http.post("/v1/transaction", json=body)
+
+
+def popping(node, http):
+    """Return a connection whose BLPOP waits."""
+    connection = HTTPConnection(*node.addresses["admin"], timeout=TIMEOUT_S)
+    connection.request("POST", "/v1/command", '{"command": ["BLPOP", "jobs", 0]}', {"content-type": "application/json"})
+    # INFO counts only waiting clients of the Redis protocol. But two later writes cannot both overtake this one.
+    for _ in range(2):
+        command(http, "INCR", "n")
+    return closing(connection)
+
+
+def test_every_kind_of_reply_has_its_json(http):
+    for args, reply in [
+        (["set", "k", 2**63 - 2], "OK"),
+        (["INCR", "k"], 2**63 - 1),
+        (["MGET", "none"], [None]),
+        (["HSET", "h", "base64", {"base64": "/w=="}], 1),
+        (["HGETALL", "h"], [["base64", {"base64": "/w=="}]]),
+        (["ZADD", "z", 1.5, "a", "inf", "b"], 2),
+        (["ZRANGE", "z", 0, -1, "WITHSCORES"], [["a", 1.5], ["b", "inf"]]),
+        (["BLPOP", "none", 0.01], None),
+        (["EVAL", "return {1, 'two'}", 0], [1, "two"]),
+    ]:
+        assert command(http, *args).json() == {"reply": reply}
+
+
+@pytest.mark.parametrize("line", ["NOSUCH", "GET", "SUBSCRIBE c", "MULTI", "CLIENT REPLY OFF", "REDAN.ONCE 1 SET k v"])
+def test_what_a_request_cannot_run_is_refused(http, line):
+    assert refusal(command(http, *line.split())) == (400, "ERR")
+
+
+def test_arguments_are_bounded_for_the_whole_request(http):
+    longest = ["RPUSH", "k", *range(ARGUMENTS_MAX - 2)]
+    assert refusal(command(http, *longest, "more")) == (413, "TOO_LARGE")
+    assert refusal(transaction(http, commands=[longest], otherwise=[["GET", "k"]])) == (413, "TOO_LARGE")
+    assert command(http, *longest).json() == {"reply": ARGUMENTS_MAX - 2}
+
+
+def test_errors_have_the_codes_of_redis(http, resp):
+    resp.set("k", "v" * 2_000_000)
+    assert refusal(command(http, "LPOP", "k")) == (400, "WRONGTYPE")
+    resp.config_set("maxmemory", "1mb")
+    assert refusal(command(http, "SET", "l", "v")) == (507, "OOM")
+
+
+def test_a_script_that_fails_after_a_write_is_not_called_void(http, resp):
+    answer = command(http, "EVAL", "redis.call('SET', 'k', 1) return redis.error_reply('MINE \\255')", 0)
+    assert refusal(answer, applied="unknown") == (400, "MINE")
+    assert resp.get("k") == b"1"
+    commands = [["EVAL", "redis.call('SET', 'k', 'x') error('late')", 0], ["INCR", "k"]]
+    replies = http.post("/v1/transaction", json={"commands": commands}).json()["replies"]
+    assert [reply["error"]["applied"] for reply in replies] == ["unknown", "no"]
+
+
+@pytest.mark.parametrize("error", [CommitTimeout(), LeadershipLost()])
+def test_an_unknown_outcome_is_never_a_503(error):
+    assert (status_of(error), failure_of(error).error.applied) == (504, "unknown")
+
+
+def test_a_transaction_runs_one_of_its_branches(http):
+    body = {"compare": [{"key": "k", "exists": False}], "otherwise": [["GET", "k"]]}
+    body["commands"] = [["SET", "k", "v"], ["LPOP", "k"], ["INCR", "n"]]
+    first, failed, third = transaction(http, **body).json()["replies"]
+    assert (first, failed["error"]["code"], third) == ("OK", "WRONGTYPE", 1)
+    assert transaction(http, **body).json() == {"succeeded": False, "replies": ["v"]}
+
+
+@pytest.mark.parametrize("wrong", [["NOSUCH"], ["GET"], ["CONFIG", "GET", "*"], ["SELECT", 1]])
+def test_nothing_runs_of_a_transaction_with_a_wrong_command(http, resp, wrong):
+    assert refusal(transaction(http, commands=[["SET", "k", "v"], wrong])) == (400, "ERR")
+    assert resp.dbsize() == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "create", "beside", "change"),
+    [
+        ("field", ["HSET", "k", "a b", 1], ["HSET", "k", "c", 1], ["HSET", "k", "a b", 2]),
+        ("field", ["HSET", "k", "", ""], ["HSET", "k", "c", 1], ["HDEL", "k", ""]),
+        ("index", ["RPUSH", "k", "a"], ["RPUSH", "k", "b"], ["LPUSH", "k", "c"]),
+        ("member", ["ZADD", "k", 1, "a"], ["ZADD", "k", 2, "b"], ["ZINCRBY", "k", 1e-15, "a"]),
+        ("member", ["ZADD", "k", "inf", "a"], ["ZADD", "k", 2, "b"], ["SET", "k", "inf"]),
+    ],
+)
+def test_the_digest_of_an_entry_holds_until_that_entry_changes(http, name, create, beside, change):
+    command(http, *create)
+    [entry] = http.get("/v1/key?key=k").json()["entries"]
+    seen = {"key": "k", name: entry[name], "digest": entry["digest"]}
+    command(http, *beside)
+    assert not transaction(http, compare=[{**seen, "digest": None}], commands=[]).json()["succeeded"]
+    assert transaction(http, compare=[seen], commands=[change]).json()["succeeded"]
+    assert not transaction(http, compare=[seen], commands=[change]).json()["succeeded"]
+
+
+def test_a_write_runs_once_for_its_idempotency_key(http, resp):
+    http.headers["idempotency-key"] = "once"
+    assert [command(http, "INCR", "n").json()["reply"] for _ in range(2)] == [1, 1]
+    assert refusal(command(http, "DECR", "n")) == (400, "ERR")
+    assert refusal(command(http, "INCR", "n", headers={"idempotency-key": "x" * 65})) == (400, "ERR")
+    assert resp.get("n") == b"1"
+
+
+def test_a_client_that_has_left_pops_nothing(node, http, resp):
+    with popping(node, http) as leaving, popping(node, http) as staying:
+        leaving.sock.shutdown(socket.SHUT_WR)
+        assert leaving.sock.recv(1) == b""
+        command(http, "INCR", "n")
+        resp.rpush("jobs", "first", "second")
+        assert json.load(staying.getresponse()) == {"reply": ["jobs", "first"]}
+
+
+def test_a_node_that_stops_answers_those_who_wait(tmp_path):
+    with NodeProcess(tmp_path) as node, http_of(node) as http, popping(node, http) as waiting:
+        assert node.stop() == 0
+        assert json.load(waiting.getresponse())["error"]["applied"] == "no"
+
+
+def test_an_edit_may_be_repeated_after_a_failover_and_is_void_without_a_majority(tmp_path):
+    with ClusterProcesses(tmp_path, 3) as cluster:
+        leader, (second, third) = cluster.leader(), cluster.followers()
+        with http_of(second) as before, http_of(third) as after:
+            cluster.until(lambda: before.put("/v1/key?key=k", json={"value": "1"}).is_success, "the first write")
+            body = {"value": "2", "digest": before.get("/v1/key?key=k").json()["digest"]}
+
+            def edit(http, request_id):
+                return http.put("/v1/key?key=k", json=body, headers={"idempotency-key": request_id})
+
+            cluster.until(lambda: edit(before, "first").is_success, "the edit")
+            leader.kill()
+            cluster.until(lambda: edit(after, "first").is_success, "the same answer from another node")
+            assert refusal(edit(after, "second")) == (409, "CHANGED")
+            second.kill()
+            cluster.until(lambda: not third.status().leader, "the loss of the majority")
+            answer = edit(after, "third")
+            assert (*refusal(answer), answer.headers["retry-after"]) == (503, "CLUSTERDOWN", "1")

@@ -1,0 +1,75 @@
+"""The console in headless Chromium, against real nodes. The scenarios are in browser/, screenshots in build/console."""
+
+import json
+import os
+import shutil
+import subprocess
+
+import pytest
+
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.harness.process import ROOT, NodeProcess
+from tests.kvservice.http.api.calling import url_of
+
+MODULES = ROOT / "build/console-tools/node_modules"
+CHROMIUM = shutil.which("chromium")
+SCENARIO_SECONDS_MAX = 600
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.timeout(SCENARIO_SECONDS_MAX + 120),
+    pytest.mark.skipif(not (CHROMIUM and MODULES.is_dir()), reason="needs `make console-tools`"),
+]
+
+
+def run(*command, **environment):
+    ended = subprocess.run(
+        command, cwd=ROOT, env=os.environ | environment, capture_output=True, text=True, timeout=SCENARIO_SECONDS_MAX
+    )
+    print(ended.stdout, ended.stderr)
+    assert ended.returncode == 0
+
+
+def play(scenario, nodes):
+    described = {name: {"url": url_of(node), "pid": node.pid} for name, node in nodes.items()}
+    script = f"tests/kvservice/http/api/browser/{scenario}.mjs"
+    run("node", "--test-reporter=spec", script, NODES=json.dumps(described), CHROMIUM=CHROMIUM, NODE_PATH=str(MODULES))
+
+
+def fill(client):
+    with client.pipeline() as pipeline:
+        for n in range(60):
+            pipeline.set(f"session:{n}", json.dumps({"user": 2**60 + n, "cart": [n, 7]}), ex=3600 * (n + 1))
+            pipeline.hset(f"order:{n}", mapping={"state": "paid", "total": n * 7, "signature": b"\xfe\x00\x9c"})
+            pipeline.xadd("log:orders", {"order": n, "state": "paid"})
+        pipeline.set("image:" + "0123456789" * 8, bytes(range(256)) * 4)
+        pipeline.execute()
+
+
+def test_every_page_is_accessible_and_follows_a_failing_cluster(tmp_path):
+    with ClusterProcesses(tmp_path, 3, "--cluster-name", "orders-eu", "--maxmemory", "64mb") as cluster:
+        leader = cluster.leader()
+        with leader.client() as client:
+            client.client_setname("checkout")
+            cluster.until(lambda: client.hset("order:0", "state", "new") >= 0, "the first write")
+            fill(client)
+            client.config_set("slowlog-log-slower-than", 0)
+            client.keys("session:*")
+            client.config_set("slowlog-log-slower-than", 10**7)
+            code, said = NodeProcess.redan("backup", str(tmp_path / "saved"), "--endpoint", leader.grpc_endpoint)
+            assert code == 0, said
+            play("pages", cluster.nodes)
+
+
+def test_keys_of_every_type_are_edited_without_overwriting_anybody(node):
+    play("editing", {"n1": node})
+
+
+def test_the_files_of_the_console_are_formatted():
+    run(
+        MODULES / ".bin/prettier",
+        "--check",
+        "--print-width=120",
+        "kvservice/http/api/static/*.js",
+        "tests/kvservice/http/api/browser",
+    )

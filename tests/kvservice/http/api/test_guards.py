@@ -1,0 +1,184 @@
+"""Who gets through to keys and commands over HTTP, and who does not."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+from starlette.requests import Request
+
+from kvservice.errors import Loading, WrongPassword
+from kvservice.http.api import guards
+from kvservice.http.api.decoding import BODY_BYTES_MAX
+from kvservice.http.api.errors import HttpError
+from kvservice.http.api.routes import ROUTES
+from kvservice.node.acl.users import FAILURES_FREE, Rights
+from kvservice.node.commands.registry import TABLE
+from kvservice.settings.config import Config
+from kvservice.state_machine.tables.users import UserTable
+from tests.kvservice.http.api.calling import command, refusal, url_of
+
+JSON = {"content-type": "application/json"}
+APP = ("app", "sécret")
+OPEN = {"/v1/cluster", "/v1/members", "/v1/history"}
+
+
+def allow(resp, rules):
+    resp.execute_command("ACL", "SETUSER", "app", "reset", "on", ">sécret", *rules.split())
+
+
+def call_all(http, **options):
+    """Yield the path of each route with its answer to a well-formed request."""
+    for route in ROUTES:
+        params = {"key": "k"} if route.path in ("/v1/key", "/v1/expiry") else {}
+        yield route.path, http.request(route.method, route.path, params=params, json=route.example, **options)
+
+
+@pytest.mark.parametrize("host", ["localhost:1", "LOCALHOST", "[::1]:1", "192.0.2.1", "redan.example.:443"])
+def test_addresses_and_configured_names_are_served(http, host):
+    assert command(http, "PING", headers={"host": host}).json() == {"reply": "PONG"}
+
+
+@pytest.mark.parametrize("host", ["other.example", "127.0.0.1.example", "localhost:1@other.example", "[x]", ""])
+def test_another_host_name_gets_no_route_but_probes_and_index(http, host):
+    assert {refusal(answer) for _, answer in call_all(http, headers={"host": host})} == {(421, "WRONG_HOST")}
+    assert {http.get(path, headers={"host": host}).status_code for path in ("/", "/readyz", "/metrics")} == {200}
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {"origin": "http://other.example"},
+        {"origin": "http://127.0.0.1:1"},
+        {"origin": "null"},
+        {"sec-fetch-site": "same-site"},
+    ],
+)
+def test_a_page_of_another_origin_gets_no_route(http, resp, headers):
+    assert {refusal(answer) for _, answer in call_all(http, headers=headers)} == {(403, "WRONG_ORIGIN")}
+    preflight = http.options("/v1/command", headers={**headers, "access-control-request-method": "POST"})
+    assert refusal(preflight) == (405, "WRONG_METHOD")
+    assert not any(name.startswith("access-control") for name in preflight.headers)
+    assert resp.dbsize() == 0
+
+
+def test_the_own_origin_is_served(http, node):
+    assert command(http, "PING", headers={"origin": url_of(node)}).is_success
+
+
+@pytest.mark.parametrize("kind", ["", "text/plain", "application/x-www-form-urlencoded", "text/plain;application/json"])
+def test_what_a_form_can_send_is_refused(http, kind):
+    for path in ("/v1/command", "/v1/snapshots"):
+        assert refusal(http.post(path, content="{}", headers={"content-type": kind})) == (415, "NOT_JSON")
+
+
+def test_a_body_past_the_limit_is_refused_announced_or_not(http, node):
+    with node.connect("admin") as connection:
+        head = "POST /v1/command HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+        connection.sendall(f"{head}Content-Length: {BODY_BYTES_MAX + 1}\r\n\r\n".encode())
+        assert connection.recv(12) == b"HTTP/1.1 413"
+    chunks = (b" " * (BODY_BYTES_MAX // 32) for _ in range(33))
+    assert refusal(http.post("/v1/command", content=chunks, headers=JSON)) == (413, "TOO_LARGE")
+
+
+def test_with_a_password_only_the_state_of_the_cluster_is_open(http, resp):
+    resp.config_set("requirepass", "sécret")
+    for path, answer in call_all(http):
+        assert answer.is_success if path in OPEN else refusal(answer) == (401, "NOAUTH"), path
+    assert command(http, "PING", headers={"authorization": "Bearer sécret".encode()}).is_success
+    assert command(http, "PING", auth=("default", "sécret")).is_success
+
+
+def test_a_wrong_password_is_counted_once_and_not_logged(http, resp, node):
+    allow(resp, "+@all")
+    assert refusal(command(http, "PING", auth=("app", "guessed"))) == (401, "WRONGPASS")
+    assert resp.info("stats")["acl_access_denied_auth"] == 1
+    assert "guessed" not in node.log_path.read_text()
+
+
+def test_a_user_without_rights_gets_no_more_than_anybody(http, resp):
+    allow(resp, "-@all")
+    for path, answer in call_all(http, auth=APP, headers={"idempotency-key": "refused"}):
+        assert answer.is_success if path in {*OPEN, "/v1/whoami"} else refusal(answer) == (403, "NOPERM"), path
+
+
+def test_key_patterns_hold_for_reads_lists_and_conditions(http, resp):
+    resp.mset({"app:1": "mine", "other": "theirs"})
+    allow(resp, "+@all ~app:*")
+    http.auth = APP
+    assert http.get("/v1/key?key=app:1").json()["value"] == "mine"
+    assert refusal(http.get("/v1/key?key=other")) == (403, "NOPERM")
+    assert http.get("/v1/keys?prefix=other").json()["keys"] == [{"key": "other"}]
+    assert "other" not in http.get("/v1/survey").text
+    for condition in ({"value": "theirs"}, {"field": "f", "digest": None}):
+        body = {"compare": [{"key": "other", **condition}], "commands": []}
+        assert refusal(http.post("/v1/transaction", json=body)) == (403, "NOPERM")
+
+
+def test_a_read_takes_the_right_of_its_own_command(http, resp):
+    resp.set("k", "v")
+    body = {"compare": [{"key": "h", "field": "f", "digest": None}], "commands": []}
+    allow(resp, "+get ~*")
+    assert http.get("/v1/key?key=k", auth=APP).json()["value"] == "v"
+    assert refusal(http.post("/v1/transaction", json=body, auth=APP)) == (403, "NOPERM")
+    allow(resp, "+hget ~*")
+    assert http.post("/v1/transaction", json=body, auth=APP).json()["succeeded"]
+
+
+def test_callers_behind_a_proxy_need_a_password_even_without_protected_mode(http, resp):
+    resp.config_set("protected-mode", "no")
+    http.headers["x-forwarded-for"] = "127.0.0.1"
+    allow(resp, "+@all")
+    for path, answer in call_all(http):
+        assert answer.is_success if path in OPEN else refusal(answer) == (403, "DENIED"), path
+    assert refusal(command(http, "PING", auth=("default", "anything"))) == (403, "DENIED")
+    assert command(http, "PING", auth=APP).is_success
+
+
+async def user_from(host, service, *headers):
+    return await guards.user_of(Request({"type": "http", "client": (host, 1), "headers": headers}), service)
+
+
+def service_with(refusal=None, **settings):
+    rights = Rights(Config(**settings), TABLE, UserTable(), {}, str)
+    return SimpleNamespace(refusal=refusal, this_node=SimpleNamespace(rights=rights))
+
+
+async def test_another_machine_is_served_only_with_a_password():
+    assert await user_from("::1", service_with()) == b"default"
+    with pytest.raises(HttpError, match="need a password"):
+        await user_from("192.0.2.1", service_with())
+    assert await user_from("192.0.2.1", service_with(requirepass="pw"), (b"authorization", b"Bearer pw")) == b"default"
+
+
+async def test_nobody_gets_in_before_the_users_are_loaded():
+    with pytest.raises(Loading):
+        await user_from("::1", service_with(Loading()))
+
+
+async def test_wrong_passwords_are_answered_later_and_later(monkeypatch):
+    monkeypatch.setattr(guards, "asyncio", SimpleNamespace(sleep=(sleep := AsyncMock())))
+    service = service_with(requirepass="pw")
+    for _ in range(FAILURES_FREE + 2):
+        with pytest.raises(WrongPassword):
+            await user_from("::1", service, (b"authorization", b"Bearer guessed"))
+    *_, free, first, second = (call.args[0] for call in sleep.await_args_list)
+    assert 0 == free < first < second
+
+
+@pytest.mark.parametrize("path", ["/v1/key?key=a%0d%0aplanted:1", "/v1/planted%0d%0aa:1/", "/v1/keys?planted%0a=1"])
+def test_text_of_a_request_reaches_no_header(http, path):
+    answer = http.get(path, headers={"idempotency-key": "planted"})
+    assert answer.is_client_error
+    assert "planted" not in str(answer.headers.raw)
+
+
+@pytest.mark.parametrize("path", ["/static/..%2fpages.py", "/static/", "/static/none.js", "/static/%00.js"])
+def test_only_the_files_of_the_console_are_served(http, path):
+    assert refusal(http.get(path)) == (404, "NO_SUCH_ROUTE")
+
+
+def test_a_browser_gets_the_console_and_curl_the_index(http):
+    assert http.get("/").text.startswith("Redan admin plane\n")
+    page = http.get("/", headers={"accept": "text/html,*/*"})
+    assert page.text.startswith("<!doctype html>")
+    assert page.headers["content-security-policy"].startswith("default-src 'none'")

@@ -1,0 +1,209 @@
+"""Keys over HTTP, compared with what the Redis protocol shows of the same node."""
+
+from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import quote
+
+import pytest
+
+from kvservice.http.api.listing import EXAMINED_MAX
+from tests.kvservice.http.api.calling import refusal
+
+KEY = "/v1/key?key=k"
+
+
+def pages(http, path, **params):
+    cursor = "0"
+    while cursor is not None:
+        page = http.get(path, params={**params, "cursor": cursor}).raise_for_status().json()
+        cursor = page["cursor"]
+        yield page
+
+
+@pytest.mark.parametrize("key", [b"", b"a/../b?c#d&e=f", b"a b+c%", "ключ".encode(), b"\xff\x00\r\n"])
+def test_any_bytes_are_a_key_and_a_value(http, resp, key):
+    url = f"/v1/key?key={quote(key)}"
+    http.put(url, json={"value": {"base64": "/wA="}})
+    assert resp.get(key) == b"\xff\x00"
+    assert http.get(url).json()["value"] == {"base64": "/wA="}
+    assert [http.delete(url).json()["deleted"] for _ in range(2)] == [True, False]
+    assert refusal(http.get(url)) == (404, "NO_SUCH_KEY")
+
+
+def test_a_set_keeps_the_expiry_unless_it_is_told_otherwise(http, resp):
+    http.put(KEY, json={"value": "1", "expire_at_ms": 2**45})
+    http.put(KEY, json={"value": "2"})
+    assert resp.pexpiretime("k") == 2**45
+    http.put(KEY, json={"value": "3", "ttl_ms": 10**7})
+    assert 0 < http.get(KEY).json()["ttl_ms"] <= 10**7
+    http.put(KEY, json={"value": "4", "ttl_ms": None})
+    assert http.get(KEY).json()["ttl_ms"] is None
+
+
+@pytest.mark.parametrize("return_previous", [False, True])
+def test_a_set_whose_condition_fails_is_an_error(http, resp, return_previous):
+    def put(value, only_if):
+        return http.put(KEY, json={"value": value, "only_if": only_if, "return_previous": return_previous})
+
+    assert refusal(put("1", "present")) == (404, "NO_SUCH_KEY")
+    assert put("", "absent").is_success
+    assert refusal(put("3", "absent")) == (409, "EXISTS")
+    assert put("4", "present").json().get("previous") == ("" if return_previous else None)
+    assert resp.get("k") == b"4"
+
+
+def test_an_expiry_is_set_under_a_condition_and_removed(http, resp):
+    def changes(**body):
+        return http.put("/v1/expiry?key=k", json=body).json()["changed"]
+
+    assert not changes(ttl_ms=10**7)
+    resp.set("k", "v")
+    assert changes(expire_at_ms=2**45)
+    assert not changes(ttl_ms=10**7, only_if="later")
+    assert resp.pexpiretime("k") == 2**45
+    assert changes(ttl_ms=None)
+    assert resp.ttl("k") == -1
+
+
+def test_writers_with_a_digest_lose_no_update(http, resp):
+    resp.set("k", 0)
+
+    def increment(_):
+        seen = http.get(KEY).json()
+        return http.put(KEY, json={"value": str(int(seen["value"]) + 1), "digest": seen["digest"]}).status_code
+
+    with ThreadPoolExecutor(6) as pool:
+        statuses = list(pool.map(increment, range(60)))
+    assert set(statuses) <= {200, 409}
+    assert int(resp.get("k")) == statuses.count(200) > 0
+
+
+@pytest.mark.parametrize("length", [1, 5_000_000])
+def test_an_old_digest_neither_sets_nor_deletes(http, resp, length):
+    digest = http.put(KEY, json={"value": "1" * length}).json()["digest"]
+    resp.append("k", "0")
+    assert refusal(http.put(KEY, json={"value": "2", "digest": digest})) == (409, "CHANGED")
+    assert refusal(http.delete(f"{KEY}&digest={digest}")) == (409, "CHANGED")
+    assert http.delete(f"{KEY}&digest={http.get(KEY).json()['digest']}").json() == {"deleted": True}
+
+
+def test_databases_are_kept_apart(http, resp):
+    http.put(f"{KEY}&db=3", json={"value": "v"})
+    assert resp.dbsize() == 0
+    assert [key["key"] for key in http.get("/v1/keys?db=3").json()["keys"]] == ["k"]
+
+
+@pytest.mark.parametrize(
+    ("query", "body", "named"),
+    [
+        ("", '{"value": "v"}', "`key`"),
+        ("key=k&database=1", '{"value": "v"}', "`database`"),
+        ("key=k&key=l", '{"value": "v"}', "twice"),
+        ("key=k&db=16", '{"value": "v"}', "0..15"),
+        ("key=k", '{"value": "v", "ttl": 1}', "`ttl`"),
+        ("key=k", '{"value": "v", "ttl_ms": 0}', "ttl_ms"),
+        ("key=k", '{"value": "v", "ttl_ms": 1, "expire_at_ms": 1}', "exclude"),
+        ("key=k", '{"value": {"base64": "?"}}', "base64"),
+        ("key=k", '{"value": "\\udc00"}', "surrogate"),
+        ("key=k", b'{"value": "\xff"}', "utf-8"),
+        ("key=k", "{value: 1}", "malformed"),
+    ],
+)
+def test_a_wrong_request_is_told_what_is_wrong(http, resp, query, body, named):
+    answer = http.put(f"/v1/key?{query}", content=body, headers={"content-type": "application/json"})
+    assert refusal(answer) == (400, "ERR")
+    assert named in answer.json()["error"]["message"].lower()
+    assert resp.dbsize() == 0
+
+
+def test_a_body_saved_by_a_windows_editor_is_read(http, resp):
+    http.put(KEY, content='\ufeff{"value": "v"}\r\n', headers={"content-type": "Application/JSON; charset=utf-8"})
+    assert resp.get("k") == b"v"
+
+
+@pytest.mark.parametrize("asked", [{}, {"prefix": "[a]*"}, {"match": "{tag}*"}])
+def test_pages_of_keys_have_each_key_once(http, resp, asked):
+    groups = {"prefix": [f"[a]*{n}" for n in range(300)], "match": [f"{{tag}}{n}" for n in range(300)], "": ["a1"]}
+    resp.mset({key: 1 for group in groups.values() for key in group})
+    found = list(pages(http, "/v1/keys", limit=70, **asked))
+    expected = [key for name, group in groups.items() if name in asked or not asked for key in group]
+    assert sorted(key["key"] for page in found for key in page["keys"]) == sorted(expected)
+    assert max(len(page["keys"]) for page in found) == 70
+    assert sum(page["examined"] for page in found) == 601
+
+
+def test_a_search_without_hits_stops_at_its_budget(http, resp):
+    resp.mset(dict.fromkeys(range(EXAMINED_MAX + 10), 1))
+    assert [page["examined"] for page in pages(http, "/v1/keys", prefix="none")] == [EXAMINED_MAX, 10]
+
+
+@pytest.mark.parametrize(
+    ("kind", "adding", "entry"),
+    [
+        ("hash", "HSET k f{n} v{n}", lambda n: {"field": f"f{n}", "value": f"v{n}"}),
+        ("list", "RPUSH k v{n}", lambda n: {"index": n, "value": f"v{n}"}),
+        ("set", "SADD k m{n}", lambda n: {"member": f"m{n}"}),
+        ("zset", "ZADD k {n}.5 m{n}", lambda n: {"member": f"m{n}", "score": n + 0.5}),
+        ("stream", "XADD k 1-{n} f v{n}", lambda n: {"id": f"1-{n}", "fields": [["f", f"v{n}"]]}),
+    ],
+)
+def test_pages_of_a_collection_have_each_entry_once(http, resp, kind, adding, entry):
+    with resp.pipeline() as pipeline:
+        for n in range(600):
+            pipeline.execute_command(*adding.format(n=n).split())
+        pipeline.execute()
+    found = list(pages(http, "/v1/key", key="k", limit=200))
+    assert [(page["type"], page["length"]) for page in found] == [(kind, 600)] * 3
+    entries = [{name: one[name] for name in one if name != "digest"} for page in found for one in page["entries"]]
+    assert sorted(entries, key=str) == sorted(map(entry, range(600)), key=str)
+    if kind in ("hash", "set"):
+        assert sum(len(page["entries"]) for page in pages(http, "/v1/key", key="k", match="?59?")) == 10
+    else:
+        forwards = [
+            {**one, "index": one["index"] - 600} if kind == "list" else one for page in found for one in page["entries"]
+        ]
+        backwards = pages(http, "/v1/key", key="k", limit=70, reverse=True)
+        assert [one for page in backwards for one in page["entries"]] == forwards[::-1]
+
+
+def test_long_entries_make_short_pages(http, resp):
+    resp.rpush("k", *["v" * 1_500_000] * 5)
+    assert [len(page["entries"]) for page in pages(http, "/v1/key", key="k", truncate=1)] == [2, 2, 1]
+
+
+def test_an_old_version_neither_sets_nor_deletes_nor_expires(http, resp):
+    assert http.put(KEY, json={"value": "1", "version": 0}).status_code == 200
+    assert "version" not in http.get(KEY).json()
+    old = http.get(f"{KEY}&with_version=true").json()["version"]
+    resp.set("k", "1")
+    assert refusal(http.put(KEY, json={"value": "2", "version": old})) == (409, "CHANGED")
+    assert refusal(http.put(KEY, json={"value": "2", "version": 0})) == (409, "CHANGED")
+    assert refusal(http.put("/v1/expiry?key=k", json={"ttl_ms": 10**7, "version": old})) == (409, "CHANGED")
+    assert refusal(http.delete(f"{KEY}&version={old}")) == (409, "CHANGED")
+    assert (resp.get("k"), resp.ttl("k")) == (b"1", -1)
+    new = http.get(f"{KEY}&with_version=true").json()["version"]
+    assert http.put("/v1/expiry?key=k", json={"ttl_ms": 10**7, "version": new}).json() == {"changed": True}
+
+
+def test_a_collection_is_deleted_and_compared_by_its_version(http, resp):
+    resp.hset("k", "f", "v")
+    version = http.get(f"{KEY}&with_version=true").json()["version"]
+    body = {"compare": [{"key": "k", "version": version}], "commands": [["HSET", "k", "g", "v"]]}
+    assert [http.post("/v1/transaction", json=body).json()["succeeded"] for _ in range(2)] == [True, False]
+    body["compare"][0]["exists"] = True
+    assert refusal(http.post("/v1/transaction", json=body))[0] == 400
+    version = http.get(f"{KEY}&with_version=true").json()["version"]
+    assert http.delete(f"{KEY}&version={version}").json() == {"deleted": True}
+
+
+def test_a_user_who_may_not_get_a_key_reads_it_without_its_version(http, resp):
+    resp.hset("k", "f", "v")
+    resp.execute_command("ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-get")
+    key = http.get(f"{KEY}&with_version=true", auth=("app", "pw")).json()
+    assert (key["length"], "version" in key) == (1, False)
+    assert refusal(http.delete(f"{KEY}&version=0", auth=("app", "pw"))) == (403, "NOPERM")
+
+
+def test_truncated_text_stays_text_and_keeps_its_digest(http):
+    digest = http.put(KEY, json={"value": "äöü"}).json()["digest"]
+    key = http.get(f"{KEY}&truncate=3").json()
+    assert (key["value"], key["truncated"], key["length"], key["digest"]) == ("ä", True, 6, digest)

@@ -1,0 +1,225 @@
+from __future__ import annotations
+
+from itertools import chain
+
+import pytest
+
+from kvservice.errors import NoLeader
+from kvservice.keyspace.encoding_limits import THRESHOLDS
+from kvservice.node.commands.config import OF_THE_CLUSTER
+from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING, WHY
+from kvservice.node.ports import MemberView
+from kvservice.protocol.reply import OK, ErrorReply
+from kvservice.settings.config import SETTINGS, Config
+from kvservice.settings.redis_names import REDIS_SETTINGS
+from replication.feature_level import OLDEST_LEVEL
+from tests.harness.oracle import Oracle
+from tests.harness.resp2 import bulk_of, parts_of
+from tests.harness.server_plane import Caller, FakeNode
+
+POLICIES = ", ".join(SETTINGS["maxmemory_policy"].choices)
+NAMES_THAT_TOOLS_SET = """
+maxmemory maxmemory-policy maxmemory-samples notify-keyspace-events list-max-listpack-size list-max-ziplist-size
+list-compress-depth hash-max-listpack-entries hash-max-listpack-value zset-max-listpack-entries zset-max-listpack-value
+set-max-listpack-entries set-max-listpack-value set-max-intset-entries stream-node-max-entries stream-node-max-bytes
+hll-sparse-max-bytes proto-max-bulk-len client-query-buffer-limit slowlog-log-slower-than slowlog-max-len
+latency-tracking latency-tracking-info-percentiles latency-monitor-threshold lua-time-limit busy-reply-threshold
+tracking-table-max-keys timeout tcp-keepalive maxclients databases save appendonly requirepass min-replicas-to-write
+replica-serve-stale-data lfu-log-factor lfu-decay-time lazyfree-lazy-eviction lazyfree-lazy-expire
+lazyfree-lazy-server-del lazyfree-lazy-user-del close-on-oom hz port bind dir
+"""
+
+
+@pytest.mark.parametrize("name", NAMES_THAT_TOOLS_SET.split())
+def test_every_name_that_tools_ask_for_has_a_value(name: str) -> None:
+    caller = Caller()
+    [(key, value)] = caller.map(f"CONFIG GET {name}").items()
+    assert key == name.encode()
+    assert isinstance(value, bytes)
+
+
+@pytest.mark.parametrize("name", sorted(FIXED))
+def test_a_fixed_name_accepts_the_value_it_has_and_no_other(name: str) -> None:
+    caller = Caller()
+    assert caller.answer([b"CONFIG", b"SET", name.encode(), FIXED[name].encode()]) == caller.say("CONFIG SET timeout 0")
+    reason = WHY.get(name, "can't set immutable config")
+    refused = f"-ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
+    assert caller.text(f"CONFIG SET {name} another-value") == refused
+
+
+def test_every_value_that_is_answered_is_accepted() -> None:
+    caller = Caller()
+    answered = caller.map("CONFIG GET *")
+    assert len(answered) > 190
+    for name, value in answered.items():
+        assert isinstance(name, bytes)
+        assert isinstance(value, bytes)
+        assert caller.answer([b"CONFIG", b"SET", name, value]) == OK, name
+    assert caller.node.changed == []
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("save", "3000 5"), ("save", ""), ("save", "900 1 300 10"), ("repl-backlog-size", "10mb"), ("hz", "100"),
+        ("appendonly", "no"), ("activedefrag", "yes"),
+        ("client-output-buffer-limit", "normal 256mb 0 0"), ("client-output-buffer-limit", "replica 1gb 512mb 60"),
+    ],
+)  # fmt: skip
+def test_what_only_tunes_redis_is_accepted_and_changes_nothing(name: str, value: str) -> None:
+    caller = Caller()
+    before = caller.map(f"CONFIG GET {name}")
+    assert caller.answer([b"CONFIG", b"SET", b"timeout", b"7", name.encode(), value.encode()]) == OK
+    assert caller.map(f"CONFIG GET {name}") == before
+    assert caller.node.config.timeout == 7
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["save nonsense", "save 900", "hz x", "activedefrag maybe", "port 1", "client-output-buffer-limit normal"],
+)
+def test_a_value_of_the_wrong_kind_is_refused(line: str) -> None:
+    assert Caller().text(f"CONFIG SET {line}").startswith("-ERR CONFIG SET failed")
+
+
+@pytest.mark.parametrize("line", ["appendonly YES", "daemonize No", "hz 10", "stream-node-max-bytes 4kb", 'save ""'])
+def test_a_fixed_name_accepts_its_value_however_it_is_spelled(line: str) -> None:
+    assert Caller().text(f"CONFIG SET {line}") == "OK"
+
+
+def test_what_clients_set_at_their_start_is_refused_with_the_reason() -> None:
+    assert WHY["min-replicas-to-write"] in Caller().text("CONFIG SET min-replicas-to-write 1")
+
+
+def test_classes_of_events_are_refused_while_a_member_could_not_read_them() -> None:
+    caller = Caller()
+    assert caller.text("CONFIG SET notify-keyspace-events KEA") == "OK"
+    caller.node.machine.level = OLDEST_LEVEL
+    assert "newer version" in caller.text("CONFIG SET notify-keyspace-events KEA")
+    assert caller.text('CONFIG SET notify-keyspace-events ""') == "OK"
+
+
+@pytest.mark.parametrize(("name", "value"), [("maxmemory", "2mb"), ("maxmemory-policy", "allkeys-lru")])
+def test_what_the_leader_decides_for_all_is_not_set_on_one_of_several_while_one_is_old(name: str, value: str) -> None:
+    caller = Caller()
+    caller.node.machine.level = OLDEST_LEVEL
+    caller.node.group.all_members.append(MemberView("n2", True, "127.0.0.1:6380", "127.0.0.1:7501"))
+    before = caller.map(f"CONFIG GET {name}")[name.encode()]
+    assert isinstance(before, bytes)
+    text = caller.text(f"CONFIG SET timeout 7 {name.upper()} {value}")
+    assert text == f"-ERR CONFIG SET failed (possibly related to argument '{name}') - {OF_THE_CLUSTER}"
+    assert (caller.node.config.timeout, caller.node.changed) == (0, [])
+    assert caller.text(f"CONFIG SET {name} nonsense").endswith(("following: " + POLICIES, "a memory value"))
+    assert caller.text(f"CONFIG SET {name} {before.decode()}") == "OK"
+    assert caller.text("CONFIG SET maxmemory-samples 7") == "OK"
+
+
+def test_names_stand_for_one_thing() -> None:
+    tables = (FIXED, TUNING, THRESHOLDS, OLD_NAMES, REDIS_SETTINGS)
+    assert len(set(chain.from_iterable(tables))) == sum(map(len, tables))
+
+
+def test_names_are_those_of_a_real_server(oracle: Oracle) -> None:
+    answered = [bulk_of(part).decode() for part in parts_of(oracle.send([[b"CONFIG", b"GET", b"*"]])[0])[::2]]
+    ours = {name.decode() for name in Caller().map("CONFIG GET *") if isinstance(name, bytes)}
+    assert set(answered) - ours == set()
+    assert ours - set(answered) <= {"close-on-oom", "set-max-listpack-entries", "set-max-listpack-value"}
+
+
+def test_patterns_choose_settings_and_several_add_up() -> None:
+    caller = Caller()
+    chosen = caller.map("CONFIG GET maxmemory* slowlog-max-l?n tim[ae]out nonsense*")
+    assert {b"maxmemory", b"maxmemory-policy", b"maxmemory-samples", b"slowlog-max-len"} <= set(chosen)
+    assert len(caller.map("CONFIG GET *")) > 100
+
+
+def test_durability_is_told_as_it_is() -> None:
+    caller = Caller()
+    told = caller.map("CONFIG GET save appendonly appendfsync")
+    assert told == {b"save": b"", b"appendonly": b"yes", b"appendfsync": b"always"}
+
+
+def test_set_changes_the_config_and_tells_the_service_what_changed() -> None:
+    caller = Caller()
+    assert caller.text("CONFIG SET maxmemory 2mb MAXMEMORY-POLICY allkeys-lru timeout 0") == "OK"
+    config = caller.node.config
+    assert (config.maxmemory, config.maxmemory_policy) == (2 * 1024 * 1024, "allkeys-lru")
+    assert caller.node.changed == [frozenset({"maxmemory", "maxmemory_policy"})]
+
+
+def test_a_set_that_changes_nothing_tells_nobody() -> None:
+    caller = Caller()
+    caller.say("CONFIG SET timeout 0 save nonsense")
+    caller.say("CONFIG SET timeout 0 hz 11")
+    assert caller.node.changed == []
+
+
+@pytest.mark.parametrize(
+    "refused",
+    ["timeout x", "nonsense 1", "hz x", "hz 10 hz 10", "latency-tracking-info-percentiles 101", "maxmemory 3mb"],
+)
+def test_a_set_with_one_wrong_value_changes_nothing(refused: str) -> None:
+    caller = Caller()
+    line = f"CONFIG SET maxmemory 2mb latency-tracking-info-percentiles 50 {refused}"
+    assert caller.text(line).startswith("-ERR ")
+    assert caller.node.config.maxmemory == 0
+    assert caller.node.stats.percentiles == (50.0, 99.0, 99.9)
+    assert caller.node.changed == []
+
+
+def test_resetstat_sets_counts_and_hits_to_zero() -> None:
+    caller = Caller()
+    caller.node.machine.context.hits = 5
+    caller.node.stats.expired_keys = 3
+    assert caller.text("CONFIG RESETSTAT") == "OK"
+    assert (caller.node.machine.context.hits, caller.node.stats.expired_keys) == (0, 0)
+
+
+def test_rewrite_says_that_there_is_no_file_to_write() -> None:
+    assert Caller().text("CONFIG REWRITE") == "-ERR The server is running without a config file"
+
+
+def test_what_concerns_the_cluster_goes_through_the_log_in_one_entry() -> None:
+    caller = Caller()
+    assert (
+        caller.text("CONFIG SET maxmemory 2mb timeout 7 hash-max-ziplist-entries 1kb maxmemory-policy allkeys-lru")
+        == "OK"
+    )
+    [[entry]] = caller.service.asked
+    assert set(zip(entry[1::2], entry[2::2], strict=True)) == {
+        (b"maxmemory", b"2097152"), (b"maxmemory-policy", b"allkeys-lru"), (b"hash-max-listpack-entries", b"1024"),
+    }  # fmt: skip
+    assert caller.node.config.timeout == 7
+    told = caller.map("CONFIG GET maxmemory hash-max-listpack-entries hash-max-ziplist-entries")
+    assert list(told.values()) == [b"2097152", b"1024", b"1024"]
+
+
+def test_an_empty_value_lets_the_nodes_own_settings_count_again() -> None:
+    caller = Caller(FakeNode(Config(maxmemory=5_000_000, maxmemory_samples=9)))
+    assert caller.text("CONFIG SET maxmemory 1mb maxmemory-samples 3 set-max-intset-entries 7") == "OK"
+    assert caller.text("CONFIG SET maxmemory 2mb") == "OK"
+    assert (
+        caller.text("INFO raft").count("raft_cluster_settings:maxmemory,maxmemory-samples,set-max-intset-entries") == 1
+    )
+    assert caller.text('CONFIG SET maxmemory "" set-max-intset-entries ""') == "OK"
+    config = caller.node.config
+    assert (config.maxmemory, config.maxmemory_samples) == (5_000_000, 3)
+    assert caller.map("CONFIG GET set-max-intset-entries") == {b"set-max-intset-entries": b"512"}
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["maxmemory 1 maxmemory 2", 'maxmemory 1 maxmemory ""', "hash-max-ziplist-value 1 hash-max-listpack-value 2",
+     "set-max-intset-entries -1", "maxmemory 1 timeout x", "maxmemory 1 port 1"],
+)  # fmt: skip
+def test_a_wrong_pair_keeps_all_others_from_the_log(line: str) -> None:
+    caller = Caller()
+    assert caller.text(f"CONFIG SET {line}").startswith("-ERR CONFIG SET failed")
+    assert caller.service.asked == []
+
+
+def test_nothing_changes_here_if_the_cluster_did_not_take_its_part(monkeypatch: pytest.MonkeyPatch) -> None:
+    caller = Caller()
+    monkeypatch.setattr(caller.service, "ask", lambda _db, _commands, answered: answered([ErrorReply(NoLeader())]))
+    assert caller.text("CONFIG SET timeout 7 maxmemory 1mb") == "-CLUSTERDOWN The cluster has no leader"
+    assert (caller.node.config.timeout, caller.node.config.maxmemory) == (0, 0)

@@ -1,0 +1,123 @@
+from __future__ import annotations
+
+import pytest
+
+from kvservice.observability.slowlog import ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, redacted, trimmed
+from kvservice.protocol.reply import Pending
+from kvservice.settings.config import Config
+from tests.harness.server_plane import Caller, FakeNode
+
+MINUTE_US = 60_000_000
+
+
+def watching(**settings: int) -> Caller:
+    """Return a caller of a node that logs what took a minute: no command that a test runs."""
+    return Caller(FakeNode(Config(**{"slowlog_log_slower_than": MINUTE_US, **settings})))  # type: ignore[arg-type]
+
+
+def note(caller: Caller, *args: bytes, microseconds: int = MINUTE_US) -> None:
+    caller.node.stats.slowlog.note(list(args), microseconds, caller.session)
+
+
+def test_an_entry_tells_who_ran_what_for_how_long() -> None:
+    caller = watching()
+    caller.session.name = b"worker"
+    note(caller, b"GET", b"k", microseconds=MINUTE_US + 345)
+    [entry] = caller.array("SLOWLOG GET")
+    assert isinstance(entry, list)
+    number, unix_s, microseconds, args, address, name = entry
+    assert (number, microseconds, args) == (0, MINUTE_US + 345, [b"GET", b"k"])
+    assert (address, name) == (b"127.0.0.1:50000", b"worker")
+    assert isinstance(unix_s, int)
+    assert unix_s > 1_700_000_000
+
+
+@pytest.mark.parametrize(("threshold_us", "kept"), [(10_000, [10_000]), (0, [10_000, 9_999]), (-1, [])])
+def test_the_threshold_decides_what_is_kept(threshold_us: int, kept: list[int]) -> None:
+    caller = watching(slowlog_log_slower_than=threshold_us)
+    note(caller, b"GET", b"k", microseconds=9_999)
+    note(caller, b"GET", b"k", microseconds=10_000)
+    assert [entry.microseconds for entry in caller.node.stats.slowlog.newest(-1)] == kept
+
+
+def test_commands_about_the_node_are_kept_too() -> None:
+    caller = Caller(FakeNode(Config(slowlog_log_slower_than=0)))
+    for line in ("CLIENT ID", "INFO server", "OBJECT HELP", "MEMORY USAGE", "CONFIG SET timeout x", "WAIT 0 0"):
+        caller.say(line)
+    kept = [b" ".join(entry.args).decode() for entry in caller.node.stats.slowlog.newest(-1)]
+    assert kept == ["WAIT 0 0", "CONFIG SET timeout x", "OBJECT HELP", "INFO server", "CLIENT ID"]
+
+
+def test_a_command_that_answers_late_took_the_time_until_then(monkeypatch: pytest.MonkeyPatch) -> None:
+    now_ns = [0]
+    monkeypatch.setattr("kvservice.node.commands.timing.perf_counter_ns", lambda: now_ns[0])
+    settings = {"slowlog_log_slower_than": 0, "latency_monitor_threshold": 1, "enable_debug_command": "yes"}
+    caller = Caller(FakeNode(Config(**settings)))  # type: ignore[arg-type]
+    assert isinstance(caller.say("DEBUG SLEEP 0.05"), Pending)
+    assert caller.node.stats.slowlog.newest(-1) == []
+    now_ns[0] = 50_000_000
+    caller.service.run_timers()
+    [entry] = caller.node.stats.slowlog.newest(-1)
+    assert (entry.args, entry.microseconds) == ([b"DEBUG", b"SLEEP", b"0.05"], 50_000)
+    assert caller.node.stats.latency.events["command"].max_ms == 50
+
+
+def test_what_the_node_asks_itself_is_not_kept() -> None:
+    caller = Caller(FakeNode(Config(slowlog_log_slower_than=0)))
+    caller.session.address = ""
+    note(caller, b"REDAN.INSPECT", b"k")
+    assert caller.node.stats.slowlog.newest(-1) == []
+
+
+def test_the_newest_entries_come_first_and_old_ones_go() -> None:
+    caller = watching(slowlog_max_len=20)
+    for number in range(30):
+        note(caller, b"GET", b"%d" % number)
+    assert caller.say("SLOWLOG LEN") == 20
+    numbers = [entry[0] for entry in caller.array("SLOWLOG GET") if isinstance(entry, list)]
+    assert numbers == list(range(29, 19, -1))
+    assert len(caller.array("SLOWLOG GET -1")) == 20
+    assert caller.array("SLOWLOG GET 0") == []
+
+
+def test_a_shorter_bound_holds_from_the_next_entry_on() -> None:
+    caller = watching()
+    for _ in range(10):
+        note(caller, b"PING")
+    caller.say("CONFIG SET slowlog-max-len 3")
+    note(caller, b"PING")
+    assert caller.say("SLOWLOG LEN") == 3
+
+
+def test_reset_empties_the_log_and_numbers_go_on() -> None:
+    caller = watching()
+    note(caller, b"PING")
+    assert caller.text("SLOWLOG RESET") == "OK"
+    note(caller, b"PING")
+    assert [entry.number for entry in caller.node.stats.slowlog.newest(-1)] == [1]
+
+
+def test_long_arguments_and_long_commands_are_cut_with_what_is_left_out() -> None:
+    long = b"x" * (ARGUMENT_BYTES_MAX + 7)
+    cut = trimmed([b"MSET", long, *[b"a"] * 60])
+    assert len(cut) == ARGUMENTS_MAX
+    assert cut[1] == b"x" * ARGUMENT_BYTES_MAX + b"... (7 more bytes)"
+    assert cut[-1] == b"... (31 more arguments)"
+    assert trimmed([b"a"] * ARGUMENTS_MAX) == [b"a"] * ARGUMENTS_MAX
+
+
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [
+        ("AUTH secret", "AUTH (redacted)"),
+        ("auth user secret", "auth (redacted) (redacted)"),
+        ("acl setuser ann >secret", "acl setuser (redacted) (redacted)"),
+        ("HELLO 3 AUTH user secret SETNAME a", "HELLO 3 AUTH (redacted) (redacted) SETNAME a"),
+        ("HELLO 3 auth user", "HELLO 3 auth (redacted)"),
+        ("CONFIG SET maxmemory 1 RequirePass secret", "CONFIG SET maxmemory 1 RequirePass (redacted)"),
+        ("CONFIG GET requirepass", "CONFIG GET requirepass"),
+        ("SET AUTH secret", "SET AUTH secret"),
+    ],
+)
+def test_passwords_are_never_kept(command: str, shown: str) -> None:
+    assert b" ".join(redacted(command.encode().split())) == shown.encode()

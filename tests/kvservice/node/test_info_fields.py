@@ -1,0 +1,68 @@
+"""The table of figures: one row says what INFO and /metrics print, and all of it can be read."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from prometheus_client import generate_latest
+from prometheus_client.parser import text_string_to_metric_families
+
+from kvservice.node import info_sample as reading
+from kvservice.node.info_fields import FIGURES, Figure, metrics, told
+from kvservice.node.metrics import add_log_metrics, node_registry
+from kvservice.observability.loop_lag import LoopLag
+from kvservice.settings.config import Config
+from tests.harness.server_plane import FakeNode
+
+MB = 1024 * 1024
+
+
+def test_no_name_stands_for_two_figures() -> None:
+    fields = [row.field for rows in FIGURES.values() for row in rows if row.field]
+    names = [name for name, _help in metrics()]
+    assert len(fields) == len(set(fields))
+    assert len(names) == len(set(names))
+
+
+def test_a_figure_that_both_print_has_one_value() -> None:
+    node = FakeNode(Config(maxmemory=7))
+    node.stats.connections_received, node.stats.evicted_keys = 5, 6
+    registry = node_registry(node, LoopLag())
+    add_log_metrics(registry, node)
+    text = generate_latest(registry).decode()
+    scraped = {
+        sample.name: sample.value for family in text_string_to_metric_families(text) for sample in family.samples
+    }
+    now = reading.Reading(node)
+    both = [
+        (row.metric, value)
+        for section, rows in FIGURES.items()
+        for row in rows
+        if isinstance(row, Figure) and row.metric and (value := dict(told(section, now)).get(row.field)) is not None
+    ]
+    assert len(both) > 20
+    assert [(name, value) for name, value in both if scraped[name] != value] == []
+
+
+@pytest.mark.parametrize(
+    ("resident", "used", "ratio"),
+    [(77 * MB, 0, "1.10"), (231 * MB, 140 * MB, "1.10"), (210 * MB, 0, "3.00")],
+    ids=["without data", "with data", "after the data has gone and its memory has not"],
+)
+def test_fragmentation_is_measured_by_what_the_process_needs(
+    monkeypatch: pytest.MonkeyPatch, resident: int, used: int, ratio: str
+) -> None:
+    monkeypatch.setattr(reading, "resident_bytes", lambda: resident)
+    node = FakeNode()
+    node.stats.startup_bytes, node.machine.memory.used_bytes = 70 * MB, used
+    fields = dict(told("Memory", reading.Reading(node)))
+    assert f"{fields['mem_fragmentation_ratio']:.2f}" == f"{fields['allocator_frag_ratio']:.2f}" == ratio
+    assert fields["mem_fragmentation_bytes"] == resident - used - 70 * MB
+
+
+def test_figures_can_be_told_in_other_forms_too() -> None:
+    now = reading.Reading(FakeNode())
+    sections = json.loads(json.dumps({section: dict(told(section, now)) for section in FIGURES}))
+    assert sections["Raft"]["raft_term"] == 3
+    assert sections["Persistence"]["rdb_bgsave_in_progress"] is False

@@ -1,0 +1,117 @@
+"""Strings that LZF compressed: what Redis writes both twins read, and whatever else comes is refused."""
+
+from __future__ import annotations
+
+import json
+import random
+from collections.abc import Callable
+from typing import Final
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, restored
+from kvservice.errors import RequestError
+from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.node.commands.registry import TABLE
+from kvservice.rdb.lzf import compress, decompress, decompress_in_python, no_compression
+from kvservice.rdb.strings import LZF
+from tests.harness.oracle import Oracle
+from tests.harness.resp2 import bulk_of
+
+Decompress = Callable[[bytes, int], bytes]
+USUAL: Final = Thresholds({})
+TWINS: Final = pytest.mark.parametrize("twin", [decompress_in_python, decompress], ids=["python", "installed"])
+NAMES: Final = random.Random(5).choices(["ash", "birch", "chestnut", "dogwood", "elm"], k=20_000)
+TEXTS: Final = {
+    "one byte over and over": b"a" * 100_000,
+    "two bytes over and over": b"ab" * 50_000,
+    "the longest copies": bytes(264 * 40),
+    "documents": json.dumps([{"id": number, "name": name} for number, name in enumerate(NAMES)]).encode(),
+    "the farthest copies": random.Random(6).randbytes(8192 - 3) * 3,
+    "few letters": bytes(random.Random(7).choices(b"abcd", k=50_000)),
+}
+
+
+def compressed_of(payload: bytes) -> bytes:
+    """Return the tokens in the payload of a string of 64 bytes at least."""
+    assert payload[1] == LZF
+    sizes = 2 + sum(2 if payload[at] < 0x80 else 5 for at in (2, 2 + (2 if payload[2] < 0x80 else 5)))
+    return payload[sizes:-FOOTER_BYTES]
+
+
+@TWINS
+@pytest.mark.parametrize("name", TEXTS)
+def test_what_redis_compressed_is_read(name: str, twin: Decompress, oracle: Oracle) -> None:
+    text = TEXTS[name]
+    *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"]])
+    assert twin(compressed_of(bulk_of(payload)), len(text)) == text
+    assert restored(bulk_of(payload), USUAL) == text
+
+
+@TWINS
+def test_a_value_of_sixteen_megabytes_is_read(twin: Decompress, oracle: Oracle) -> None:
+    text = (b"%016d" % 7 * 15 + random.Random(8).randbytes(16)) * (1 << 16)
+    *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"], [b"FLUSHALL"]])[:2]
+    assert len(text) == 16 << 20
+    assert twin(compressed_of(bulk_of(payload)), len(text)) == text
+
+
+@settings(max_examples=300)
+@given(text=st.text("ab", max_size=600).map(str.encode) | st.binary(max_size=100))
+def test_what_is_compressed_here_both_twins_read(text: bytes) -> None:
+    packed = compress(text)
+    if packed is not None:
+        assert len(packed) <= len(text) - 4
+        assert decompress(packed, len(text)) == decompress_in_python(packed, len(text)) == text
+
+
+@settings(max_examples=500)
+@given(packed=st.binary(max_size=24), size=st.integers(1, 80))
+def test_both_twins_take_and_refuse_the_same(packed: bytes, size: int) -> None:
+    def outcome(twin: Decompress) -> bytes | None:
+        try:
+            return twin(packed, size)
+        except ValueError:
+            return None
+
+    text = outcome(decompress)
+    assert text == outcome(decompress_in_python)
+    assert text is None or len(text) == size
+
+
+@TWINS
+def test_a_text_that_would_be_longer_than_wanted_is_not_made(twin: Decompress) -> None:
+    endless = b"\x00a" + b"\xe0\xff\x00" * 5_000_000
+    with pytest.raises(ValueError, match="a"):
+        twin(endless, 1000)
+
+
+@pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
+def test_strings_are_compressed_to_the_same_bytes_as_in_redis(oracle: Oracle) -> None:
+    chance = random.Random(9)
+    texts = [*TEXTS.values()]
+    for _ in range(1500):
+        size = chance.randrange(21, chance.choice([24, 40, 80, 300, 3000]))
+        words = [chance.randbytes(chance.randrange(1, 9)) for _ in range(chance.choice([1, 2, 5, 30, 200]))]
+        texts.append(b"".join(chance.choices(words, k=size))[:size])
+    replies = oracle.send([command for text in texts for command in ([b"SET", b"key", text], [b"DUMP", b"key"])])
+    for text, reply in zip(texts, replies[1::2], strict=True):
+        assert dumped(text, USUAL) == bulk_of(reply)
+
+
+def test_without_the_compiled_module_strings_are_dumped_as_they_are() -> None:
+    assert no_compression(b"a" * 1000) is None
+
+
+def test_a_payload_cannot_make_a_value_that_is_longer_than_allowed(oracle: Oracle) -> None:
+    text = TEXTS["documents"]
+    *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"]])
+    row = TABLE.find(b"RESTORE")
+    assert row is not None
+    assert row.check_growth is not None
+    args = [b"RESTORE", b"key", b"0", bulk_of(payload)]
+    row.check_growth(args, lambda _key: 0, len(text))
+    with pytest.raises(RequestError, match="exceeds maximum allowed size"):
+        row.check_growth(args, lambda _key: 0, len(text) - 1)

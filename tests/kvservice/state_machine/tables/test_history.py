@@ -1,0 +1,92 @@
+"""The history of changes: what it keeps, and that the compiled module keeps what Python does."""
+
+from __future__ import annotations
+
+import random
+import sys
+from unittest.mock import patch
+
+import pytest
+
+from kvservice.commands.internal.notifications import WATCH
+from kvservice.node.commands.registry import TABLE
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables import history
+from kvservice.state_machine.tables.history import CHANGE_BYTES, SPARE_MIN, TEXT_BYTES_MAX, History, Other
+from tests.kvservice.commands.hearing import Hearing, conversation
+from tests.kvservice.commands.twins import in_python
+
+
+def watched(kind: type[History] = History) -> tuple[Hearing, History]:
+    with patch("kvservice.state_machine.tables.notifications.History", kind):
+        hearing = Hearing("")
+    hearing.apply([WATCH])
+    return hearing, hearing.machine.news.history
+
+
+def test_the_oldest_changes_go_when_there_is_no_room() -> None:
+    hearing, kept = watched()
+    kept.bytes_max = 10 * (CHANGE_BYTES + len(b"key") + 2 * len(b"text"))
+    hearing.apply(*[[b"SET", b"key", b"text"]] * 3 * SPARE_MIN)
+    assert (len(kept), kept.bytes_used) == (10, kept.bytes_max)
+    assert kept.first == (hearing.machine.index, 3 * SPARE_MIN - 10)
+    assert kept.since(kept.first, 1)[0].position == kept.first
+
+
+def test_what_is_dropped_takes_no_memory() -> None:
+    hearing, kept = watched()
+    kept.bytes_max = 10 * CHANGE_BYTES
+    text = b"only here %d" % CHANGE_BYTES
+    hearing.run([b"SET", b"key", text])
+    hearing.run([b"DEL", b"key"])
+    references = sys.getrefcount(text)
+    hearing.apply(*[[b"SET", b"other", b"text"]] * 10)
+    assert sys.getrefcount(text) == references - 2
+
+
+def test_a_long_string_is_known_by_its_type_only() -> None:
+    hearing, kept = watched()
+    hearing.apply([b"SET", b"k", bytes(TEXT_BYTES_MAX)], [b"SET", b"k", bytes(TEXT_BYTES_MAX + 1)])
+    last = kept.since(kept.first, 2)[1]
+    assert (last.before, last.now) == (bytes(TEXT_BYTES_MAX), Other(b"string"))
+
+
+@pytest.mark.skipif(history.Recorder is history.RecorderInPython, reason="the module is not compiled, or not wanted")
+def test_the_compiled_module_keeps_what_python_keeps() -> None:
+    both = [watched(), watched(in_python(history).History)]
+    for _, kept in both:
+        kept.bytes_max = 20_000
+    calls = conversation(5, 1000)
+    for at in range(0, len(calls), 5):
+        states = []
+        for hearing, kept in both:
+            machine = hearing.machine
+            machine.begin_entry(machine.index + 1, 1, hearing.now_ms + 1000 * at, b"")
+            for number, call in enumerate(calls[at : at + 5]):
+                machine.context.db = machine.databases[number // 4]
+                machine.context.call(call)
+            machine.end_entry()
+            scopes = [(0, calls[at][-1], None), (1, b"", calls[at][-1])]
+            some = kept.among(kept.first, len(kept) - at % 3, scopes) if len(kept) > 2 else None
+            states.append((kept.first, kept.bytes_used, kept.since(kept.first, len(kept)), some))
+        assert states[0] == states[1], calls[at : at + 5]
+    assert both[0][1].first[0] > 100, "changes were kept and dropped"
+
+
+def test_plain_sets_are_noted_as_their_function_notes_them() -> None:
+    chance = random.Random(1)
+    (plain, plain_kept), (one_by_one, kept) = watched(), watched()
+    for _ in range(200):
+        keys = [b"{t}%d" % chance.randrange(6) for _ in range(6)]
+        others = [[b"APPEND", keys[0], b"x"], [b"PEXPIRE", keys[1], b"%d" % chance.choice([1, 900])], [b"DEL", keys[2]]]
+        sets = [[b"SET", key, chance.choice([b"1", b"text"])] for key in keys]
+        for hearing, run in ((plain, Machine.execute_alike), (one_by_one, None)):
+            machine, row = hearing.machine, TABLE.by_name[b"SET"]
+            hearing.now_ms += 5
+            machine.begin_entry(machine.index + 1, 1, hearing.now_ms, b"")
+            for _ in range(2):
+                run(machine, 0, row, sets) if run else machine.execute(0, [row] * len(sets), sets)
+                machine.context.call_all(others)
+            machine.end_entry()
+    assert plain_kept.since(plain_kept.first, 10_000) == kept.since(kept.first, 10_000)
+    assert {change.name for change in kept.since(kept.first, 10_000)} >= {b"set", b"expired", b"append"}

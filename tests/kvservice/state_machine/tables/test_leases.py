@@ -1,0 +1,241 @@
+"""Leases: keys that live as long as one, keys that have left it, and the same table on every node."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
+from kvservice.keyspace.slots import slot_of
+from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables import leases
+from tests.kvservice.fake_node import Bench, Peer
+from tests.kvservice.state_machine.tables.test_cluster_settings import copy_of
+
+TTL_MS = 10_000
+
+
+class Owner:
+    """A caller inside the node, who may name the commands of nodes, and a lease of his."""
+
+    def __init__(self, bench: Bench, ttl_ms: int = TTL_MS) -> None:
+        self.bench = bench
+        self.peer: Peer = bench.peer()
+        self.peer.is_trusted = True
+        [number] = self.run(f"REDAN.LEASE.GRANT {ttl_ms}")
+        assert isinstance(number, int)
+        self.number = number
+
+    def run(self, *lines: str) -> list[Reply]:
+        """Run commands, in which # is the lease."""
+        return self.bench.run(self.peer, *(line.replace("#", str(getattr(self, "number", 0))) for line in lines))
+
+    def attach(self, key: str, text: str = "v") -> None:
+        assert self.run(f"REDAN.LEASE.SET # {key} {text}") == [OK]
+
+    def attached(self) -> list[Reply]:
+        """Return the keys of the lease, each behind its database."""
+        [answer] = self.run("REDAN.LEASE.GET # 1")
+        assert isinstance(answer, list)
+        keys = answer[2]
+        assert isinstance(keys, list)
+        return keys
+
+
+@pytest.fixture
+def owner() -> Owner:
+    return Owner(Bench())
+
+
+def not_found(replies: list[Reply]) -> bool:
+    return all(isinstance(reply, ErrorReply) and isinstance(reply.cause, LeaseNotFound) for reply in replies)
+
+
+def replayed(bench: Bench, copy: Machine, index: int) -> Machine:
+    """Let a copy apply what the log has behind an entry."""
+    for entry in bench.node.log[index:]:
+        copy.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
+        copy.replay(entry.payload)
+        copy.end_entry()
+    return copy
+
+
+def test_keys_live_as_long_as_their_lease_is_kept_alive(owner: Owner) -> None:
+    owner.attach("a")
+    owner.run("SELECT 3")
+    owner.attach("b")
+    for _ in range(5):
+        owner.bench.node.now_ms += TTL_MS - 1
+        assert owner.run("REDAN.LEASE.KEEP #") == [TTL_MS]
+    assert owner.attached() == [[0, b"a"], [3, b"b"]]
+    assert owner.run("PTTL b") == [TTL_MS]
+    owner.bench.node.now_ms += TTL_MS
+    assert owner.run("SET other 1", "EXISTS b", "SELECT 0", "EXISTS a") == [OK, 0, OK, 0]
+    assert not_found(owner.run("REDAN.LEASE.KEEP #", "REDAN.LEASE.GET # 0", "REDAN.LEASE.SET # a v"))
+
+
+def test_revoking_a_lease_removes_the_keys_that_are_still_its_own(owner: Owner) -> None:
+    for key in "abc":
+        owner.attach(key)
+    owner.run("PERSIST b")
+    assert owner.run("REDAN.LEASE.REVOKE #", "EXISTS a b c") == [2, 1]
+    assert not_found(owner.run("REDAN.LEASE.REVOKE #"))
+
+
+@pytest.mark.parametrize(
+    ("line", "key", "left_ms"),
+    [
+        ("SET k new", "k", -1),
+        ("SET k new PX 700", "k", 700),
+        ("PERSIST k", "k", -1),
+        ("PEXPIRE k 800", "k", 800),
+        ("GETEX k PX 900", "k", 900),
+        ("DEL k", "k", -2),
+        ("RENAME k j", "j", TTL_MS),
+        ("MOVE k 1", "k", -2),
+        ("SWAPDB 0 1", "k", -2),
+        ("FLUSHALL", "k", -2),
+    ],
+)
+def test_a_key_that_was_changed_so_has_left_its_lease(owner: Owner, line: str, key: str, left_ms: int) -> None:
+    owner.attach("k")
+    owner.attach("stays")
+    owner.run(line)
+    assert owner.run(f"PTTL {key}") == [left_ms]
+    assert [0, b"k"] not in owner.attached()
+    owner.bench.node.now_ms += 500
+    owner.run("REDAN.LEASE.KEEP #")
+    # Renewing moves it no more, and ending the lease does not remove it.
+    assert owner.run(f"PTTL {key}") == [left_ms - 500 if left_ms > 0 else left_ms]
+    before = owner.run("DBSIZE")[0]
+    [removed] = owner.run("REDAN.LEASE.REVOKE #")
+    assert isinstance(before, int)
+    assert isinstance(removed, int)
+    assert owner.run("DBSIZE") == [before - removed]
+    assert owner.run(f"EXISTS {key}") == [int(left_ms != -2)]
+
+
+@pytest.mark.parametrize("line", ["APPEND k x", "SET k new KEEPTTL", "SETRANGE k 0 x"])
+def test_a_key_that_is_written_with_its_deadline_kept_stays_in_its_lease(owner: Owner, line: str) -> None:
+    owner.attach("k")
+    owner.run(line)
+    owner.bench.node.now_ms += 5_000
+    owner.run("REDAN.LEASE.KEEP #")
+    assert owner.run("PTTL k") == [TTL_MS]
+
+
+def test_a_key_belongs_to_the_lease_that_it_was_set_with_last(owner: Owner) -> None:
+    # Both leases are of one millisecond, and so have one deadline.
+    other = Owner(owner.bench)
+    owner.attach("k")
+    other.attach("k")
+    assert (owner.attached(), other.attached()) == ([], [[0, b"k"]])
+    owner.bench.node.now_ms += 5_000
+    owner.run("REDAN.LEASE.KEEP #")
+    assert owner.run("PTTL k") == [TTL_MS - 5_000]
+    assert owner.run("REDAN.LEASE.REVOKE #", "EXISTS k") == [0, 1]
+
+
+def test_a_condition_that_does_not_hold_leaves_the_key_to_its_lease(owner: Owner) -> None:
+    other = Owner(owner.bench, 2 * TTL_MS)
+    owner.attach("k", "old")
+    assert other.run("REDAN.LEASE.SET # k v NX", "REDAN.LEASE.SET # j v XX") == [None, None]
+    assert other.run("REDAN.LEASE.SET # k v NX GET") == [b"old"]
+    assert owner.attached() == [[0, b"k"]]
+    assert other.run("REDAN.LEASE.SET # k v XX GET", "REDAN.LEASE.SET # j v NX") == [b"old", OK]
+    assert (owner.attached(), other.attached()) == ([], [[0, b"k"], [0, b"j"]])
+
+
+def test_renewing_a_lease_is_no_change_of_its_keys(owner: Owner) -> None:
+    owner.attach("k")
+    heard: list[bytes] = []
+    owner.run("CONFIG SET notify-keyspace-events KEA")
+    owner.bench.machine.context.publish = lambda _kind, channel, _message: heard.append(channel)
+    watching = owner.bench.peer()
+    owner.bench.run(watching, "WATCH k")
+    changes = owner.bench.machine.key_changes
+    owner.bench.node.now_ms += 5_000
+    owner.run("REDAN.LEASE.KEEP #")
+    assert owner.bench.machine.key_changes == changes
+    assert heard == []
+    assert owner.bench.run(watching, "MULTI", "PTTL k", "EXEC")[-1] == [TTL_MS]
+    owner.run("REDAN.LEASE.REVOKE #")
+    assert heard == [b"__keyspace@0__:k", b"__keyevent@0__:del"]
+
+
+def test_a_snapshot_has_the_deadlines_of_the_moment_it_began(owner: Owner) -> None:
+    owner.attach("k")
+    machine = owner.bench.machine
+    walk, deadline_ms = machine.begin_walk(), machine.databases[0].deadline_of(b"k")
+    owner.bench.node.now_ms += 5_000
+    owner.run("REDAN.LEASE.KEEP #")
+    fresh = Bench().machine
+    loader = fresh.loader()
+    while (chunk := walk.next_slice(1_000)) is not None:
+        loader.load(chunk)
+    assert (fresh.databases[0].expires[slot_of(b"k")] or {})[b"k"] == deadline_ms
+    assert fresh.tables.of(leases.LeaseTable).behind(0) == [leases.Lease(owner.number, TTL_MS, deadline_ms or 0)]
+
+
+def test_a_node_that_gets_the_state_of_another_goes_on_alike(owner: Owner) -> None:
+    other = Owner(owner.bench, 2 * TTL_MS)
+    for key in "abcd":
+        owner.attach(key)
+    other.attach("b")
+    owner.run("DEL c")
+    copy, index = copy_of(owner.bench.machine), owner.bench.machine.index
+    assert copy.is_equal(owner.bench.machine)
+    owner.bench.node.now_ms += 5_000
+    owner.run("REDAN.LEASE.KEEP #", "SET c new")
+    other.run("REDAN.LEASE.REVOKE #")
+    Owner(owner.bench)
+    replayed(owner.bench, copy, index)
+    assert copy.is_equal(owner.bench.machine)
+    assert copy_of(copy).is_equal(owner.bench.machine)
+    assert copy.tables.of(leases.LeaseTable).behind(0)[0].number == owner.number
+
+
+def test_the_digest_is_that_of_the_content_whatever_led_to_it(owner: Owner) -> None:
+    for key in "abc":
+        owner.attach(key)
+    owner.bench.node.now_ms += 5_000
+    owner.run("DEL b", "REDAN.LEASE.KEEP #")
+    Owner(owner.bench).run("REDAN.LEASE.REVOKE #")
+    table = owner.bench.machine.tables.of(leases.LeaseTable)
+    fresh = leases.LeaseTable()
+    for record in table.records():
+        fresh.load(record)
+    assert (fresh.digest, fresh.bytes_used) == (table.digest, table.bytes_used)
+
+
+def test_numbers_of_leases_only_grow_and_are_listed_in_order(owner: Owner) -> None:
+    numbers = [owner.number] + [Owner(owner.bench).number for _ in range(5)]
+    assert numbers == sorted(set(numbers))
+    assert numbers[0] >= owner.bench.node.now_ms
+    assert owner.run("REDAN.LEASE.LIST 0 4", f"REDAN.LEASE.LIST {numbers[3]} 4") == [numbers[:4], numbers[4:]]
+    owner.run("REDAN.LEASE.REVOKE #")
+    assert Owner(owner.bench).number > numbers[-1]
+
+
+def test_what_is_too_much_is_refused_by_name(owner: Owner, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leases, "KEYS_MAX", 2)
+    monkeypatch.setattr(leases, "LEASES_MAX", 2)
+    owner.attach("a")
+    owner.attach("b")
+    refused = owner.run("REDAN.LEASE.SET # c v", "EXISTS c")
+    assert refused == [ErrorReply(LeaseFull("the lease has 2 keys, and more are not allowed")), 0]
+    owner.run("DEL a")
+    owner.attach("c")
+    monkeypatch.setattr(leases, "BYTES_MAX", owner.bench.machine.tables.of(leases.LeaseTable).bytes_used)
+    other = Owner(owner.bench)
+    [refusal] = other.run("REDAN.LEASE.SET # d v")
+    assert refusal == ErrorReply(Overloaded("too many keys of the cluster are attached to leases"))
+    [refusal] = owner.run("REDAN.LEASE.GRANT 1000")
+    assert refusal == ErrorReply(Overloaded("there are 2 leases, and more are not allowed"))
+
+
+def test_what_is_no_record_of_a_lease_is_damage() -> None:
+    table = leases.LeaseTable()
+    for record in ([1, [0, b"k"]], [1, 2], b"x", [1, 2, b"x"]):
+        with pytest.raises(ValueError, match="no lease"):
+            table.load(record)

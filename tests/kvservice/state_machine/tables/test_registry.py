@@ -1,0 +1,172 @@
+"""State beside keys is in snapshots, digests and whatever takes over the state of another machine."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import google_crc32c
+import msgspec
+import pytest
+
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands
+from kvservice.snapshots.replay import load_file
+from kvservice.snapshots.taking import meta_of
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.snapshot import CHUNK_BYTES, ImageDamaged, SnapshotWalk
+from kvservice.state_machine.tables import registry as state_tables
+from kvservice.state_machine.tables.registry import FeatureLevel, Form, register
+from persistence.errors import DataDirIncompatible
+from persistence.snapshot import SnapshotWriter
+from replication.feature_level import NEWEST_LEVEL
+from tests.harness.disk import FaultyDisk
+
+START_MS = 1_700_000_000_000
+CODE = 250
+
+
+class Notes:
+    """A table as a command family might have one."""
+
+    def __init__(self) -> None:
+        self.notes: dict[int, bytes] = {}
+
+    @property
+    def digest(self) -> int:
+        return sum(google_crc32c.value(b"%d:%b" % note) for note in self.notes.items())
+
+    def records(self) -> list[tuple[int, bytes]]:
+        return list(self.notes.items())
+
+    def load(self, record: Any) -> None:
+        number, text = record
+        self.notes[number] = text
+
+    def take(self, other: Notes) -> None:
+        self.notes = other.notes
+
+
+@pytest.fixture(autouse=True)
+def _notes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(state_tables, "FORMS", dict(state_tables.FORMS))
+    monkeypatch.setattr(state_tables, "CLASSES_BY_CODE", dict(state_tables.CLASSES_BY_CODE))
+    monkeypatch.setattr("kvservice.state_machine.snapshot.CLASSES_BY_CODE", state_tables.CLASSES_BY_CODE)
+    register(Notes, Form("notes", CODE, level=2))
+
+
+def machine_with(*lines: str, notes: int = 0) -> Machine:
+    machine = Machine(TABLE, 4, random.Random)
+    machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL if notes else 1)
+    machine.tables.of(Notes).notes.update((number, b"text %d" % number) for number in range(notes))
+    for line in lines:
+        apply(machine, line)
+    return machine
+
+
+def apply(machine: Machine, line: str) -> None:
+    payload = encode_commands([line.encode().split()])
+    index = machine.index + 1
+    machine.begin_entry(index, 3, START_MS + index * 1000, payload)
+    machine.replay(payload)
+    machine.end_entry()
+
+
+def copied(walk: SnapshotWalk, slice_keys: int = 100) -> Machine:
+    copy = Machine(TABLE, 4, random.Random)
+    loader = copy.loader()
+    while (chunk := walk.next_slice(slice_keys)) is not None:
+        loader.load(chunk)
+    loader.check(walk.items, walk.digest.to_bytes(8, "big"))
+    return copy
+
+
+def test_a_walk_gives_the_tables_of_the_moment_it_began_in_slices() -> None:
+    ours = machine_with("SET a 1", "REDAN.ONCE id INCR a", notes=1_000)
+    digest = ours.tables.digest
+    walk = ours.begin_walk()
+    table = ours.tables.of(Notes)
+    chunks: list[bytes] = []
+    while (chunk := walk.next_slice(100)) is not None:
+        chunks.append(chunk)
+        # Entries go on meanwhile.
+        table.notes.pop(len(chunks), None)
+        table.notes[len(chunks) + 5_000] = b"later"
+    fresh = Machine(TABLE, 4, random.Random)
+    loader = fresh.loader()
+    assert [loader.load(chunk) for chunk in chunks] == [False] * (len(chunks) - 1) + [True]
+    assert fresh.tables.of(Notes).notes == {number: b"text %d" % number for number in range(1_000)}
+    assert fresh.tables.digest == digest != ours.tables.digest
+    assert fresh.databases[0].get(b"a") == 2
+    assert len(fresh.once) == 1
+    assert max(len(found[3]) for found in map(msgspec.msgpack.decode, chunks) if len(found) == 4) == 100
+
+
+def test_long_records_make_chunks_of_bounded_size() -> None:
+    ours = machine_with(notes=1)
+    ours.tables.of(Notes).notes = {number: bytes(CHUNK_BYTES // 2) for number in range(9)}
+    walk = ours.begin_walk()
+    sizes = []
+    while (chunk := walk.next_slice(100_000)) is not None:
+        sizes.append(len(chunk))
+    assert max(sizes) < CHUNK_BYTES + CHUNK_BYTES // 2 + 1_000
+
+
+def test_a_snapshot_without_tables_is_to_the_byte_that_of_the_released_version() -> None:
+    # Taken with the program of commit 7aa5e95 after the same entries.
+    released = "ddc99c4f6cd4667c29c5813a8b1c10ee6c002cfd2d05d909c139dd599ef4b350"
+    ours = machine_with("SET a 1", "SET b text EX 9", "SETRANGE c 5 x", "REDAN.ONCE id INCR a")
+    walk, content = ours.begin_walk(), sha256()
+    while (chunk := walk.next_slice(100)) is not None:
+        content.update(chunk)
+    assert content.hexdigest() == released
+    assert meta_of(ours).format_version == 2
+    assert meta_of(machine_with(notes=1)).format_version == 4
+
+
+def test_machines_whose_tables_differ_are_told_apart_within_a_second_of_writes() -> None:
+    lines = ["SET a 1"] * 16
+    ours, same = machine_with(*lines, notes=3), machine_with(*lines, notes=3)
+    assert ours.digests.value == same.digests.value
+    assert ours.is_equal(same)
+    other = machine_with(notes=4)
+    for line in lines:
+        apply(other, line)
+    assert other.digests.value != ours.digests.value
+    same.tables.of(Notes).notes[0] = b"another"
+    assert not ours.is_equal(same)
+
+
+def test_a_machine_that_takes_over_another_state_has_its_tables() -> None:
+    ours, fresh = machine_with("SET old 1", notes=2), machine_with("SET a 1", notes=5)
+    table = ours.tables.of(Notes)
+    ours.replace_by(fresh)
+    assert ours.tables.of(Notes) is table
+    assert ours.context.tables is ours.tables
+    assert len(table.notes) == 5
+    assert copied(ours.begin_walk()).tables.digest == fresh.tables.digest
+
+
+def test_a_table_of_a_newer_version_is_refused_by_name_and_is_no_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk, directory = FaultyDisk(), Path("/snapshots")
+    disk.make_dirs(directory)
+    ours = machine_with("SET a 1", notes=5)
+    walk = ours.begin_walk()
+    written: list[Path] = []
+    writer = SnapshotWriter(directory, disk, meta_of(ours), written.append, lambda _error: None, threaded=False)
+    while (chunk := walk.next_slice(100)) is not None:
+        writer.put(chunk)
+    writer.finish(walk.items, walk.digest.to_bytes(8, "big"))
+    writer.run()
+    monkeypatch.delitem(state_tables.CLASSES_BY_CODE, CODE)
+    with pytest.raises(DataDirIncompatible, match="a table with the code 250, which this version does not know; start"):
+        asyncio.run(load_file(written[0], disk, Machine(TABLE, 4, random.Random)))
+
+
+def test_what_is_no_record_of_its_table_is_damage() -> None:
+    loader = machine_with().loader()
+    with pytest.raises(ImageDamaged, match="feature level 99"):
+        loader.load(msgspec.msgpack.encode([[], [], [{}, None], [[1, 99]]]))

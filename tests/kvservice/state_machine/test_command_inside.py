@@ -1,0 +1,82 @@
+"""A command runs inside another one as it would by itself, and what goes wrong is counted once."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.reply import OK, ErrorReply, Reply
+from kvservice.protocol.table import Args, Command, CommandTable, flags
+from kvservice.state_machine.defects import InternalError
+from kvservice.state_machine.machine import Machine
+
+START_MS = 1_700_000_000_000
+
+
+def _fail(_context: object, _args: Args) -> Reply:
+    raise ZeroDivisionError
+
+
+@pytest.fixture
+def machine() -> Machine:
+    machine = Machine(TABLE, 2, random.Random)
+    machine.begin_entry(1, 1, START_MS, b"")
+    return machine
+
+
+def said(machine: Machine, line: str) -> Reply:
+    return machine.context.call(line.encode().split())
+
+
+def test_it_answers_as_by_itself(machine: Machine) -> None:
+    assert [said(machine, line) for line in ("SET k 5", "incr k", "GET k", "object encoding k")] == [
+        OK,
+        6,
+        b"6",
+        b"int",
+    ]
+
+
+def test_it_runs_in_the_database_of_the_context(machine: Machine) -> None:
+    machine.context.db = machine.databases[1]
+    said(machine, "SET k v")
+    assert (machine.databases[0].get(b"k"), machine.databases[1].get(b"k")) == (None, b"v")
+
+
+@pytest.mark.parametrize(
+    ("line", "error"),
+    [
+        ("NOSUCH a b", "ERR unknown command 'NOSUCH', with args beginning with: 'a' 'b' "),
+        ("GET", "ERR wrong number of arguments for 'get' command"),
+        ("OBJECT NOSUCH k", "ERR unknown subcommand 'NOSUCH'. Try OBJECT HELP."),
+        ("OBJECT ENCODING", "ERR wrong number of arguments for 'object|encoding' command"),
+        ("INCR text", "ERR value is not an integer or out of range"),
+    ],
+)
+def test_an_error_is_its_reply(machine: Machine, line: str, error: str) -> None:
+    said(machine, "SET text v")
+    reply = said(machine, line)
+    assert isinstance(reply, ErrorReply)
+    assert reply.cause.line == error
+
+
+def test_a_failure_is_counted_once_and_for_the_command_that_failed(machine: Machine) -> None:
+    said(machine, "SET text v")
+    [incr, once] = TABLE.row_for([b"INCR", b"text"]), TABLE.row_for([b"REDAN.ONCE", b"id", b"INCR"])
+    machine.execute(0, [once], [[b"REDAN.ONCE", b"id", b"INCR", b"text"]])
+    assert [row for row, _error in machine.failures] == [incr]
+    assert machine.digests.failures == 1
+
+
+def test_a_defect_is_told_and_answered() -> None:
+    told: list[tuple[Command, BaseException]] = []
+    row = Command("broken", _fail, 1, flags("write"))
+    machine = Machine(CommandTable([row]), 1, random.Random)
+    machine.on_defect = lambda row, error: told.append((row, error))
+    reply = machine.context.call([b"BROKEN"])
+    assert isinstance(reply, ErrorReply)
+    assert isinstance(reply.cause, InternalError)
+    assert [(row.name, type(error)) for row, error in told] == [("broken", ZeroDivisionError)]
+    assert [type(error) for _row, error in machine.failures] == [InternalError]

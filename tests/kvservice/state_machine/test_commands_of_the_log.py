@@ -1,0 +1,41 @@
+"""Commands come from clients as lists, and from the log as tuples where many are alike: both do the same."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from kvservice.errors import RequestError
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_resp3
+from kvservice.state_machine.tables.registry import FeatureLevel
+from replication.feature_level import NEWEST_LEVEL
+from tests.kvservice.commands.strategies import ARGUMENTS, pool_of, stores
+from tests.kvservice.fake_node import START_MS, Bench
+
+CALLS = 40
+STORES = 25
+
+
+def outcome(name: str, make: type) -> tuple[bytes, int]:
+    """Run some calls of a command on some values; return what was answered, and a digest of what is left."""
+    machine = Bench().machine
+    machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
+    chance = Random(name)
+    commands = chance.sample(stores(), STORES) + chance.sample(pool_of(name), CALLS)
+    replies = []
+    for index, command in enumerate(commands, 1):
+        try:
+            row = TABLE.row_for(command)
+        except RequestError:
+            continue  # the log has none of these
+        machine.begin_entry(index, 1, START_MS, b"")
+        replies += machine.execute_alike(0, row, [make(command)])
+        machine.end_entry()
+    return encode_resp3(replies), machine.digests.value
+
+
+@pytest.mark.parametrize("name", sorted(ARGUMENTS))
+def test_a_command_does_the_same_from_the_log(name: str) -> None:
+    assert outcome(name, tuple) == outcome(name, list)

@@ -1,0 +1,189 @@
+"""The compiled loops over a database and their Python twins: the same replies, state, accounts and snapshots."""
+
+from __future__ import annotations
+
+import random
+from types import SimpleNamespace
+
+import pytest
+
+from kvservice.commands.strings.strings import get_each
+from kvservice.keyspace.database import Clock, Database
+from kvservice.keyspace.listeners import Interest
+from kvservice.keyspace.slots import slot_of
+from kvservice.protocol.encoding import encode_commands
+from persistence.compiled import load
+
+plain = load("kvservice.state_machine.plain")
+pytestmark = pytest.mark.skipif(plain is None, reason="the compiled modules are not built or not wanted here")
+
+NUMBERS = [0, 7, -1, 10**18, -(10**18), 2**63 - 1, -(2**63), 2**63, -(2**63) - 1, 2**64, 10**19, 10**20]
+TEXTS = [b"", b"-", b"-0", b"007", b"+5", b" 5", b"5 ", b"1.0", b"\r\n", *[b"%d" % number for number in NUMBERS]]
+
+
+class Saver:
+    """Notes what a snapshot would keep: each slot as it was before its first change."""
+
+    def __init__(self, db: Database) -> None:
+        self.db = db
+        self.kept: dict[int, dict[bytes, object]] = {}
+
+    def save_before(self, slot: int) -> None:
+        self.kept.setdefault(slot, dict(self.db.values[slot]))
+
+
+def some_key(chance: random.Random) -> bytes:
+    return chance.choice(
+        [
+            b"k%d" % chance.randrange(3000),
+            b"{t}%d" % chance.randrange(9000),
+            b"{t}%d" % chance.randrange(9000),
+            b"{}a%d" % chance.randrange(9),
+            b"a{b}c",
+            b"a{b",
+            b"a}b{c}",
+            b"",
+            b"\r\n$3\r\n",
+        ]
+    )
+
+
+def some_text(chance: random.Random) -> bytes:
+    return chance.choice([chance.choice(TEXTS), b"x" * chance.randrange(90), b"%d" % chance.getrandbits(62)])
+
+
+def accounts(db: Database) -> tuple[object, ...]:
+    return db.key_count, db.bytes_used, db.expiry_count, sorted(db.crowded), db.expires
+
+
+def has_same_values(ours: Database, theirs: Database) -> bool:
+    return all(
+        a == b and list(a) == list(b) and list(map(type, a.values())) == list(map(type, b.values()))
+        for a, b in zip(ours.values, theirs.values, strict=True)
+    )
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("way", ["store", "set_all"])
+def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way: str) -> None:
+    chance = random.Random(seed)
+    clock = Clock()
+    clock.now_ms = clock.stamp_ms = 1000
+    ours, twin = Database(0, clock), Database(0, clock)
+    for turn in range(500):
+        commands = [[b"SET", some_key(chance), some_text(chance)] for _ in range(chance.randrange(1, 150))]
+        if turn % 20 == 0:
+            for db in (ours, twin):
+                for _name, key, _text in commands[:5]:
+                    if db.get(key) is not None:
+                        db.set_deadline(key, 2000)
+                db.delete(commands[-1][1])
+                db.put(b"k1", bytearray(b"grown"))
+        ours.saver, twin.saver = (Saver(ours), Saver(twin)) if turn % 3 == 0 else (None, None)
+        if way == "store":
+            payload = encode_commands(commands)
+            assert plain.store(ours, payload + b"*1\r\n$4\r\nPING\r\n", 0) == len(payload)
+        else:
+            plain.set_all(ours, commands)
+        Database.set_all(twin, commands)
+        assert accounts(ours) == accounts(twin)
+        if turn % 3 == 0:
+            assert ours.saver.kept == twin.saver.kept
+    assert has_same_values(ours, twin)
+    assert len(ours.crowded) == 1
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_random_deletes_leave_the_state_the_accounts_and_the_deadlines_of_the_twin(seed: int) -> None:
+    chance = random.Random(seed)
+    clock = Clock()
+    clock.now_ms = clock.stamp_ms = 1000
+    ours, twin = Database(0, clock), Database(0, clock)
+    for turn in range(12):
+        clock.now_ms = clock.stamp_ms = 1000 + turn
+        commands = [[b"SET", some_key(chance), some_text(chance)] for _ in range(1000)]
+        due = {key: clock.now_ms + chance.choice([20, 10**6, 10**9]) for _name, key, _text in commands[::3]}
+        ours.saver, twin.saver = (Saver(ours), Saver(twin)) if turn % 3 == 0 else (None, None)
+        for db in (ours, twin):
+            db.set_all(commands)
+            for key, deadline_ms in due.items():
+                db.set_deadline(key, deadline_ms)
+            db.put(b"k1", bytearray(b"grown"))
+        keys = [some_key(chance) for _ in range(chance.choice([3, 3000]))]
+        if turn % 2:
+            assert plain.delete_all(ours, keys) == twin.delete_all(keys)
+        else:
+            plain.set_all(ours, [[b"SET", key, b"x"] for key in keys])
+            twin.set_all([[b"SET", key, b"x"] for key in keys])
+        assert accounts(ours) == accounts(twin)
+        assert ours.changes == twin.changes
+        if turn % 3 == 0:
+            assert ours.saver.kept == twin.saver.kept
+    assert has_same_values(ours, twin)
+    assert sorted(ours.expiry.due(10**12, 10**6)) == sorted(twin.expiry.due(10**12, 10**6))
+
+
+class Watch:
+    """Notes of which keys it is told."""
+
+    def __init__(self) -> None:
+        self.interest = Interest(({b"{t}watched": None},), (b"{t}under:",))
+        self.told: set[bytes] = set()
+
+    def save_before(self, slot: int) -> None:
+        pass
+
+    def changed(self, _index: int, key: bytes) -> None:
+        self.told.add(key)
+
+
+def test_who_watches_some_keys_is_told_of_these_and_costs_the_others_no_call() -> None:
+    db = Database(0, Clock())
+    db.set(b"{t}first", b"v")
+    db.saver = db.watches = watch = Watch()
+    keys = [b"{t}watched", b"{t}watched too", b"{t}under:1", b"{t}under", b"{t}other"]
+    plain.set_all(db, [[b"SET", key, b"v"] for key in keys])
+    assert watch.told == {b"{t}watched", b"{t}under:1"}
+    watch.told.clear()
+    assert plain.delete_all(db, keys) == len(keys)
+    assert watch.told == {b"{t}watched", b"{t}under:1"}
+
+
+def test_random_gets_answer_as_the_twin_and_give_up_where_it_does() -> None:
+    chance = random.Random(1)
+    clock = Clock()
+    clock.now_ms = clock.stamp_ms = 1000
+    db = Database(0, clock)
+    for _ in range(3000):
+        db.set(some_key(chance), some_text(chance))
+    for number in range(20):
+        db.set(b"due%d" % number, b"x")
+        db.set_deadline(b"due%d" % number, 1000 + 50 * number)
+    db.put(b"grown", bytearray(b"grown"))
+    given_up = 0
+    for turn in range(300):
+        clock.now_ms = 1000 + turn
+        names = [some_key(chance) for _ in range(chance.randrange(1, 80))]
+        names += [b"due%d" % chance.randrange(20)] * (turn % 2) + [b"grown"] * (turn % 50 == 7)
+        commands = [[b"GET", name] for name in names]
+        context = SimpleNamespace(db=db, clock=clock, hits=0, misses=0)
+        expected = get_each(context, commands)
+        found = plain.get_all(db, commands, clock.now_ms)
+        given_up += expected is None
+        assert found == (None if expected is None else (expected, context.hits))
+    assert 10 < given_up < 200
+
+
+def test_slots_are_those_of_the_twin() -> None:
+    chance = random.Random(2)
+    for _ in range(2000):
+        key = bytes(chance.choices(b"ab{}\0\xff", k=chance.randrange(12)))
+        assert plain.slot_of(key) == slot_of(key)
+
+
+def test_a_payload_is_read_up_to_the_first_command_that_is_no_plain_set() -> None:
+    db = Database(0, Clock())
+    first = encode_commands([[b"SET", b"a", b"1"], [b"set", b"b", b"2"]])
+    for behind in ([b"SET", b"a", b"1", b"NX"], [b"DEL", b"a"], [b"SELECT", b"1"], [b"GET", b"a"]):
+        assert plain.store(db, first + encode_commands([behind, [b"SET", b"c", b"3"]]), 0) == len(first)
+    assert dict(db.items()) == {b"a": 1, b"b": 2}

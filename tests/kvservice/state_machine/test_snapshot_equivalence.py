@@ -1,0 +1,131 @@
+"""A machine that is loaded from a snapshot, taken after any entry, goes on exactly as the one that kept running.
+
+Nothing here names a table or a command. The last test fails for one that the random entries never use.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from functools import cache
+from random import Random
+
+import pytest
+
+from kvservice.keyspace.value_types import kind_of
+from kvservice.node.commands.registry import TABLE
+from kvservice.protocol.encoding import encode_commands, encode_resp3
+from kvservice.protocol.reply import ErrorReply
+from kvservice.state_machine.machine import Machine
+from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.leases import LeaseTable
+from kvservice.state_machine.tables.registry import FORMS, FeatureLevel
+from replication.feature_level import NEWEST_LEVEL
+from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
+from tests.kvservice.state_machine.snapshot_copies import loaded_from
+
+START_MS = 1_700_000_000_000
+SEEDS = range(6)
+ENTRIES = 250
+FOLLOWED = 4
+"""Each loaded machine is compared for so many entries; one in fifty for all that remain."""
+
+
+class Observed:
+    """A machine, and all that it tells its node."""
+
+    def __init__(self, machine):
+        self.machine = machine
+        self.told = []
+        machine.on_defect = lambda row, error: pytest.fail(f"{row.name}: {error!r}")
+        machine.context.publish = lambda *message: self.told.append(message)
+        waits, locks = machine.tables.of(WaitTable), machine.tables.of(LeaseTable).locks
+        waits.on_end = locks.on_end = lambda name, reply: self.told.append((name, encode_resp3([reply])))
+        waits.on_take_back = waits.on_refuse = self.told.append
+
+    def apply(self, stamp_ms, commands):
+        """Apply an entry; return its replies, and what can be seen of the state behind it."""
+        machine, db, replies = self.machine, 0, []
+        machine.begin_entry(machine.index + 1, 1, stamp_ms, encode_commands(commands))
+        for command in commands:
+            if command[0] == b"SELECT":
+                db = int(command[1])
+            else:
+                replies += machine.execute(db, [TABLE.row_for(command)], [command])
+        machine.end_entry()
+        told, self.told[:] = [*self.told], []
+        tables = {form.name: [*machine.tables.of(table).records()] for table, form in FORMS.items()}
+        return replies, {
+            "replies": encode_resp3(replies),
+            "told": told,
+            "keys": [keys_of(database) for database in machine.databases],
+            "answers": machine.once.answers(),
+            "digest": (machine.digests.value, machine.tables.digest),
+            **tables,
+        }
+
+
+def keys_of(database):
+    return {
+        key: (kind_of(value).frozen(value), kind_of(value).encoding(value), database.deadline_of(key))
+        for slot in filter(None, database.values)
+        for key, value in slot.items()
+        if database.get(key) is not None
+    }
+
+
+def replaced_by(loaded):
+    """Return a machine that had another state, and took over a loaded one as a follower does."""
+    machine = Machine(TABLE, len(loaded.databases), Random)
+    machine.replace_by(loaded)
+    return machine
+
+
+@cache
+def compared(seed):
+    """Run one log; return which commands succeeded, and which tables changed while they had come from a snapshot."""
+    running = Observed(Machine(TABLE, 3, Random))
+    running.apply(START_MS, [[b"REDAN.NEEDS.NEWER.VERSION", b"%d" % NEWEST_LEVEL]])
+    entries, stamp_ms = Entries(running.machine, seed), START_MS
+    recent, lasting, used, before = deque(maxlen=FOLLOWED), [], Counter(), {}
+    for number in range(ENTRIES):
+        loaded = loaded_from(running.machine)
+        copy = Observed(replaced_by(loaded) if number % 3 == 2 else loaded)
+        (recent if number % 50 else lasting).append((number, copy))
+        commands = entries.entry()
+        stamp_ms += entries.pick([0, 1, 20, 200])
+        replies, expected = running.apply(stamp_ms, commands)
+        for loaded_at, copy in (*recent, *lasting):
+            assert copy.apply(stamp_ms, commands)[1] == expected, f"entry {number}, loaded at {loaded_at}: {commands}"
+        rows = [TABLE.row_for(command) for command in commands if command[0] != b"SELECT"]
+        used.update(row.name for row, reply in zip(rows, replies, strict=True) if not isinstance(reply, ErrorReply))
+        used.update(
+            table for table, form in FORMS.items() if before.get(form.name, []) not in ([], expected[form.name])
+        )
+        before = expected
+    return used
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_loaded_machine_goes_on_as_the_one_that_kept_running(seed):
+    assert compared(seed)
+
+
+def test_every_table_and_every_command_of_the_log_is_compared():
+    used = sum(map(compared, SEEDS), Counter())
+    assert {form.name for table, form in FORMS.items() if not used[table] and table is not FeatureLevel} == set()
+    assert [name for name in LOGGED if not used[name]] == []
+
+
+def test_the_order_of_serving_does_not_depend_on_waits_that_have_ended():
+    running = Observed(Machine(TABLE, 2, Random))
+    lines = [
+        f"REDAN.NEEDS.NEWER.VERSION {NEWEST_LEVEL}",
+        *(f"REDAN.WAIT.BRPOPLPUSH n/1/{number} 0 BRPOPLPUSH {key} done 0" for number, key in enumerate("aba")),
+        "REDAN.UNWAIT TIMEOUT n/1/0",
+        "SELECT 1",
+        "RPUSH a 1",
+        "RPUSH b 2",
+    ]
+    running.apply(START_MS, [*map(words, lines)])
+    loaded = Observed(loaded_from(running.machine))
+    assert loaded.apply(START_MS, [words("SWAPDB 0 1")]) == running.apply(START_MS, [words("SWAPDB 0 1")])
