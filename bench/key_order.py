@@ -22,7 +22,7 @@ CHANGED: Final = 100_000
 GROUP: Final = 500
 SLICE_KEYS: Final = 200
 
-plain: Final = load("kvservice.state_machine.plain")
+plain: Final = load("kvservice.state_machine.fast_path")
 
 
 def microseconds(act: Callable[[list[Any]], object], items: list[Any]) -> float:

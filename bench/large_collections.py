@@ -16,7 +16,7 @@ from time import thread_time
 from typing import Any, Final
 
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.keyspace.lazy_free import free_slice
 from kvservice.keyspace.value_types import content_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.process import gc_policy
@@ -69,13 +69,13 @@ def reap(machine: Machine, holds: Holds) -> None:
     more = True
     while more:
         with holds.step("freeing"):
-            more = reap_slice(machine.databases, REAP_KEYS)
+            more = free_slice(machine.databases, REAP_KEYS)
 
 
 def send(machine: Machine, line: str) -> None:
     """Run a command."""
     args = line.encode().split()
-    [reply] = machine.execute_alike(0, TABLE.row_for(args), [args])
+    [reply] = machine.execute_alike(0, TABLE.spec_for(args), [args])
     assert not isinstance(reply, ErrorReply), reply
 
 

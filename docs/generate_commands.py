@@ -12,7 +12,7 @@ from typing import Final
 
 from kvservice.commands.base.containers import REFUSED
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.table import NO_KEYS, Command, CommandTable
+from kvservice.protocol.table import NO_KEYS, CommandSpec, CommandTable
 
 PAGE: Final = Path(__file__).resolve().parent / "commands.md"
 
@@ -58,54 +58,54 @@ Every command with subcommands also has HELP.
 
 def page(table: CommandTable) -> str:
     """Return the text of docs/commands.md."""
-    names = sorted({row.group for row in table.rows}, key=lambda group: ([*GROUPS, group].index(group), group))
+    names = sorted({spec.group for spec in table.specs}, key=lambda group: ([*GROUPS, group].index(group), group))
     parts = [OPENING]
-    parts += ["\n".join(_section(name, [row for row in table.rows if row.group == name])) for name in names]
+    parts += ["\n".join(_section(name, [spec for spec in table.specs if spec.group == name])) for name in names]
     parts.append("\n".join(_refused(table)))
     return "\n".join(parts) + "\n"
 
 
-def _section(group: str, rows: list[Command]) -> Iterator[str]:
+def _section(group: str, specs: list[CommandSpec]) -> Iterator[str]:
     yield f"## {GROUPS.get(group, group.capitalize())}"
     yield ""
     yield "| command | what it does | arguments | keys | log | cost | since |"
     yield "|---|---|---|---|---|---|---|"
-    for row in sorted(_leaves(rows), key=lambda row: row.name):
-        if row.summary != HELP and not row.summary.startswith(REFUSED):
-            yield f"| {' | '.join(_cells(row))} |"
+    for spec in sorted(_leaves(specs), key=lambda spec: spec.name):
+        if spec.summary != HELP and not spec.summary.startswith(REFUSED):
+            yield f"| {' | '.join(_cells(spec))} |"
     yield ""
 
 
-def _leaves(rows: list[Command]) -> Iterator[Command]:
+def _leaves(specs: list[CommandSpec]) -> Iterator[CommandSpec]:
     """Yield commands, and of containers what can be run: their subcommands, and COMMAND, which runs alone as well."""
-    for row in rows:
-        if not row.subcommands or row.arity_min == 1:
-            yield row
-        yield from row.subcommands.values()
+    for spec in specs:
+        if not spec.subcommands or spec.arity_min == 1:
+            yield spec
+        yield from spec.subcommands.values()
 
 
-def _cells(row: Command) -> Iterator[str]:
-    yield f"`{_spelled(row)}`"
-    yield row.summary
-    yield _arguments(row)
-    yield _keys(row)
-    yield "node" if not row.is_data else "write" if row.is_write else "read"
-    yield row.complexity
-    yield row.since
+def _cells(spec: CommandSpec) -> Iterator[str]:
+    yield f"`{_spelled(spec)}`"
+    yield spec.summary
+    yield _arguments(spec)
+    yield _keys(spec)
+    yield "node" if not spec.is_data else "write" if spec.is_write else "read"
+    yield spec.complexity
+    yield spec.since
 
 
-def _spelled(row: Command) -> str:
-    return row.name.replace("|", " ").upper()
+def _spelled(spec: CommandSpec) -> str:
+    return spec.name.replace("|", " ").upper()
 
 
-def _arguments(row: Command) -> str:
-    least = row.arity_min - 1 - row.name.count("|")
-    return str(least) if row.arity > 0 else f"{least} or more"
+def _arguments(spec: CommandSpec) -> str:
+    least = spec.arity_min - 1 - spec.name.count("|")
+    return str(least) if spec.arity > 0 else f"{least} or more"
 
 
-def _keys(row: Command) -> str:
-    keys = row.keys
-    if row.find_keys is not None:
+def _keys(spec: CommandSpec) -> str:
+    keys = spec.keys
+    if spec.find_keys is not None:
         return "by options"
     if keys == NO_KEYS:
         return ""
@@ -113,7 +113,7 @@ def _keys(row: Command) -> str:
         return "1"
     if keys.last > 0:
         return str((keys.last - keys.first) // keys.step + 1)
-    assert keys.step in (1, 2), f"no words for every {keys.step}th argument of {row.name}"
+    assert keys.step in (1, 2), f"no words for every {keys.step}th argument of {spec.name}"
     return "all" if keys.step == 1 else "every second"
 
 
@@ -124,10 +124,10 @@ def _refused(table: CommandTable) -> Iterator[str]:
     yield ""
     yield "| command | why, and what to use instead |"
     yield "|---|---|"
-    for row in sorted(_leaves(table.rows), key=lambda row: row.name):
-        if row.summary.startswith(REFUSED):
-            why = row.summary.removeprefix(REFUSED)
-            yield f"| `{_spelled(row)}` | {why[0].upper()}{why[1:]} |"
+    for spec in sorted(_leaves(table.specs), key=lambda spec: spec.name):
+        if spec.summary.startswith(REFUSED):
+            why = spec.summary.removeprefix(REFUSED)
+            yield f"| `{_spelled(spec)}` | {why[0].upper()}{why[1:]} |"
 
 
 if __name__ == "__main__":

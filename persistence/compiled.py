@@ -16,7 +16,7 @@ _missing: Final[set[str]] = set()
 """Modules that were asked for and are not there."""
 
 
-def twin() -> str:
+def implementation() -> str:
     """Return what serves: "compiled", "partly compiled" or "python"."""
     if not _loaded:
         return "python"

@@ -57,7 +57,7 @@ class Meta(NamedTuple):
     """Random bytes of this directory, which no other has."""
     log_created: bool
     """Whether the log exists: from then on an empty `wal` is damage."""
-    charter: bytes = b""
+    cluster_meta: bytes = b""
     """What the node has to know before its log can be read; empty until it was written."""
     incarnation: int = 0
     """The number of the last start that was counted."""
@@ -122,19 +122,19 @@ class DataDir:
         return self.meta.log_created
 
     @property
-    def charter(self) -> bytes:
-        """What was last written with `write_charter`."""
-        return self.meta.charter
+    def cluster_meta(self) -> bytes:
+        """What was last written with `write_cluster_meta`."""
+        return self.meta.cluster_meta
 
     def mark_log_created(self) -> None:
         """Remember durably that the log exists; from now on an empty `wal` is damage. Raises `DiskFailed`."""
         if not self.log_created:
             self._write(self.meta._replace(log_created=True))
 
-    def write_charter(self, charter: bytes, *, log_created: bool | None = None) -> None:
+    def write_cluster_meta(self, cluster_meta: bytes, *, log_created: bool | None = None) -> None:
         """Replace the charter, and say whether the log exists unless that stays. Raises `DiskFailed`."""
         created = self.meta.log_created if log_created is None else log_created
-        self._write(self.meta._replace(charter=charter, log_created=created))
+        self._write(self.meta._replace(cluster_meta=cluster_meta, log_created=created))
 
     def count_start(self, least: int) -> int:
         """Return a number greater than that of any earlier start, at least ``least``; durable. Raises `DiskFailed`.
@@ -237,7 +237,7 @@ def _fields(meta: Meta) -> dict[str, object]:
         "identity": meta.identity.hex(),
         "salt": meta.salt.hex(),
         "log_created": meta.log_created,
-        "charter": meta.charter.hex(),
+        "charter": meta.cluster_meta.hex(),
         "incarnation": meta.incarnation,
     }
 

@@ -24,7 +24,8 @@ from google_crc32c import extend, value
 
 FORMAT_VERSION = 4
 """Version 2 carries the members in the header, and in its chunks what kvservice/state_machine/snapshot says.
-Version 3 may have there what only members of feature level 2 know, and so on: a program that does not know it refuses the file by this."""
+Version 3 may have there what only members of feature level 2 know, and so on: a program that does not
+know it refuses the file by this."""
 FORMAT_VERSION_OLDEST = 1
 FORMAT_VERSION_LEVEL_1 = 2
 """Written as long as the cluster has members of feature level 1 (replication/feature_level)."""

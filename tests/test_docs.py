@@ -15,7 +15,7 @@ from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
 from kvservice.node.info_fields import metrics
 from kvservice.observability.logs import Event
-from kvservice.protocol.table import Command, CommandTable
+from kvservice.protocol.table import CommandSpec, CommandTable
 from kvservice.settings.config import SETTINGS
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -67,8 +67,8 @@ def section_of(path: Path, heading: str) -> str:
 
 def first_cells(table: str) -> set[str]:
     """Return the code spans in the first column of a table."""
-    rows = [line.split("|")[1] for line in table.splitlines() if line.startswith("|")]
-    return {span for cell in rows for span in SPAN.findall(cell)}
+    specs = [line.split("|")[1] for line in table.splitlines() if line.startswith("|")]
+    return {span for cell in specs for span in SPAN.findall(cell)}
 
 
 def test_the_command_reference_is_what_the_table_says() -> None:
@@ -81,8 +81,8 @@ def test_the_reference_of_grpc_is_what_its_sources_and_errors_say() -> None:
 
 
 def test_the_command_reference_follows_the_table() -> None:
-    row = Command("frob", lambda _ctx, _args: None, -3, frozenset({"write"}), group="frobs", summary="Frobs.")
-    text = page(CommandTable([row]))
+    spec = CommandSpec("frob", lambda _ctx, _args: None, -3, frozenset({"write"}), group="frobs", summary="Frobs.")
+    text = page(CommandTable([spec]))
     assert "## Frobs\n" in text
     assert "| `FROB` | Frobs. | 2 or more |  | write | O(1) | 1.0.0 |" in text
 

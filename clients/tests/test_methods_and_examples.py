@@ -109,8 +109,8 @@ def test_buf_curl_finds_methods_and_types_by_reflection(tmp_path: Path, cluster:
 def test_all_clients_know_which_commands_may_be_repeated() -> None:
     # A command that a request id makes run once, or that reads; what is about a node must not be among them.
     # What waits is remembered by none.
-    rows = [row for row in TABLE.rows if row.is_data and row.blocking is None]
-    data = {row.name.upper() for row in rows if not row.name.upper().startswith("REDAN.")}
+    specs = [spec for spec in TABLE.specs if spec.is_data and spec.blocking is None]
+    data = {spec.name.upper() for spec in specs if not spec.name.upper().startswith("REDAN.")}
     for source, begin, end in (
         ("python/redan_client/requests.py", "DATA_COMMANDS", ".split()"),
         ("go/commands.go", "dataCommands = wordsOf(`", "`"),
@@ -136,9 +136,9 @@ def test_clients_know_which_commands_change_nothing() -> None:
             set(re.findall(r"\b[A-Z]{3,}(?:_RO)?\b", text.partition(start)[2].partition(end)[0]))
             for start in (begin, begin.replace("READ", "DATA").replace("read", "data"))
         )
-        rows = {name: TABLE.by_name[name.encode()] for name in known}
+        specs = {name: TABLE.by_name[name.encode()] for name in known}
         reads = {
-            name for name, row in rows.items() if not any(one.is_write for one in (row, *row.subcommands.values()))
+            name for name, spec in specs.items() if not any(one.is_write for one in (spec, *spec.subcommands.values()))
         }
         assert listed == reads, source
 

@@ -27,7 +27,7 @@ from kvservice.backup.catalog import Catalog, LogFile, Moment, Snapshot, Span
 from kvservice.backup.errors import DamageError, UsageError
 from kvservice.backup.report import Report
 from kvservice.backup.store import open_private
-from kvservice.cluster import meta as charters
+from kvservice.cluster import cluster_meta as meta_format
 from kvservice.commands.internal.backups import RESTORED
 from kvservice.protocol.encoding import encode_command
 from persistence.data_dir import SALT_BYTES, Meta, write_meta
@@ -78,9 +78,11 @@ async def restore(archive: Archive, moment: Moment | None, path: Path, name: str
             await asyncio.to_thread(wal.close)
         finally:
             wal.close(seal=False)
-        charter = charters.Charter(salt.hex(), alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
-        await asyncio.to_thread(write_meta, path, disk, Meta(name.encode(), salt, True, charters.encode(charter)))
-    return Restored(charter.cluster_id, last.index, last.stamp_ms)
+        cluster_meta = meta_format.ClusterMeta(salt.hex(), alone, span.snapshot.index, {name: salt.hex()}, latest=alone)
+        await asyncio.to_thread(
+            write_meta, path, disk, Meta(name.encode(), salt, True, meta_format.encode(cluster_meta))
+        )
+    return Restored(cluster_meta.cluster_id, last.index, last.stamp_ms)
 
 
 def _latest(catalog: Catalog) -> Moment:

@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 
 from kvservice.cli.complaint import complain
 from kvservice.cli.settings import EXIT_CLEAN, EXIT_DATA_DIRECTORY, EXIT_FAILURE, EXIT_USAGE
-from kvservice.cluster import meta as charters
-from kvservice.cluster.meta import Charter
+from kvservice.cluster import cluster_meta as meta_format
+from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.settings.printable import printable
 from persistence.data_dir import SALT_BYTES, DataDir, read_meta
 from persistence.disk import RealDisk
@@ -49,7 +49,7 @@ def recover_command(path: Path, name: str, *, is_confirmed: bool) -> int:
     disk = RealDisk()
     try:
         meta = read_meta(path, disk)
-        if meta is None or not meta.charter:
+        if meta is None or not meta.cluster_meta:
             complain(f"{path}: no node of a cluster has used this directory")
             return EXIT_FAILURE
         if meta.identity != name.encode():
@@ -64,14 +64,14 @@ def recover_command(path: Path, name: str, *, is_confirmed: bool) -> int:
 
 def _recover(directory: DataDir, disk: RealDisk, name: str, *, is_confirmed: bool) -> int:
     try:
-        charter = charters.decode(directory.charter)
+        cluster_meta = meta_format.decode(directory.cluster_meta)
     except ValueError as error:
         complain(f"{directory.path}/META: {error}")
         return EXIT_DATA_DIRECTORY
-    found = _read(directory, disk, charter)
+    found = _read(directory, disk, cluster_meta)
     is_done = False
     try:
-        _describe(found, charter, name)
+        _describe(found, cluster_meta, name)
         if not is_confirmed:
             complain("nothing was changed; add --yes to do it")
             return EXIT_USAGE
@@ -81,25 +81,25 @@ def _recover(directory: DataDir, disk: RealDisk, name: str, *, is_confirmed: boo
     finally:
         found.wal.close(seal=is_done)
     cluster_id = os.urandom(SALT_BYTES).hex()
-    renewed = charter._replace(
+    renewed = cluster_meta._replace(
         cluster_id=cluster_id, founders={name: directory.salt.hex()}, is_quarantined=False, latest=alone
     )
-    directory.write_charter(charters.encode(renewed))
+    directory.write_cluster_meta(meta_format.encode(renewed))
     print(f"{name} is a cluster of one now, with the identity {cluster_id}; start it, and let new nodes join it")
     return EXIT_CLEAN
 
 
-def _read(directory: DataDir, disk: RealDisk, charter: Charter) -> Found:
+def _read(directory: DataDir, disk: RealDisk, cluster_meta: ClusterMeta) -> Found:
     """Open the log and find the newest snapshot, as a start does. Raises StorageError."""
     wal, _ = Wal.open(directory.wal, disk, WalOptions(), salt=directory.salt, must_exist=directory.log_created)
     try:
         choice = newest_valid(directory.snapshots, disk, log_first_index=wal.first_index)
         index = term = stamp_ms = 0
-        members = charter.configuration
+        members = cluster_meta.configuration
         if choice.newest is not None:
             with SnapshotReader.open(choice.newest.path, disk) as reader:
                 index, term, stamp_ms = reader.meta.last_index, reader.meta.last_term, reader.meta.stamp_ms
-                if reader.meta.configuration and index > charter.index:
+                if reader.meta.configuration and index > cluster_meta.index:
                     members = membership.decode(reader.meta.configuration)
         storage = Storage(wal)
         end = storage.recover(index, term)
@@ -111,9 +111,9 @@ def _read(directory: DataDir, disk: RealDisk, charter: Charter) -> Found:
     return Found(wal, storage, end, index, max(stamp_ms, end.last_stamp_ms), members)
 
 
-def _describe(found: Found, charter: Charter, name: str) -> None:
+def _describe(found: Found, cluster_meta: ClusterMeta, name: str) -> None:
     end = found.end
-    print(printable(f"cluster {charter.cluster_id}, members {', '.join(found.members.members)}; this is {name}"))
+    print(printable(f"cluster {cluster_meta.cluster_id}, members {', '.join(found.members.members)}; this is {name}"))
     print(f"snapshot of entry {found.snapshot_index}, log up to entry {end.last_index} of term {end.last_term}")
     uncertain = end.last_index - end.commit_index
     if uncertain:
@@ -122,7 +122,7 @@ def _describe(found: Found, charter: Charter, name: str) -> None:
             "appear that nobody was told about"
         )
     print("what other members acknowledged and this node never got is lost")
-    if end.hard_state.quarantined or charter.is_quarantined:
+    if end.hard_state.quarantined or cluster_meta.is_quarantined:
         print("this node was in quarantine: its disk had lost entries that it had acknowledged, and they are lost too")
 
 

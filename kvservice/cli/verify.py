@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvservice.cluster.meta import decode as decode_charter
+from kvservice.cluster.cluster_meta import decode as decode_cluster_meta
 from persistence.data_dir import read_meta
 from persistence.disk import Disk, RealDisk
 from persistence.errors import Damaged, DataDirIncompatible
@@ -65,9 +65,9 @@ def _verify_meta(directory: Path, disk: Disk) -> tuple[Finding, bool]:
             "META", DAMAGED, "it is missing: no node's directory, or one whose creation was cut short"
         ), False
     detail = f"node {meta.identity.decode(errors='backslashreplace')}"
-    if meta.charter:
+    if meta.cluster_meta:
         try:
-            detail += f" of cluster {decode_charter(meta.charter).cluster_id}"
+            detail += f" of cluster {decode_cluster_meta(meta.cluster_meta).cluster_id}"
         except ValueError as error:
             return Finding("META", DAMAGED, str(error)), meta.log_created
     return Finding("META", SOUND, detail), meta.log_created

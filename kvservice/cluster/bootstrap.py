@@ -35,7 +35,7 @@ from typing import Final, NamedTuple, Protocol
 
 import grpc
 
-from kvservice.cluster.meta import Charter
+from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.observability.logs import Event, Log
 from redan.raft.v1 import raft_pb2
 from replication.core import membership
@@ -123,7 +123,7 @@ def answer_of(response: raft_pb2.IntroduceResponse) -> Answer:
 
 def decide(
     newcomer: Newcomer, first: Configuration, answers: Mapping[str, Answer | None], *, waited_seconds: float
-) -> Charter | None:
+) -> ClusterMeta | None:
     """Return how a node of ``initial_cluster`` begins, None to ask again.
 
     ``first`` is the configuration of the settings; ``answers`` has all other members, None for one that has not
@@ -145,12 +145,12 @@ def decide(
     if len(heard) < len(answers) or not newcomer.may_found:
         return None
     founders = {answer.name: answer.directory_id for answer in heard} | {newcomer.name: newcomer.directory_id}
-    return Charter(founders[min(founders)], first, 0, founders)
+    return ClusterMeta(founders[min(founders)], first, 0, founders)
 
 
 def _follow(
     newcomer: Newcomer, first: Configuration, settled: Sequence[Answer], *, is_complete: bool, waited_seconds: float
-) -> Charter | None:
+) -> ClusterMeta | None:
     """Return how a node begins beside others that are in a cluster already: cases B to E."""
     newest = max(settled, key=lambda answer: answer.commit_index)
     if len({answer.cluster_id for answer in settled}) > 1:
@@ -171,24 +171,24 @@ def _follow(
             f"the cluster was founded by {', '.join(newest.founders)}, and initial_cluster names {_members_of(first)}"
         )
     if is_founder and is_complete:
-        return Charter(newest.cluster_id, first, 0, newest.founders)
+        return ClusterMeta(newest.cluster_id, first, 0, newest.founders)
     is_late = waited_seconds >= LATE_SECONDS and (newest.leader or not is_founder)
     if not is_late and (is_founder or not is_complete):
         return None
     term = max(answer.term for answer in settled)
-    return Charter(newest.cluster_id, newest.configuration, 0, newest.founders, is_quarantined=True, term=term)
+    return ClusterMeta(newest.cluster_id, newest.configuration, 0, newest.founders, is_quarantined=True, term=term)
 
 
 def _members_of(configuration: Configuration) -> str:
     return ", ".join(f"{name}={configuration.addresses.get(name, '?')}" for name in configuration.members) or "nobody"
 
 
-async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> Charter:
+async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> ClusterMeta:
     """Ask the other members of ``initial_cluster`` until it is clear how to begin. Raises BootstrapRefused."""
     others = {name: address for name, address in first.addresses.items() if name != newcomer.name}
     answers: dict[str, Answer | None] = dict.fromkeys(others)
     if not others and newcomer.may_found:
-        return Charter(newcomer.directory_id, first, 0, {newcomer.name: newcomer.directory_id})
+        return ClusterMeta(newcomer.directory_id, first, 0, {newcomer.name: newcomer.directory_id})
     loop = asyncio.get_running_loop()
     began = reminded = loop.time()
     problems: dict[str, str] = {}
@@ -196,10 +196,10 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
         # An answer counts only in the round in which it came: a node that was fresh may belong to a cluster by now.
         asked = await asyncio.gather(*(_ask(asker, newcomer, name, others[name], problems) for name in others))
         answers.update(asked)
-        charter = decide(newcomer, first, answers, waited_seconds=loop.time() - began)
-        if charter is not None:
-            await _refuse_twin(asker, newcomer, first, charter.configuration)
-            return charter
+        cluster_meta = decide(newcomer, first, answers, waited_seconds=loop.time() - began)
+        if cluster_meta is not None:
+            await _refuse_twin(asker, newcomer, first, cluster_meta.configuration)
+            return cluster_meta
         if loop.time() - reminded >= REMIND_SECONDS:
             reminded = loop.time()
             missing = [f"{name} ({problems.get(name, '')})" for name, answer in answers.items() if answer is None]
@@ -234,7 +234,7 @@ async def _ask(
     return name, answer
 
 
-async def join(newcomer: Newcomer, addresses: Sequence[str], asker: Asker) -> Charter:
+async def join(newcomer: Newcomer, addresses: Sequence[str], asker: Asker) -> ClusterMeta:
     """Ask members, and the leader that they name, until this node is one of them. Raises BootstrapRefused."""
     request = raft_pb2.JoinRequest(name=newcomer.name, peer_address=newcomer.peer_address, feature_level=NEWEST_LEVEL)
     queue = list(addresses)
@@ -247,7 +247,7 @@ async def join(newcomer: Newcomer, addresses: Sequence[str], asker: Asker) -> Ch
             response = await asker.join(address, request, 3 * ASK_SECONDS)
             if response.accepted:
                 configuration = membership.decode(response.configuration)
-                return Charter(response.cluster_id, configuration, is_quarantined=True)
+                return ClusterMeta(response.cluster_id, configuration, is_quarantined=True)
             problem = f"{address} names {response.leader or 'no'} leader"
             if response.leader_address:
                 queue.insert(0, response.leader_address)

@@ -31,7 +31,7 @@ from kvservice.dispatch.inner_caller import InnerCaller
 from kvservice.dispatch.service import Service
 from kvservice.errors import Loading, RedanError, ShuttingDown
 from kvservice.observability.logs import Event, Log
-from kvservice.state_machine.tables.blocked_clients import NEVER_MS, WaitTable
+from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable
 from persistence.errors import StorageError
 from replication.errors import ReplicationError
 from replication.node import Node
@@ -249,7 +249,7 @@ class Containment:
 
     @property
     def _has_waits(self) -> bool:
-        return self._service.watching.life in self._service.machine.tables.of(WaitTable).lives
+        return self._service.watching.life in self._service.machine.tables.of(BlockedClientTable).lives
 
     def _send_away(self) -> None:
         """End what would tell clients of this node's state without their asking again."""
@@ -264,7 +264,11 @@ class Containment:
             service.dispatch(caller, [row], [command], perf_counter_ns())
         is_overdue = self._looks - self._contained_at >= WAITING_LOOKS
         for session in [*service.this_node.sessions.values(), *service.this_node.held_calls]:
-            if session.names_heard or session.tracking is not None or (is_overdue and service.blocked.waits(session)):
+            if (
+                session.subscribed_names
+                or session.tracking is not None
+                or (is_overdue and service.blocked.waits(session))
+            ):
                 session.close(after_replies=False)
 
     def hand_over(self) -> None:

@@ -56,7 +56,7 @@ the old IP address."""
 async def refuse_copy(config: Config, plane: PeerPlane, opened: Opened) -> None:
     """Raise BootstrapRefused if this node runs on a copy; if it has moved, tell its links who has moved with it."""
     history = [
-        opened.charter.configuration,
+        opened.cluster_meta.configuration,
         opened.raft.configuration,
         *(membership.decode(entry.payload) for entry in opened.end.configurations),
     ]

@@ -24,7 +24,7 @@ from kvservice.cluster.comparison import Comparison
 from kvservice.cluster.copies import refuse_copy
 from kvservice.cluster.feature_level import Levels
 from kvservice.cluster.members import Members
-from kvservice.cluster.opening import Opened, Opening, charter_of, set_aside_snapshots
+from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.readiness import reasons_of
 from kvservice.cluster.removal import Removal
@@ -71,7 +71,7 @@ class Repairs(NamedTuple):
     repair: Repair
 
 
-class Group:
+class RaftGroup:
     """One consensus group and this node's part in it."""
 
     def __init__(
@@ -137,9 +137,11 @@ class Group:
         Raises BootstrapRefused, StorageError, OSError.
         """
         config, service = self._config, self._service
-        charter = await charter_of(config, self._directory, self._disk, self._peers, is_unreadable=self.is_unreadable)
-        self._peers.enter(charter)
-        opened = await self._replica.open(charter, self._start_log, self._until_durable)
+        cluster_meta = await cluster_meta_of(
+            config, self._directory, self._disk, self._peers, is_unreadable=self.is_unreadable
+        )
+        self._peers.enter(cluster_meta)
+        opened = await self._replica.open(cluster_meta, self._start_log, self._until_durable)
         try:
             await refuse_copy(config, self._peers, opened)
         except BootstrapRefused:

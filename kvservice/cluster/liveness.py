@@ -27,7 +27,7 @@ class _Told(NamedTuple):
     at_s: float
 
 
-class Hearing:
+class PeerLiveness:
     """The other members, as one node hears them."""
 
     def __init__(self, has_stream: Callable[[str], bool], now_s: Callable[[], float] = monotonic) -> None:

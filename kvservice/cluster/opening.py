@@ -1,6 +1,6 @@
 """From a locked data directory to a consensus core: what the directory is, which cluster it belongs to, what it holds.
 
-Cases of a directory (``charter_of``):
+Cases of a directory (``cluster_meta_of``):
 
 A. it has a charter: the node comes back;
 B. it has a log and no charter: it was written by version 0.1, a cluster of this node alone;
@@ -24,9 +24,9 @@ from pathlib import Path
 from time import time_ns
 from typing import Final, NamedTuple
 
-from kvservice.cluster import meta as charters
+from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.bootstrap import BootstrapRefused, bootstrap, join
-from kvservice.cluster.meta import Charter
+from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
@@ -76,7 +76,7 @@ class Opened(NamedTuple):
     storage: Storage
     end: LogEnd
     raft: Raft
-    charter: Charter
+    cluster_meta: ClusterMeta
 
 
 def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
@@ -108,21 +108,21 @@ def _open(config: Config, disk: Disk) -> DataDir:
     return DataDir.open(config.data_dir, disk, identity=config.name.encode(), make_salt=lambda: os.urandom(SALT_BYTES))
 
 
-def stored_charter(directory: DataDir) -> Charter | None:
+def stored_cluster_meta(directory: DataDir) -> ClusterMeta | None:
     """Return the charter that a directory has, if any. Raises Damaged."""
-    if not directory.charter:
+    if not directory.cluster_meta:
         return None
     try:
-        return charters.decode(directory.charter)
+        return meta_format.decode(directory.cluster_meta)
     except ValueError as error:
         raise Damaged(str(directory.path / "META"), 0, str(error)) from error
 
 
-async def charter_of(
+async def cluster_meta_of(
     config: Config, directory: DataDir, disk: Disk, plane: PeerPlane, *, is_unreadable: bool
-) -> Charter:
+) -> ClusterMeta:
     """Return how this node belongs to its cluster; durable. Raises BootstrapRefused, StorageError."""
-    if (found := stored_charter(directory)) is not None:
+    if (found := stored_cluster_meta(directory)) is not None:
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
         return found
@@ -131,26 +131,26 @@ async def charter_of(
     directory_id = directory.salt.hex()
     snapshots = await asyncio.to_thread(list_snapshots, directory.snapshots, disk)
     if directory.log_created or list_segments(directory.wal, disk)[0]:
-        how, charter = "took over the data of version 0.1", Charter(directory_id, alone)
+        how, cluster_meta = "took over the data of version 0.1", ClusterMeta(directory_id, alone)
     elif snapshots:
         if len(config.initial_cluster) > 1 or config.join:
             raise BootstrapRefused(
                 f"{directory.snapshots} holds a snapshot: start this node alone on it, and let the others join it"
             )
-        how, charter = "founded it on a snapshot", Charter(directory_id, alone, snapshots[0].last_index)
+        how, cluster_meta = "founded it on a snapshot", ClusterMeta(directory_id, alone, snapshots[0].last_index)
     elif config.join:
-        how, charter = "joins", await join(newcomer, [str(address) for address in config.join], plane.peers)
+        how, cluster_meta = "joins", await join(newcomer, [str(address) for address in config.join], plane.peers)
     else:
-        how, charter = "founded it", await bootstrap(newcomer, plane.first, plane.peers)
-    charter = charter._replace(latest=charter.configuration)
-    await asyncio.to_thread(directory.write_charter, charters.encode(charter))
+        how, cluster_meta = "founded it", await bootstrap(newcomer, plane.first, plane.peers)
+    cluster_meta = cluster_meta._replace(latest=cluster_meta.configuration)
+    await asyncio.to_thread(directory.write_cluster_meta, meta_format.encode(cluster_meta))
     log.info(
         Event.CLUSTER_ENTERED,
-        how="comes back without its data" if charter.is_quarantined and not config.join else how,
-        cluster=charter.cluster_id,
-        members=", ".join(charter.configuration.members),
+        how="comes back without its data" if cluster_meta.is_quarantined and not config.join else how,
+        cluster=cluster_meta.cluster_id,
+        members=", ".join(cluster_meta.configuration.members),
     )
-    return charter
+    return cluster_meta
 
 
 def _objection_to(config: Config) -> str:
@@ -161,7 +161,9 @@ def _objection_to(config: Config) -> str:
     return f"value_bytes_max is {asked}, and a cluster of several members carries {carried} at most: lower the setting"
 
 
-async def open_group(opening: Opening, new_machine: Callable[[], Machine], charter: Charter) -> tuple[Opened, Machine]:
+async def open_group(
+    opening: Opening, new_machine: Callable[[], Machine], cluster_meta: ClusterMeta
+) -> tuple[Opened, Machine]:
     """Read what the directory holds; return it with the machine that the snapshot was loaded into.
 
     Raises Damaged if nobody can repair what is damaged, and other errors of storage.
@@ -169,14 +171,14 @@ async def open_group(opening: Opening, new_machine: Callable[[], Machine], chart
     for _ in range(REPAIRS_MAX):
         machine = new_machine()
         try:
-            return await _read_group(opening, machine, charter), machine
+            return await _read_group(opening, machine, cluster_meta), machine
         except Damaged as damage:
-            charter = await _begin_anew(opening, charter, damage)
+            cluster_meta = await _begin_anew(opening, cluster_meta, damage)
     machine = new_machine()
-    return await _read_group(opening, machine, charter), machine
+    return await _read_group(opening, machine, cluster_meta), machine
 
 
-async def _read_group(opening: Opening, machine: Machine, charter: Charter) -> Opened:
+async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterMeta) -> Opened:
     config, directory, disk, scheduler = opening.config, opening.directory, opening.disk, opening.scheduler
     must_exist = directory.log_created
     wal = await recovery.open_log(directory.wal, disk, config, directory.salt, scheduler, must_exist=must_exist)
@@ -196,38 +198,42 @@ async def _read_group(opening: Opening, machine: Machine, charter: Charter) -> O
     except BaseException:
         await scheduler.in_thread(wal.close, seal=False)
         raise
-    configuration = charter.configuration
-    if meta is not None and meta.configuration and meta.last_index > charter.index:
+    configuration = cluster_meta.configuration
+    if meta is not None and meta.configuration and meta.last_index > cluster_meta.index:
         configuration = membership.decode(meta.configuration)
-    if charter.is_quarantined or end.hard_state.term < charter.term:
+    if cluster_meta.is_quarantined or end.hard_state.term < cluster_meta.term:
         had = end.hard_state
-        vote = had.vote if had.term >= charter.term else ""
-        quarantined = had.quarantined or charter.is_quarantined
+        vote = had.vote if had.term >= cluster_meta.term else ""
+        quarantined = had.quarantined or cluster_meta.is_quarantined
         end = end._replace(
-            hard_state=had._replace(term=max(had.term, charter.term), vote=vote, quarantined=quarantined)
+            hard_state=had._replace(term=max(had.term, cluster_meta.term), vote=vote, quarantined=quarantined)
         )
     settings = opening.settings or _settings_of(config)
     raft = recovery.new_raft(
         config.name, end, index, configuration=configuration, settings=settings, chance=opening.chance
     )
-    return Opened(wal, storage, end, raft, charter)
+    return Opened(wal, storage, end, raft, cluster_meta)
 
 
-async def _begin_anew(opening: Opening, charter: Charter, damage: Damaged) -> Charter:
+async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damaged) -> ClusterMeta:
     """Move what is damaged aside; return the charter of a node in quarantine. Raises the damage if nobody can help."""
     config, directory, disk, scheduler = opening.config, opening.directory, opening.disk, opening.scheduler
-    members = {*charter.latest.members, *charter.configuration.members, *(m.name for m in config.initial_cluster)}
+    members = {
+        *cluster_meta.latest.members,
+        *cluster_meta.configuration.members,
+        *(m.name for m in config.initial_cluster),
+    }
     if not members - {config.name}:
         raise damage
     salvaged = await scheduler.in_thread(salvage, directory.wal, disk)
-    anew = charter._replace(
-        configuration=charter.latest if charter.latest.members else charter.configuration,
+    anew = cluster_meta._replace(
+        configuration=cluster_meta.latest if cluster_meta.latest.members else cluster_meta.configuration,
         index=0,
         is_quarantined=True,
-        term=max(charter.term, salvaged.hard_state.term),
+        term=max(cluster_meta.term, salvaged.hard_state.term),
     )
     # First it is said that the log begins anew: if that is cut short, the damage is found and moved once more.
-    await scheduler.in_thread(directory.write_charter, charters.encode(anew), log_created=False)
+    await scheduler.in_thread(directory.write_cluster_meta, meta_format.encode(anew), log_created=False)
     moved = await scheduler.in_thread(directory.set_aside, ["wal", "snapshots"], _label())
     log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
     return anew

@@ -20,10 +20,10 @@ import grpc
 from kvservice.cluster.addresses import ClientPorts, can_be_dialed, own_addresses
 from kvservice.cluster.admin import Administration
 from kvservice.cluster.bootstrap import ASK_SECONDS, Newcomer, answer_of
+from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.errors import NotTheLeader
-from kvservice.cluster.liveness import Hearing
+from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
-from kvservice.cluster.meta import Charter
 from kvservice.errors import RedanError, RequestError
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import PeerTraffic
@@ -79,7 +79,7 @@ class PeerPlane:
         self._snapshots = snapshots
         self._disk = disk
         self._directory_id = directory_id
-        self._charter: Charter | None = None
+        self._cluster_meta: ClusterMeta | None = None
         self._node: Node | None = None
         self._receiver: SnapshotReceiver | None = None
         self._repair_receiver: SnapshotReceiver | None = None
@@ -124,7 +124,7 @@ class PeerPlane:
             on_useless=lambda path, reason: self.on_useless_snapshot(path, reason),
         )
         self.peers = Peers(self.identity, self.dialer, sender, hears=self.servicer.hears, on_event=self._happened)
-        self.hearing = Hearing(self._has_stream)
+        self.hearing = PeerLiveness(self._has_stream)
         """Whether other members are there."""
 
     # -- life ---------------------------------------------------------------------------------------------------------
@@ -160,10 +160,10 @@ class PeerPlane:
         """Return how this node presents itself while it has no cluster."""
         return Newcomer(self._config.name, self._directory_id, self._members.own.peer, may_found)
 
-    def enter(self, charter: Charter) -> None:
+    def enter(self, cluster_meta: ClusterMeta) -> None:
         """Belong to a cluster; its charter is durable."""
-        self._charter = charter
-        self._members.cluster_id = self.identity.cluster_id = charter.cluster_id
+        self._cluster_meta = cluster_meta
+        self._members.cluster_id = self.identity.cluster_id = cluster_meta.cluster_id
 
     def attach(
         self,
@@ -213,7 +213,7 @@ class PeerPlane:
     # -- what others ask ----------------------------------------------------------------------------------------------
 
     def _introduce(self, request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
-        identity, charter, node = self.identity, self._charter, self._node
+        identity, cluster_meta, node = self.identity, self._cluster_meta, self._node
         response = raft_pb2.IntroduceResponse(
             cluster_id=identity.cluster_id,
             name=identity.name,
@@ -221,12 +221,12 @@ class PeerPlane:
             grpc_address=identity.grpc_address,
             incarnation=identity.incarnation,
         )
-        if charter is None:
+        if cluster_meta is None:
             response.is_fresh = True
             response.fresh_cluster_id = self._directory_id
             response.configuration = membership.encode(self.first)
             return response
-        response.founders.update(charter.founders)
+        response.founders.update(cluster_meta.founders)
         response.configuration = membership.encode(self._members.configuration)
         if node is not None:
             response.term = node.term
@@ -239,7 +239,7 @@ class PeerPlane:
     async def _join(self, request: raft_pb2.JoinRequest) -> raft_pb2.JoinResponse:
         """Add the node that asks as a learner, or say where the leader is."""
         node, members = self._node, self._members
-        if node is None or self._charter is None:
+        if node is None or self._cluster_meta is None:
             raise RpcRefused(grpc.StatusCode.UNAVAILABLE, f"{self.identity.name} has no cluster yet")
         if request.cluster_id and request.cluster_id != members.cluster_id:
             text = f"this is cluster {members.cluster_id}, and {request.cluster_id} was asked for"

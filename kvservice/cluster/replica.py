@@ -17,9 +17,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Final, Protocol
 
-from kvservice.cluster import meta as charters
+from kvservice.cluster import cluster_meta as meta_format
+from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.containment import Containment
-from kvservice.cluster.meta import Charter
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.dispatch.service import Service
@@ -27,7 +27,7 @@ from kvservice.errors import Loading, RedanError
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots import replay as recovery
-from kvservice.snapshots.reload import Twin
+from kvservice.snapshots.reload import ReloadedMachine
 from kvservice.state_machine.machine import Machine
 from persistence.errors import StorageError
 from persistence.snapshot import snapshot_path
@@ -83,11 +83,14 @@ class Replica:
         self.repair_files = RepairFiles(opening.directory, opening.disk, crash_point)
         self._last_run = Record()
         self.containment: Containment
-        self._charter: Charter
+        self._cluster_meta: ClusterMeta
         self._snapshots: SnapshotTaker
 
     async def open(
-        self, charter: Charter, start_log: Callable[[Opened], None], until_durable: Callable[[], Awaitable[object]]
+        self,
+        cluster_meta: ClusterMeta,
+        start_log: Callable[[Opened], None],
+        until_durable: Callable[[], Awaitable[object]],
     ) -> Opened:
         """Read the directory into the service's machine. Raises StorageError.
 
@@ -97,19 +100,19 @@ class Replica:
         self._last_run = await self._opening.scheduler.in_thread(self.repair_files.open)
         machines = [service.machine]
         opened, machine = await open_group(
-            self._opening, lambda: machines.pop() if machines else self.new_machine(), charter
+            self._opening, lambda: machines.pop() if machines else self.new_machine(), cluster_meta
         )
         if machine is not service.machine:
             service.machine.replace_by(machine)
         service.stats.keys_loaded = sum(database.key_count for database in service.machine.databases)
-        self._charter = opened.charter
+        self._cluster_meta = opened.cluster_meta
         start_log(opened)
-        if opened.charter.is_quarantined:
+        if opened.cluster_meta.is_quarantined:
             log.warning(Event.QUARANTINE_BEGUN, term=opened.end.hard_state.term)
             opened.storage.append(opened.end.hard_state, [], 0, FIRST_TOKEN)
             await until_durable()
             # The log itself says so now.
-            self._charter = opened.charter._replace(is_quarantined=False)
+            self._cluster_meta = opened.cluster_meta._replace(is_quarantined=False)
             await self._write_charter()
         return opened
 
@@ -153,8 +156,8 @@ class Replica:
 
     def _configuration_changed(self, configuration: Configuration) -> None:
         self._service.divergence.keep(configuration.members)
-        if self._charter.latest != configuration:
-            self._charter = self._charter._replace(latest=configuration)
+        if self._cluster_meta.latest != configuration:
+            self._cluster_meta = self._cluster_meta._replace(latest=configuration)
             self._spawn(self._write_charter())
 
     async def _write_charter(self) -> None:
@@ -165,9 +168,9 @@ class Replica:
         scheduler, directory = self._opening.scheduler, self._opening.directory
         written = None
         try:
-            while written is not self._charter:
-                written = self._charter
-                await scheduler.in_thread(directory.write_charter, charters.encode(written), log_created=True)
+            while written is not self._cluster_meta:
+                written = self._cluster_meta
+                await scheduler.in_thread(directory.write_cluster_meta, meta_format.encode(written), log_created=True)
         except StorageError as error:
             self._on_failed(error)
         finally:
@@ -236,7 +239,7 @@ class Replica:
         self._snapshots.last_index = snapshot.last_index
         await recovery.free_keys(machine, opening.scheduler)
         # Beside the service's machine, so that nobody is told a second time of what these entries do.
-        twin = Twin(self.new_machine())
+        twin = ReloadedMachine(self.new_machine())
         await recovery.load_file(path, opening.disk, twin.machine, opening.scheduler)
         twin.loaded()
         while twin.machine.index < machine.index:

@@ -7,7 +7,7 @@ Leaves to the caller: the forms of Redis (kvservice/commands).
 from __future__ import annotations
 
 from kvservice.cluster.errors import Removed
-from kvservice.cluster.liveness import Hearing
+from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.service import Service
@@ -18,7 +18,7 @@ from kvservice.node.starting import StartingNode
 class GroupView:
     """The cluster as one node sees it."""
 
-    def __init__(self, service: Service, members: Members, hearing: Hearing) -> None:
+    def __init__(self, service: Service, members: Members, hearing: PeerLiveness) -> None:
         self._service = service
         self._members = members
         self._hearing = hearing

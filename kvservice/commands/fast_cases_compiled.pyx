@@ -13,9 +13,9 @@ from functools import partial
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_CheckExact
 from kvservice.commands.base.collections_compiled cimport account, changeable
-from kvservice.keyspace.database_compiled cimport Found, find, is_unheard, set_deadline, spells_integer, store
+from kvservice.keyspace.database_compiled cimport Found, find, is_unheard, set_expiry, spells_integer, store
 
-from kvservice.commands.base import list_encodings as list_forms
+from kvservice.commands.base import list_encodings
 from kvservice.commands.base.list_encodings import after_shrinking, before_growth
 from kvservice.keyspace.pausing import PIECE
 from kvservice.protocol.reply import OK
@@ -35,8 +35,8 @@ cdef long long LIFETIME_MAX = 1_000_000_000_000
 cdef Py_ssize_t ARGUMENTS_MAX = PIECE
 """With more there have to be pauses."""
 cdef int SMALL_HASH = hashes.LISTPACK
-cdef int SMALL_LIST = list_forms.LISTPACK, LARGE_LIST = list_forms.QUICKLIST
-cdef Py_ssize_t SMALL_LIST_MAX = list_forms.SMALL_MAX
+cdef int SMALL_LIST = list_encodings.LISTPACK, LARGE_LIST = list_encodings.QUICKLIST
+cdef Py_ssize_t SMALL_LIST_MAX = list_encodings.SMALL_MAX
 cdef int LARGE_SET = set_forms.HASHTABLE
 cdef int LARGE_SORTED_SET = sorted_set_forms.SKIPLIST
 
@@ -74,7 +74,7 @@ cdef object _set_for(object ctx, bytes key, bytes text, long long lifetime_ms, b
     if is_only_new and found.value != NULL:
         return None
     store(db, &found, key, <object>number if _is_integer(text, &number) else text)
-    set_deadline(db, &found, key, <long long>db.clock.now_ms + lifetime_ms)
+    set_expiry(db, &found, key, <long long>db.clock.now_ms + lifetime_ms)
     db.changes += 1
     return OK
 
@@ -115,7 +115,7 @@ def _expire(long long unit_ms, twin):
             return twin(ctx, args)
         if found.value == NULL:
             return 0
-        set_deadline(db, &found, args[1], <long long>db.clock.now_ms + lifetime * unit_ms)
+        set_expiry(db, &found, args[1], <long long>db.clock.now_ms + lifetime * unit_ms)
         db.changes += 1
         return 1
 
@@ -228,7 +228,7 @@ def _spop(twin):
         if members is None or len(members) < 2:
             return twin(ctx, args)
         cost = members.cost
-        name = members.at(ctx.chance.randrange(0, len(members)))
+        name = members.at(ctx.random_source.randrange(0, len(members)))
         members.remove(name)
         account(db, args[1], members.cost - cost, 1)
         ctx.effect = (POPPED, args[1], name)

@@ -22,7 +22,7 @@ from kvservice.commands.base.containers import container, server_row
 from kvservice.commands.base.glob import matcher
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, Command, Handler, KeySpec, Plane, flags
+from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, CommandSpec, Handler, KeySpec, Plane, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD, Subscriptions
 
@@ -102,22 +102,22 @@ def _no_keys(_args: Args) -> Args:
     return ()
 
 
-def _publishing(name: str, run: Handler, since: str, summary: str, keys: KeySpec) -> Command:
-    row = server_row(
+def _publishing(name: str, run: Handler, since: str, summary: str, keys: KeySpec) -> CommandSpec:
+    spec = server_row(
         name, run, 3, "pubsub loading stale fast", "pubsub", since, summary,
         group="pubsub", plane=Plane.DATA, level=LEVEL,
         complexity="O(N+M) where N is the number of subscribers and M the number of patterns",
     )  # fmt: skip
     # Redis names a shard's channel where others have a key, for clients that look for the shard.
-    return replace(row, access="write", keys=keys, find_keys=_no_keys if keys.first else None, quick=False)
+    return replace(spec, access="write", keys=keys, find_keys=_no_keys if keys.first else None, quick=False)
 
 
-def _subcommand(name: str, run: Handler, arity: int, since: str, summary: str, complexity: str) -> Command:
-    row = server_row(
+def _subcommand(name: str, run: Handler, arity: int, since: str, summary: str, complexity: str) -> CommandSpec:
+    spec = server_row(
         f"pubsub|{name}", run, arity, "pubsub loading stale", "pubsub", since, summary,
         group="pubsub", complexity=complexity, plane=Plane.DATA, level=LEVEL,
     )  # fmt: skip
-    return replace(row, access="readonly")
+    return replace(spec, access="readonly")
 
 
 HELP_LINES: Final = """
@@ -157,6 +157,6 @@ ROWS: Final = [
     replace(_CONTAINER, plane=Plane.DATA),
 ]
 INTERNAL: Final = [
-    Command("redan.hear", hear, -3, flags("write"), level=LEVEL, quick=False),
-    Command("redan.hear.not", hear_not, -2, flags("write"), level=LEVEL),
+    CommandSpec("redan.hear", hear, -3, flags("write"), level=LEVEL, quick=False),
+    CommandSpec("redan.hear.not", hear_not, -2, flags("write"), level=LEVEL),
 ]

@@ -13,11 +13,11 @@ from typing import Final
 
 from kvservice.commands.base.lookup import raw_of
 from kvservice.errors import NewerVersionNeeded, NoAuthentication, RedanError, RequestError
-from kvservice.keyspace.database import StampNeeded
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 
 CARRIED_BYTES_MAX: Final = CLUSTER_VALUE_BYTES_MAX + 1024 * 1024
@@ -37,7 +37,7 @@ OF_SUBSCRIBERS: Final = frozenset(
     ["subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe", "ping", "quit", "reset"]
 )
 """What a subscriber in RESP2 may ask."""
-ANSWERED: Final = Command("answered", _given, 1, frozenset({"fast"}))  # type: ignore[arg-type]
+ANSWERED: Final = CommandSpec("answered", _given, 1, frozenset({"fast"}))  # type: ignore[arg-type]
 """Row that stands in for a command whose reply is known when it is admitted, so that it is answered in order."""
 
 
@@ -51,7 +51,7 @@ def length_of(machine: Machine, now_ms: int, db: int, key: bytes) -> int:
     machine.begin_read(now_ms)
     try:
         return len(raw_of(machine.databases[db].get(key)))
-    except StampNeeded:
+    except TimestampNeeded:
         return 0
 
 
@@ -60,9 +60,9 @@ def ping_of_subscriber(args: Args) -> Reply:
     return [b"pong", args[1] if len(args) > 1 else b""]
 
 
-def too_long(row: Command, args: Args, *, is_alone: bool) -> RequestError | None:
+def too_long(spec: CommandSpec, args: Args, *, is_alone: bool) -> RequestError | None:
     """Return why a command cannot travel between nodes, or None; ``is_alone``: no other node has to have it now."""
-    name = row.name if row.counts_as is None else row.counts_as.name
+    name = spec.name if spec.counts_as is None else spec.counts_as.name
     size = sum(map(len, args))
     allowed = ALONE_BYTES_MAX if is_alone else CARRIED_BYTES_MAX
     if size <= allowed:
@@ -72,34 +72,34 @@ def too_long(row: Command, args: Args, *, is_alone: bool) -> RequestError | None
 
 
 def refusal(
-    row: Command, args: Args, session: Session, node_refusal: RedanError | None, key_bytes_max: int, level: int
+    spec: CommandSpec, args: Args, session: Session, node_refusal: RedanError | None, key_bytes_max: int, level: int
 ) -> RedanError | None:
     """Return why a known command may not run, or None; memory is checked by the service.
 
     ``level`` is the feature level of the cluster.
     """
     count = len(args)
-    if count < row.arity_min or count > row.arity_max:
-        return row.arity_error()
-    if not session.authenticated and "no_auth" not in row.flags:
+    if count < spec.arity_min or count > spec.arity_max:
+        return spec.arity_error()
+    if not session.authenticated and "no_auth" not in spec.flags:
         return NoAuthentication()
-    if session.forbids is not None and (forbidden := session.forbids(row, args)) is not None:
+    if session.forbids is not None and (forbidden := session.forbids(spec, args)) is not None:
         return forbidden
-    if node_refusal is not None and not {"loading", "no_auth", "allow_busy"} & row.flags:
+    if node_refusal is not None and not {"loading", "no_auth", "allow_busy"} & spec.flags:
         return node_refusal
-    if session.is_confined and row.name not in OF_SUBSCRIBERS:
+    if session.is_confined and spec.name not in OF_SUBSCRIBERS:
         return RequestError(
-            f"Can't execute '{row.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
+            f"Can't execute '{spec.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
             "this context"
         )
-    if session.is_monitor and row.needs_leader:
+    if session.is_monitor and spec.needs_leader:
         return RequestError("Replica can't interact with the keyspace")
-    if row.level > level or (row.find_level is not None and row.find_level(args) > level):
+    if spec.level > level or (spec.find_level is not None and spec.find_level(args) > level):
         # A node that starts may still reach it before it serves.
         return node_refusal or NewerVersionNeeded(
-            f"'{row.name}' needs every member of the cluster to run a newer version; it works once the last is renewed"
+            f"'{spec.name}' needs every member of the cluster to run a newer version; it works once the last is renewed"
         )
-    keys = row.keys_of(args)
+    keys = spec.keys_of(args)
     if keys and max(map(len, keys)) > key_bytes_max:
         length = next(len(key) for key in keys if len(key) > key_bytes_max)
         return RequestError(f"key is {length} bytes long, allowed are 0..{key_bytes_max} (key-bytes-max)")

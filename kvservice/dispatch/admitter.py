@@ -25,7 +25,7 @@ from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_o
 from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, leaf, unknown_command
+from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
 from kvservice.state_machine.defects import InternalError
 
 if TYPE_CHECKING:
@@ -41,111 +41,113 @@ class Admitter:
     def __init__(self, service: Service) -> None:
         self._service = service
 
-    def admit(self, session: Session, args: Args) -> tuple[Command, Args]:
+    def admit(self, session: Session, args: Args) -> tuple[CommandSpec, Args]:
         """Return the row and arguments to run: those of the command, or of its reply if that is known already."""
         service = self._service
-        row = service.table.find_any(args[0]) if session.is_trusted else service.table.find(args[0])
+        spec = service.table.find_any(args[0]) if session.is_trusted else service.table.find(args[0])
         error: RedanError | None = None
-        if row is None:
+        if spec is None:
             error = unknown_command(args)
         else:
             try:
                 # A subcommand is counted, and checked, by its own row.
-                row = leaf(row, args) if row.subcommands else row
-                error = self.refusal_of(session, row, args)
+                spec = leaf(spec, args) if spec.subcommands else spec
+                error = self.refusal_of(session, spec, args)
             except RequestError as refused:
                 error = refused
             except Exception as defect:
-                error = self._defect(row, defect)
-        if session.transaction is not None or session.watch or (row is not None and row.group == "transactions"):
-            row, args, error = service.transactions.admit(session, row, args, error)
+                error = self._defect(spec, defect)
+        if session.transaction is not None or session.watch or (spec is not None and spec.group == "transactions"):
+            spec, args, error = service.transactions.admit(session, spec, args, error)
         if error is None:
-            assert row is not None
-            if session.is_confined and row.name == "ping" and len(args) <= 2:
+            assert spec is not None
+            if session.is_confined and spec.name == "ping" and len(args) <= 2:
                 return ANSWERED, answered(ping_of_subscriber(args))
-            return row, args
-        service.stats.rejected(row, error)
+            return spec, args
+        service.stats.rejected(spec, error)
         return ANSWERED, answered(ErrorReply(error))
 
-    def refusal_of(self, session: Session, row: Command, args: Args) -> RedanError | None:
+    def refusal_of(self, session: Session, spec: CommandSpec, args: Args) -> RedanError | None:
         """Return why a known command may not run now, or None."""
         service = self._service
-        error = refusal(row, args, session, service.refusal, service.config.key_bytes_max, service.machine.level)
-        if error is None and row.group == "pubsub":
+        error = refusal(spec, args, session, service.refusal, service.config.key_bytes_max, service.machine.level)
+        if error is None and spec.group == "pubsub":
             # Redis allows these while it loads. A node that has diverged may tell of changes that did not happen.
             error = service.divergence.refusal
-        if error is None and row.needs_leader:
-            error = too_long(row, args, is_alone=service.node.is_sole_voter)
-        if session.kind == "remote" and not row.is_data and row.name not in ASKED_OF_LEADER:
-            error = RequestError(f"'{row.name}' is a matter of the node that is asked")
-        if error is None and row.is_write and service.node.bytes_pending > QUEUED_BYTES_MAX:
+        if error is None and spec.needs_leader:
+            error = too_long(spec, args, is_alone=service.node.is_sole_voter)
+        if session.kind == "remote" and not spec.is_data and spec.name not in ASKED_OF_LEADER:
+            error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
+        if error is None and spec.is_write and service.node.bytes_pending > QUEUED_BYTES_MAX:
             error = Overloaded()
-        if error is None and row.is_write and not service.is_away:
-            error = self._refusal_of_leader(session.db, row, args, is_queued=session.transaction is not None)
+        if error is None and spec.is_write and not service.is_forwarding:
+            error = self._refusal_of_leader(session.db, spec, args, is_queued=session.transaction is not None)
         return error
 
-    def _refusal_of_leader(self, db: int, row: Command, args: Args, *, is_queued: bool = False) -> RedanError | None:
+    def _refusal_of_leader(
+        self, db: int, spec: CommandSpec, args: Args, *, is_queued: bool = False
+    ) -> RedanError | None:
         """Return why a write may not run by what the leader alone decides: the length of values, and memory."""
         service = self._service
         try:
-            if row.check_growth is not None and not is_queued:
+            if spec.check_growth is not None and not is_queued:
                 length = partial(length_of, service.machine, service.runner.wall_clock_ms(), db)
-                row.check_growth(args, length, service.config.value_bytes_max)
-            if row.deny_oom and service.maxmemory and not service.make_room([args], 0):
+                spec.check_growth(args, length, service.config.value_bytes_max)
+            if spec.deny_oom and service.maxmemory and not service.make_room([args], 0):
                 return OutOfMemory()
         except RequestError as refused:
             return refused
         except Exception as defect:
-            return self._defect(row, defect)
+            return self._defect(spec, defect)
         return None
 
-    def growth_of(self, db: int, row: Command, args: Args) -> Growth:
+    def growth_of(self, db: int, spec: CommandSpec, args: Args) -> Growth:
         """Return what an admitted command will do to the sizes of keys."""
-        if not row.is_write or row.is_script:
+        if not spec.is_write or spec.is_script:
             return NO_GROWTH
         try:
-            return self._service.coming.growth_of(db, row, args)
+            return self._service.coming.growth_of(db, spec, args)
         except Exception as defect:
-            self._defect(row, defect)
+            self._defect(spec, defect)
             return NO_GROWTH
 
-    def reserve(self, row: Command, args: Args, growth: Growth) -> tuple[Command, Args]:
+    def reserve(self, spec: CommandSpec, args: Args, growth: Growth) -> tuple[CommandSpec, Args]:
         """Count what a write will add that does not wait for room; return it, or its refusal in its place."""
         service, coming = self._service, self._service.coming
-        if service.is_away or not (growth.sizes or (row.deny_oom and service.maxmemory)):
-            return row, args
-        error = coming.refusal(growth) if row.deny_oom else None
-        if error is None and row.deny_oom and growth.added_bytes and coming.is_full:
+        if service.is_forwarding or not (growth.sizes or (spec.deny_oom and service.maxmemory)):
+            return spec, args
+        error = coming.refusal(growth) if spec.deny_oom else None
+        if error is None and spec.deny_oom and growth.added_bytes and coming.is_full:
             error = OutOfMemory()
         if error is not None:
-            return self._refused(row, args, error)
+            return self._refused(spec, args, error)
         coming.reserve(bytes_of([args]), growth)
-        return row, args
+        return spec, args
 
-    def admit_home(self, call: Call) -> Call:
+    def admit_locally(self, call: Call) -> Call:
         """Check, of a call that was meant for another leader, what the leader alone decides."""
-        rows, commands = [*call.rows], [*call.commands]
-        for at, (row, args) in enumerate(zip(call.rows, call.commands, strict=True)):
-            if not row.is_write:
+        specs, commands = [*call.specs], [*call.commands]
+        for at, (spec, args) in enumerate(zip(call.specs, call.commands, strict=True)):
+            if not spec.is_write:
                 continue
-            if (error := self._refusal_of_leader(call.db, row, args)) is not None:
-                rows[at], commands[at] = self._refused(row, args, error)
+            if (error := self._refusal_of_leader(call.db, spec, args)) is not None:
+                specs[at], commands[at] = self._refused(spec, args, error)
             else:
-                rows[at], commands[at] = self.reserve(row, args, self.growth_of(call.db, row, args))
-        if rows == call.rows:
+                specs[at], commands[at] = self.reserve(spec, args, self.growth_of(call.db, spec, args))
+        if specs == call.specs:
             return call
-        return call._replace(rows=rows, commands=commands, row=rows[0] if len(rows) == 1 else None)
+        return call._replace(specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)
 
-    def _refused(self, row: Command, args: Args, error: RedanError) -> tuple[Command, Args]:
+    def _refused(self, spec: CommandSpec, args: Args, error: RedanError) -> tuple[CommandSpec, Args]:
         """Return what stands for a write that was admitted at first."""
-        if row.inside is not None and row.group == "transactions":
+        if spec.inside is not None and spec.group == "transactions":
             error = discarded(error)
             if type(args) is Whole:
                 self._service.watching.forget(args.watch)
-        self._service.stats.rejected(row, error)
+        self._service.stats.rejected(spec, error)
         return ANSWERED, answered(ErrorReply(error))
 
-    def _defect(self, row: Command, error: Exception) -> InternalError:
+    def _defect(self, spec: CommandSpec, error: Exception) -> InternalError:
         """Log a defect that was met before a command ran, and return what its caller is told."""
-        self._service.machine.on_defect(row, error)
-        return InternalError.of(row, error)
+        self._service.machine.on_defect(spec, error)
+        return InternalError.of(spec, error)

@@ -20,7 +20,7 @@ from kvservice.protocol.origins import ANSWER_BYTES_MAX, Places, marked
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 
 COMMAND_BYTES: Final = 100
 """What a write costs besides its bytes: objects and an entry of a dict."""
@@ -31,40 +31,40 @@ class Call(NamedTuple):
 
     session: Session
     db: int
-    rows: list[Command]
+    specs: list[CommandSpec]
     commands: list[Args]
     arrived_ns: int
-    row: Command | None
+    spec: CommandSpec | None
     """The one row of all commands, or None if they are not of one row."""
 
     @property
     def has_writes(self) -> bool:
         """Whether any of the commands may change something."""
-        return self.rows[0].is_write if self.row is not None else any(row.is_write for row in self.rows)
+        return self.specs[0].is_write if self.spec is not None else any(spec.is_write for spec in self.specs)
 
     @property
     def has_scripts(self) -> bool:
         """Whether any of the commands runs Lua."""
-        return any(row.is_script for row in self.rows)
+        return any(spec.is_script for spec in self.specs)
 
     @property
     def runs_anywhere(self) -> bool:
         """Whether it is right on whatever node, as refusals and the like of PING are."""
-        return not any(row.needs_leader for row in self.rows)
+        return not any(spec.needs_leader for spec in self.specs)
 
     def writes(self) -> list[Args]:
         """Return the commands that go into the log."""
-        return [args for row, args in zip(self.rows, self.commands, strict=True) if row.is_write]
+        return [args for spec, args in zip(self.specs, self.commands, strict=True) if spec.is_write]
 
     def admitted(self) -> list[Args]:
         """Return the commands without those that stand for a refusal."""
-        if self.row is not None and self.row is not ANSWERED:
+        if self.spec is not None and self.spec is not ANSWERED:
             return self.commands
-        return [args for row, args in zip(self.rows, self.commands, strict=True) if row is not ANSWERED]
+        return [args for spec, args in zip(self.specs, self.commands, strict=True) if spec is not ANSWERED]
 
     def refused(self, error: RedanError) -> Call:
         """Return the call with an error in place of its commands; earlier refusals stay."""
-        return self._refused_to(len(self.rows), error)
+        return self._refused_to(len(self.specs), error)
 
     def lost(self, error: RedanError) -> Call:
         """Return the call with an error in place of its writes, and of the reads before the last of them.
@@ -72,24 +72,25 @@ class Call(NamedTuple):
         A read that is run again must not see a write that its caller sent after it. The caller is in doubt from now on.
         """
         self.session.is_in_doubt = True
-        return self._refused_to(max((at + 1 for at, row in enumerate(self.rows) if row.is_write), default=0), error)
+        return self._refused_to(max((at + 1 for at, spec in enumerate(self.specs) if spec.is_write), default=0), error)
 
     def _refused_to(self, end: int, error: RedanError) -> Call:
         reply = answered(ErrorReply(error))
-        rows = [ANSWERED] * end + self.rows[end:]
+        specs = [ANSWERED] * end + self.specs[end:]
         commands = [
-            args if row is ANSWERED else reply for row, args in zip(self.rows[:end], self.commands[:end], strict=True)
+            args if spec is ANSWERED else reply
+            for spec, args in zip(self.specs[:end], self.commands[:end], strict=True)
         ] + self.commands[end:]
-        return self._replace(rows=rows, commands=commands, row=rows[0] if len(rows) == 1 else None)
+        return self._replace(specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)
 
     def with_refusals(self, replies: list[Reply]) -> list[Reply]:
         """Return one reply for each command: ``replies`` of the admitted ones, and the refusals in their places."""
-        if self.row is not None and self.row is not ANSWERED:
+        if self.spec is not None and self.spec is not ANSWERED:
             return replies
         others = iter(replies)
         return [
-            _refusal(args) if row is ANSWERED else next(others)
-            for row, args in zip(self.rows, self.commands, strict=True)
+            _refusal(args) if spec is ANSWERED else next(others)
+            for spec, args in zip(self.specs, self.commands, strict=True)
         ]
 
 
@@ -134,7 +135,7 @@ def _refusal(args: Args) -> Reply:
     return args[0]
 
 
-class Group(Protocol):
+class CommandBatch(Protocol):
     """Short commands of many callers of database 0 (gateway/front)."""
 
     payload: bytes
@@ -144,7 +145,7 @@ class Group(Protocol):
     """How many writes there are."""
     arrived_ns: int
     counts: list[tuple[int, int]]
-    """Number of the row (dispatch/groups) and how often it ran in the last ``run``."""
+    """Number of the row (dispatch/command_batches) and how often it ran in the last ``run``."""
     answers: list[Reply]
     """What writes have answered in the last ``run``, the integers as one sum."""
     has_run: bool
@@ -212,7 +213,7 @@ class Batch:
         """What reads found while their round was under way; None if they have not run."""
         self.done: list[list[Reply]] | None = None
         """The replies of each call that ran on a fork (dispatch/scripts/runs): the payload is what they wrote."""
-        self.written: list[tuple[int, list[Command], list[Args]]] = []
+        self.written: list[tuple[int, list[CommandSpec], list[Args]]] = []
         """What they wrote: database, rows and commands."""
         self.stamp_ms = 0
         """The time at which they ran, which is to be that of the entry; 0: it gets that of the moment."""
@@ -234,7 +235,7 @@ class Batch:
             self.payload.insert(0, marked(self.places))
         return b"".join(self.payload)
 
-    def add(self, group: Group) -> None:
+    def add(self, group: CommandBatch) -> None:
         """Put a group behind the calls."""
         self.calls.append(group)  # type: ignore[arg-type]
         self.groups += 1
@@ -250,10 +251,10 @@ class Batch:
             if type(call) is Call:
                 calls.append(call)
                 continue
-            group: Group = call  # type: ignore[assignment]
+            group: CommandBatch = call  # type: ignore[assignment]
             for session, text in group.unfold():
                 commands: list[Args] = list(decode_commands(text))
-                rows = [table.by_name[args[0].upper()] for args in commands]
-                row = rows[0] if len(set(rows)) == 1 else None
-                calls.append(Call(session, 0, rows, commands, group.arrived_ns, row))
+                specs = [table.by_name[args[0].upper()] for args in commands]
+                spec = specs[0] if len(set(specs)) == 1 else None
+                calls.append(Call(session, 0, specs, commands, group.arrived_ns, spec))
         self.calls = calls

@@ -10,16 +10,16 @@ from collections.abc import Callable
 from time import time_ns
 
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 
 
-class Holds:
+class Pauses:
     """The pause in force and the sessions that it holds."""
 
     def __init__(
         self,
         release: Callable[[Session], None],
-        runs_here: Callable[[Session, Command], bool],
+        runs_here: Callable[[Session, CommandSpec], bool],
         call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         # runs_here: tells whether a command would run on the keys of this node, and not on those of a leader.
@@ -34,11 +34,11 @@ class Holds:
         self._writes_only = True
         self._sessions: dict[int, Session] = {}
 
-    def holds(self, session: Session, row: Command) -> bool:
+    def holds(self, session: Session, spec: CommandSpec) -> bool:
         """Tell whether a command is held; commands of the server plane pass, so that UNPAUSE can."""
-        if self._is_in_entry and row.needs_leader and self._runs_here(session, row):
+        if self._is_in_entry and spec.needs_leader and self._runs_here(session, spec):
             return True
-        return self._is_asked and row.is_data and (row.is_write or not self._writes_only) and session.kind != "remote"
+        return self._is_asked and spec.is_data and (spec.is_write or not self._writes_only) and session.kind != "remote"
 
     @property
     def count(self) -> int:

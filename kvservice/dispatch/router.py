@@ -30,7 +30,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.dispatch.batch import Batch, Call, Group, lost
+from kvservice.dispatch.batch import Batch, Call, CommandBatch, lost
 from kvservice.dispatch.clients.blocked import let_wait
 from kvservice.dispatch.forwarding.forwarder import RETURNED_SECONDS, Forwarder
 from kvservice.dispatch.read_window import ReadWindow
@@ -75,12 +75,12 @@ class Router:
     ) -> None:
         self.node: Node | StartingNode = StartingNode()
         self.forwarder = forwarder
-        self.is_away = False
+        self.is_forwarding = False
         """Whether calls go to the forwarder. False until a leader is known: the first proposal finds out."""
         self.on_switched: Callable[[], None] = lambda: None
         self.on_ended: Callable[[Batch], None] = lambda _batch: None
         """Told of a batch of writes that was applied or refused. Not of those that a change of leadership drops."""
-        self.admit_home: Callable[[Call], Call] = lambda call: call
+        self.admit_locally: Callable[[Call], Call] = lambda call: call
         """Checks what the leader alone decides of a call that was meant for another leader."""
         self._runner = runner
         self._call_soon = call_soon
@@ -110,7 +110,7 @@ class Router:
         """The batches with groups in them that are neither applied nor read."""
         self.scripts = ScriptTurns(ScriptRuns(runner.machine, runner.stats), self, call_later)
         """What holds scripts runs apart from all others."""
-        forwarder.take_home = self._take_home
+        forwarder.take_over_locally = self._take_over_locally
         runner.on_refused = self.refused
         runner.on_applied = self.applied
         runner.on_read = self._round_ended
@@ -141,7 +141,7 @@ class Router:
         session = call.session
         session.pending += 1
         session.lane = self._lane
-        if self.is_away:
+        if self.is_forwarding:
             self._send_away(call, payload)
             return
         batch = self._open or self.open_batch()
@@ -161,18 +161,18 @@ class Router:
         """Let a call that holds scripts wait for its turn; its caller's next commands stay behind it."""
         call.session.pending += 1
         call.session.lane = NO_LANE
-        if self.is_away:
+        if self.is_forwarding:
             self._send_away(call, b"")
         else:
             self.scripts.add(call)
 
     def _send_away(self, call: Call, payload: bytes) -> None:
         if call.session.kind == "normal":
-            self.forwarder.take(call, payload if call.row is not None and call.row.is_write else b"")
+            self.forwarder.take(call, payload if call.spec is not None and call.spec.is_write else b"")
         else:
             self._try_again([call])
 
-    def enqueue_group(self, group: Group) -> None:
+    def enqueue_command_batch(self, group: CommandBatch) -> None:
         """Put the plain writes of many callers into this turn's batch; only while this node leads. Hot."""
         batch = self._open or self.open_batch()
         if batch.db:
@@ -184,7 +184,7 @@ class Router:
         batch.add(group)
         self._grouped.add(batch)
 
-    def ride(self, group: Group) -> None:
+    def ride(self, group: CommandBatch) -> None:
         """Let reads of callers with pending writes run behind these."""
         batch = self._batch_behind_writes()
         batch.add(group)
@@ -205,7 +205,7 @@ class Router:
             self.schedule()
         return self._open
 
-    def read_group(self, group: Group) -> None:
+    def read_group(self, group: CommandBatch) -> None:
         """Let the plain reads of many callers wait for a round; only while this node leads. Hot."""
         reads = self._reads
         if reads is None:
@@ -227,7 +227,7 @@ class Router:
         if session.pending and session.lane != lane:
             if session.lane != lane + 1:
                 return False
-        elif self.is_away:
+        elif self.is_forwarding:
             session.pending += 1
             session.lane = lane
             self.forwarder.take(call, raw)
@@ -249,7 +249,7 @@ class Router:
 
     def move_time(self) -> None:
         """Propose an entry that only carries a new stamp, unless one is about to be anyway or another node leads."""
-        if not self.is_away:
+        if not self.is_forwarding:
             self.open_batch()
 
     def _wait_behind(self, call: Call) -> None:
@@ -461,7 +461,7 @@ class Router:
         """Learn who leads in which term."""
         self._unfold()
         self._lane += 2
-        self.is_away = not is_leader
+        self.is_forwarding = not is_leader
         self.on_switched()
         self.forwarder.led_by(leader, is_leader, term)
         # What this turn brought must not overtake what its callers proposed in the leadership that is over.
@@ -472,13 +472,13 @@ class Router:
         self._reads = self._open = self._proposed = self._asked = None
 
     def _retry(self) -> None:
-        if self.is_away and self.node.is_leader:
+        if self.is_forwarding and self.node.is_leader:
             self.switch(None, True, self.node.term)
 
-    def _take_home(self, call: Call) -> None:
+    def _take_over_locally(self, call: Call) -> None:
         """Run a call, counted as pending, that the forwarder had kept."""
         call.session.pending -= 1
-        call = self.admit_home(call)
+        call = self.admit_locally(call)
         if call.has_scripts:
             self.enqueue_scripts(call)
             return

@@ -14,7 +14,7 @@ from time import perf_counter_ns, time_ns
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, Found, shared_out
-from kvservice.dispatch.groups import GroupRunner
+from kvservice.dispatch.command_batches import CommandBatchRunner
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.dispatch.slicing.long_reads import LongReads
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
@@ -23,7 +23,7 @@ from kvservice.observability.stats import Stats
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import NO_LANE, Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration, encode
 from replication.core.messages import Entry, EntryKind, InstallSnapshot
@@ -52,7 +52,7 @@ class Runner:
         self.long_entries = LongEntries(machine, call_later)
         self.applying: object | None = None
         """The batch of the entry that is being applied."""
-        self.groups = GroupRunner(
+        self.groups = CommandBatchRunner(
             machine, stats, lambda: self.wall_clock_ms(), self._count_failures, self._long, self.long_entries
         )
         """Runs what the front gathered of many callers."""
@@ -118,21 +118,21 @@ class Runner:
         """Return the time that reads of a caller see at least; 0: that of the last entry, which asks for no other."""
         return 0 if (self.is_stale if session.is_stale is None else session.is_stale) else self.wall_clock_ms()
 
-    def read_alike(self, session: Session, row: Command, commands: list[Args], arrived_ns: int) -> list[Reply]:
+    def read_alike(self, session: Session, spec: CommandSpec, commands: list[Args], arrived_ns: int) -> list[Reply]:
         """Do what ``read`` does for commands of one row and one length; hot."""
         count = len(commands)
-        if self._is_observed or (count > 1 and not row.is_quick):
-            return self.read_call(Call(session, session.db, [row] * count, commands, arrived_ns, row))
+        if self._is_observed or (count > 1 and not spec.is_quick):
+            return self.read_call(Call(session, session.db, [spec] * count, commands, arrived_ns, spec))
         machine = self.machine
         machine.begin_read(0 if self.is_stale and session.is_stale is None else self.wall_clock_ms())
-        if row.start is None:
-            replies = machine.execute_alike(session.db, row, commands)
+        if spec.start is None:
+            replies = machine.execute_alike(session.db, spec, commands)
         else:
-            replies = self._long.execute(session, session.db, row, commands)
+            replies = self._long.execute(session, session.db, spec, commands)
         spent_ns = perf_counter_ns() - arrived_ns
-        self.stats.ran(row, len(replies), spent_ns, spent_ns // 1000)
+        self.stats.ran(spec, len(replies), spent_ns, spent_ns // 1000)
         if spent_ns >= self.watched_ns:
-            self.note_slow(row, commands[0], spent_ns // count // 1000, session)
+            self.note_slow(spec, commands[0], spent_ns // count // 1000, session)
         if machine.failures:
             self._count_failures()
         return replies
@@ -156,7 +156,7 @@ class Runner:
                 continue
             if answered:
                 session.deliver(replies)
-                call = call._replace(rows=call.rows[answered:], commands=call.commands[answered:])
+                call = call._replace(specs=call.specs[answered:], commands=call.commands[answered:])
             self.wait_for_time(call)
         self.on_answered()
         self.on_read(batch)
@@ -209,7 +209,7 @@ class Runner:
         started_ns = perf_counter_ns()
         machine.begin_read(self.wall_clock_ms())
         commands = list(chain.from_iterable([call.commands for call in calls]))
-        replies = machine.read_group(calls[0].db, calls[0].rows[0], commands)
+        replies = machine.read_group(calls[0].db, calls[0].specs[0], commands)
         if replies is None:
             return None
         return Found(shared_out(calls, replies), len(replies), perf_counter_ns() - started_ns)
@@ -306,45 +306,45 @@ class Runner:
 
     def answer_long(self, call: Call, reply: Reply, spent_ns: int) -> None:
         """Answer a long read, and count it."""
-        self.stats.ran(call.rows[0], 1, spent_ns, (perf_counter_ns() - call.arrived_ns) // 1000)
+        self.stats.ran(call.specs[0], 1, spent_ns, (perf_counter_ns() - call.arrived_ns) // 1000)
         if spent_ns >= self.watched_ns:
-            self.note_slow(call.rows[0], call.commands[0], spent_ns // 1000, call.session)
+            self.note_slow(call.specs[0], call.commands[0], spent_ns // 1000, call.session)
         self.answer(call, [reply])
 
-    def _count_long(self, row: Command, args: Args, spent_ns: int, session: Session) -> None:
+    def _count_long(self, spec: CommandSpec, args: Args, spent_ns: int, session: Session) -> None:
         """Count the slices of a long reply."""
-        self.stats.ran(row, 0, spent_ns, 0)
+        self.stats.ran(spec, 0, spent_ns, 0)
         if spent_ns >= self.watched_ns:
-            self.note_slow(row, args, spent_ns // 1000, session)
+            self.note_slow(spec, args, spent_ns // 1000, session)
         self._count_failures()
 
     def answer_forwarded(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that another node ran, and count it as answered here."""
-        if call.has_writes or (call.has_scripts if call.row is None else call.row.is_script):
+        if call.has_writes or (call.has_scripts if call.spec is None else call.spec.is_script):
             self.on_write_answered(call)
         latency_us = (perf_counter_ns() - call.arrived_ns) // 1000
         stats = self.stats
-        for row, args in zip(call.rows, call.commands, strict=True):
-            for one in row.inside(args) if row.inside is not None else ():
-                stats.ran_elsewhere(self.machine.table.row_for(one), 1, latency_us)
-        if call.row is not None:
-            if call.row is not ANSWERED:
-                stats.ran_elsewhere(call.row, len(replies), latency_us)
+        for spec, args in zip(call.specs, call.commands, strict=True):
+            for one in spec.inside(args) if spec.inside is not None else ():
+                stats.ran_elsewhere(self.machine.table.spec_for(one), 1, latency_us)
+        if call.spec is not None:
+            if call.spec is not ANSWERED:
+                stats.ran_elsewhere(call.spec, len(replies), latency_us)
         else:
-            for row in call.rows:
-                if row is not ANSWERED:
-                    stats.ran_elsewhere(row, 1, latency_us)
+            for spec in call.specs:
+                if spec is not ANSWERED:
+                    stats.ran_elsewhere(spec, 1, latency_us)
         session = call.session
         was_in_doubt = session.is_in_doubt
-        for row, reply in zip(call.rows, replies, strict=True):
+        for spec, reply in zip(call.specs, replies, strict=True):
             if type(reply) is ErrorReply:
-                if row is not ANSWERED:
-                    stats.failed(row, reply.cause)
+                if spec is not ANSWERED:
+                    stats.failed(spec, reply.cause)
                 if isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
             elif type(reply) is LongReply:
-                self._long.expect(session, row, None, reply)
-            elif was_in_doubt and row.is_write:
+                self._long.expect(session, spec, None, reply)
+            elif was_in_doubt and spec.is_write:
                 # What the leader refused is no write of its log.
                 session.is_in_doubt = False
         self.answer(call, replies)
@@ -361,11 +361,11 @@ class Runner:
         calls = batch.calls
         if batch.groups:
             return (self._run(call) if type(call) is Call else [] for call in calls)
-        if not self._are_one_group(calls) or not (row := calls[0].rows[0]).is_write:
+        if not self._are_one_group(calls) or not (spec := calls[0].specs[0]).is_write:
             return map(self._run, calls)
         started_ns = perf_counter_ns()
         commands = list(chain.from_iterable([call.commands for call in calls]))
-        replies = shared_out(calls, self.machine.execute_alike(calls[0].db, row, commands))
+        replies = shared_out(calls, self.machine.execute_alike(calls[0].db, spec, commands))
         self._count_together(calls, Found(replies, len(commands), perf_counter_ns() - started_ns))
         if self.machine.failures:
             self._count_failures()
@@ -374,12 +374,12 @@ class Runner:
     def _count_together(self, calls: list[Call], found: Found) -> None:
         """Count calls that ran as one; hot."""
         _, count, spent_ns, hits, misses = found
-        row = calls[0].rows[0]
+        spec = calls[0].specs[0]
         if spent_ns >= self.watched_ns:
-            self.note_slow(row, calls[0].commands[0], spent_ns // count // 1000, calls[0].session)
+            self.note_slow(spec, calls[0].commands[0], spent_ns // count // 1000, calls[0].session)
         now_ns = perf_counter_ns()
         waits = [(len(call.commands), (now_ns - call.arrived_ns) // 1000) for call in calls]
-        self.stats.ran_together(row, count, spent_ns, waits)
+        self.stats.ran_together(spec, count, spent_ns, waits)
         self.machine.context.hits += hits
         self.machine.context.misses += misses
 
@@ -387,36 +387,36 @@ class Runner:
         """Tell whether several calls may run as one: they are of one row, one length and one database."""
         if len(calls) < 2 or self._is_observed:
             return False
-        _, db, _, commands, _, row = calls[0]
-        if row is None or row.run_group is None or not row.is_quick:
+        _, db, _, commands, _, spec = calls[0]
+        if spec is None or spec.run_group is None or not spec.is_quick:
             return False
         length = len(commands[0])
-        for _, of_db, _, commands, _, of_row in calls:
-            if of_row is not row or of_db != db or len(commands[0]) != length:
+        for _, of_db, _, commands, _, of_spec in calls:
+            if of_spec is not spec or of_db != db or len(commands[0]) != length:
                 return False
         return True
 
     def _run(self, call: Call) -> list[Reply]:
-        row = call.row
+        spec = call.spec
         self.running = call
         self.machine.replies.renew()
         count = len(call.commands)
         started_ns = perf_counter_ns()
-        if count > 1 and (row is None or not row.is_quick or self._slow_us < ONE_BY_ONE_BELOW_US):
+        if count > 1 and (spec is None or not spec.is_quick or self._slow_us < ONE_BY_ONE_BELOW_US):
             return self._run_one_by_one(call)
-        row = call.rows[0]
-        if row.start is None:
-            replies = self.machine.execute_alike(call.db, row, call.commands)
+        spec = call.specs[0]
+        if spec.start is None:
+            replies = self.machine.execute_alike(call.db, spec, call.commands)
         else:
-            replies = self._long.execute(call.session, call.db, row, call.commands)
+            replies = self._long.execute(call.session, call.db, spec, call.commands)
         ended_ns = perf_counter_ns()
         spent_ns = ended_ns - started_ns
-        if row is not ANSWERED:
-            self.stats.ran(row, len(replies), spent_ns, (ended_ns - call.arrived_ns) // 1000)
+        if spec is not ANSWERED:
+            self.stats.ran(spec, len(replies), spent_ns, (ended_ns - call.arrived_ns) // 1000)
         if self.machine.called:
             self.stats.ran_inside(self.machine.called, spent_ns, (ended_ns - call.arrived_ns) // 1000)
         if spent_ns >= self.watched_ns:
-            self.note_slow(row, call.commands[0], spent_ns // count // 1000, call.session)
+            self.note_slow(spec, call.commands[0], spent_ns // count // 1000, call.session)
         self._after(call)
         return replies
 
@@ -425,50 +425,50 @@ class Runner:
         stats = self.stats
         machine = self.machine
         replies: list[Reply] = []
-        rows, commands = call.rows, call.commands
+        specs, commands = call.specs, call.commands
         position, count = 0, len(commands)
         while position < count:
-            row = rows[position]
-            if row is ANSWERED:
+            spec = specs[position]
+            if spec is ANSWERED:
                 replies.append(commands[position][0])
                 position += 1
                 continue
             end = position + 1
-            if rows[position].is_quick and not self.is_timing_each:
-                while end < count and rows[end].is_quick and rows[end] is not ANSWERED:
+            if specs[position].is_quick and not self.is_timing_each:
+                while end < count and specs[end].is_quick and specs[end] is not ANSWERED:
                     end += 1
             started_ns = perf_counter_ns()
-            if row.start is not None:
-                got = self._long.execute(call.session, call.db, row, [commands[position]])
+            if spec.start is not None:
+                got = self._long.execute(call.session, call.db, spec, [commands[position]])
             elif end - position == 1:
-                got = machine.execute_alike(call.db, row, [commands[position]])
+                got = machine.execute_alike(call.db, spec, [commands[position]])
             else:
-                got = machine.execute(call.db, rows[position:end], commands[position:end])
+                got = machine.execute(call.db, specs[position:end], commands[position:end])
             spent_ns = perf_counter_ns() - started_ns
             replies += got
             share_ns = spent_ns // (end - position)
             latency_us = (started_ns + spent_ns - call.arrived_ns) // 1000
             for at in range(position, position + len(got)):
-                stats.ran(rows[at], 1, share_ns, latency_us)
+                stats.ran(specs[at], 1, share_ns, latency_us)
             if machine.called:
                 stats.ran_inside(machine.called, spent_ns, latency_us)
             if spent_ns >= self.watched_ns:
-                self.note_slow(rows[position], commands[position], share_ns // 1000, call.session)
+                self.note_slow(specs[position], commands[position], share_ns // 1000, call.session)
             if len(got) < end - position:
                 break
             position = end
         self._after(call)
         return replies
 
-    def note_slow(self, row: Command, args: Args, microseconds: int, session: Session) -> None:
+    def note_slow(self, spec: CommandSpec, args: Args, microseconds: int, session: Session) -> None:
         """Take a command that took long enough for the slow log or the latency monitor."""
-        if row is ANSWERED:
+        if spec is ANSWERED:
             return
         if microseconds >= self._slow_us:
             # Of a transaction, the words of all commands.
-            args = args if row.inside is None else [b"EXEC", *chain.from_iterable(row.inside(args))]
+            args = args if spec.inside is None else [b"EXEC", *chain.from_iterable(spec.inside(args))]
             self.stats.slowlog.note(args, microseconds, session)
-        self.stats.latency.note("fast-command" if "fast" in row.flags else "command", microseconds / 1000)
+        self.stats.latency.note("fast-command" if "fast" in spec.flags else "command", microseconds / 1000)
 
     def _after(self, call: Call) -> None:
         if self.machine.failures:
@@ -480,8 +480,8 @@ class Runner:
             self.touch(call)
 
     def _count_failures(self) -> None:
-        for row, error in self.machine.failures:
-            self.stats.failed(row, error)
+        for spec, error in self.machine.failures:
+            self.stats.failed(spec, error)
         self.machine.failures.clear()
 
 

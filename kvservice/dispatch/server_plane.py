@@ -14,7 +14,7 @@ from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import RedanError
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.defects import InternalError
 
 if TYPE_CHECKING:
@@ -28,11 +28,11 @@ class ServerPlane:
         self._service = service
         self._call_soon = call_soon
 
-    def serve(self, session: Session, row: Command, args: Args, arrived_ns: int) -> bool:
+    def serve(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> bool:
         """Run a command of a session; False if its next ones wait or it ends."""
         service = self._service
         call = ServerCall(service, session)
-        reply = service.blocked.wait(session, row, args) if row.is_data else self.run(call, row, args, arrived_ns)
+        reply = service.blocked.wait(session, spec, args) if spec.is_data else self.run(call, spec, args, arrived_ns)
         if isinstance(reply, Pending):
             session.held = True
             session.awaited = reply
@@ -40,22 +40,22 @@ class ServerPlane:
             return False
         return self._answer(call, reply)
 
-    def run(self, call: ServerCall, row: Command, args: Args, arrived_ns: int) -> Reply | Pending:
+    def run(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:
         """Run a command and count it; an error is its reply."""
         started_ns = perf_counter_ns()
         stats = self._service.stats
         reply: Reply | Pending
         try:
-            reply = cast("Reply | Pending", row.run(call, args))
+            reply = cast("Reply | Pending", spec.run(call, args))
         except RedanError as error:
-            stats.failed(row, error)
+            stats.failed(spec, error)
             reply = ErrorReply(error)
         except Exception as error:
-            self._service.machine.on_defect(row, error)
-            reply = ErrorReply(InternalError(f"internal error in '{row.name}': {type(error).__name__}"))
+            self._service.machine.on_defect(spec, error)
+            reply = ErrorReply(InternalError(f"internal error in '{spec.name}': {type(error).__name__}"))
         ended_ns = perf_counter_ns()
-        stats.executed(row, 1, ended_ns - started_ns)
-        stats.answered(row, 1, (ended_ns - arrived_ns) // 1000)
+        stats.executed(spec, 1, ended_ns - started_ns)
+        stats.answered(spec, 1, (ended_ns - arrived_ns) // 1000)
         return reply
 
     def _answer(self, call: ServerCall, reply: Reply) -> bool:

@@ -19,23 +19,23 @@ from time import monotonic, perf_counter_ns
 
 from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYTES_MAX
 from kvservice.dispatch.admitter import Admitter
-from kvservice.dispatch.batch import COMMAND_BYTES, Call, Group
-from kvservice.dispatch.clients.blocked import Blocked
+from kvservice.dispatch.batch import COMMAND_BYTES, Call, CommandBatch
+from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.lock_calls import LockCalls
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import MixedTransaction, Transactions
-from kvservice.dispatch.clients.pubsub import Publications
+from kvservice.dispatch.clients.pubsub import PubSub
 from kvservice.dispatch.clients.tracking import Tracking
-from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, Wait
-from kvservice.dispatch.clients.watch import Watching
+from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, ReplicaWait
+from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.divergence import Divergence
 from kvservice.dispatch.forwarding.forwarder import Forwarder
 from kvservice.dispatch.forwarding.outcomes import SentCalls
 from kvservice.dispatch.inner_caller import InnerCaller
-from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, ComingWrites, Growth
+from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, AdmittedWrites, Growth
 from kvservice.dispatch.leader.dead_nodes import EarlierStart
-from kvservice.dispatch.leader.expired_leases import LeaseEnds
-from kvservice.dispatch.pauses import Holds
+from kvservice.dispatch.leader.expired_leases import LeaseExpiry
+from kvservice.dispatch.pauses import Pauses
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.host import ScriptHost
@@ -50,7 +50,7 @@ from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands, encode_commands
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, CommandTable, are_alike
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
 from replication.feature_level import OLDEST_LEVEL
@@ -82,10 +82,14 @@ class Service:
         self.router.on_switched = self._switched
         self.on_switched: set[Callable[[], None]] = {sent_calls.look_at_level}
         """Called when this node begins or ceases to lead, or may not propose for a while."""
-        self.coming = ComingWrites(self)
+        self.coming = AdmittedWrites(self)
         self.router.on_ended = self.coming.ended
         self._admitter = admitter = Admitter(self)
-        self._admit, self.refusal_of, self.router.admit_home = admitter.admit, admitter.refusal_of, admitter.admit_home
+        self._admit, self.refusal_of, self.router.admit_locally = (
+            admitter.admit,
+            admitter.refusal_of,
+            admitter.admit_locally,
+        )
         self.kill_script: Callable[[Session, Args], Reply | Pending]
         """Ends the script that runs."""
         self.function_stats: Callable[[Session, Args], Reply | Pending]
@@ -94,20 +98,20 @@ class Service:
         self._scripts = ScriptHost(self)
         self.refusal: RedanError | None = Loading()
         """Why data commands are refused now: loading or draining; None when serving."""
-        self.holds = Holds(self.release, self._runs_here, call_later)
+        self.holds = Pauses(self.release, self._runs_here, call_later)
         self.pause, self.unpause = self.holds.pause, self.holds.unpause
         self.runner.long_entries.on_paused, self.runner.long_entries.on_ended = self._entry_paused, self._entry_ended
         self._speculator = Speculator(self)
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.holds.count)
         self.this_node.on_config_changed.append(self._config_changed)
         self.node = self.router.node
-        self.watching = Watching(self)
-        self.blocked = Blocked(self)
-        LeaseEnds(self)
+        self.watching = ClientWatches(self)
+        self.blocked = BlockedClients(self)
+        LeaseExpiry(self)
         self.lock_calls = LockCalls(self)
         self.wait_for_lock = self.lock_calls.wait
         self.transactions = Transactions(self)
-        self.publications = Publications(self, call_soon)
+        self.publications = PubSub(self, call_soon)
         self.subscribe, self.unsubscribe = self.publications.subscribe, self.publications.unsubscribe
         self.monitors = Monitors(table, call_soon)
         self.monitor = self.monitors.add
@@ -142,9 +146,9 @@ class Service:
         self.earlier_start = EarlierStart(node.last_index, node.hard_state)
 
     @property
-    def is_away(self) -> bool:
+    def is_forwarding(self) -> bool:
         """Whether data commands go to another node, or wait for one that leads."""
-        return self.router.is_away
+        return self.router.is_forwarding
 
     def next_session_id(self) -> int:
         """Return a new session's id; ids only grow."""
@@ -173,12 +177,12 @@ class Service:
 
     def _leader_changed(self) -> None:
         """Take over who decides about memory: the leader alone."""
-        self.maxmemory = 0 if self.router.is_away else self.config.maxmemory
+        self.maxmemory = 0 if self.router.is_forwarding else self.config.maxmemory
         """The limit that this node sees to; 0: none."""
 
-    def _runs_here(self, session: Session, row: Command) -> bool:
+    def _runs_here(self, session: Session, spec: CommandSpec) -> bool:
         """Tell whether a command would run on this node's keys."""
-        return not self.is_away or (not row.is_write and self._reads_at_once(session))
+        return not self.is_forwarding or (not spec.is_write and self._reads_at_once(session))
 
     def _entry_paused(self) -> None:
         self.holds.begin_entry()
@@ -215,7 +219,7 @@ class Service:
         self, session: Session, args: Args, timeout_ms: int, answer: Answer, is_enough: IsEnough
     ) -> Pending:
         """Wait until other members have the caller's writes; see dispatch/clients/wait_replicas."""
-        return Wait(self, session, args, timeout_ms, answer, is_enough).pending
+        return ReplicaWait(self, session, args, timeout_ms, answer, is_enough).pending
 
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run what the caller has queued, some of it on this node alone."""
@@ -257,53 +261,53 @@ class Service:
             return
         arrived_ns = perf_counter_ns()
         args = commands[0]
-        row = self._by_name.get(args[0])
+        spec = self._by_name.get(args[0])
         if (
-            row is None
-            or not row.is_plain
-            or not row.arity_min <= len(args) <= row.plain_max
+            spec is None
+            or not spec.takes_fast_path
+            or not spec.arity_min <= len(args) <= spec.fast_path_args_max
             or self.refusal is not None
             or self.holds.is_paused
             or self.monitors.sessions
-            or (row.level != OLDEST_LEVEL and row.level > self.machine.level)
-            or not session.is_plain
+            or (spec.level != OLDEST_LEVEL and spec.level > self.machine.level)
+            or not session.takes_fast_path
             or (not alike and len(commands) > 1 and not are_alike(commands))
         ):
-            if row is not None and row.is_script and self._scripts.take(session, row, commands, raw, arrived_ns):
+            if spec is not None and spec.is_script and self._scripts.take(session, spec, commands, raw, arrived_ns):
                 return
             if len(commands) < 3 or not self.transactions.take_whole(session, commands, raw, arrived_ns):
                 self._submit_mixed(session, commands, arrived_ns)
             return
-        if raw is None and row.is_write:
+        if raw is None and spec.is_write:
             raw = encode_commands(commands)
         if (raw is None or len(raw) > self.short_bytes) and self._has_long(commands):
             self._submit_mixed(session, commands, arrived_ns)
-        elif row.is_write:
+        elif spec.is_write:
             assert raw is not None
             if session.pending and not self.router.may_write(session):
                 self._hold(session, commands)
             elif (
                 self._node.bytes_pending > QUEUED_BYTES_MAX
-                or (self.maxmemory and row.deny_oom and not self.reserve(len(raw) + len(commands) * COMMAND_BYTES))
-                or (row.sizes_after is not None and self.coming.size_bytes)
+                or (self.maxmemory and spec.deny_oom and not self.reserve(len(raw) + len(commands) * COMMAND_BYTES))
+                or (spec.sizes_after is not None and self.coming.size_bytes)
             ):
                 self._submit_mixed(session, commands, arrived_ns)
             else:
-                call = Call(session, session.db, [row] * len(commands), commands, arrived_ns, row)
+                call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
                 self._enqueue(call, raw)
         elif session.pending or not (
-            self._node.reads_at_once or (self._is_stale and session.is_stale is None) or not row.needs_leader
+            self._node.reads_at_once or (self._is_stale and session.is_stale is None) or not spec.needs_leader
         ):
-            call = Call(session, session.db, [row] * len(commands), commands, arrived_ns, row)
+            call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
             if not self.router.read(call, raw or b""):
                 self._hold(session, commands)
         else:
-            replies = self.runner.read_alike(session, row, commands, arrived_ns)
+            replies = self.runner.read_alike(session, spec, commands, arrived_ns)
             if len(replies) == len(commands):
                 session.deliver(replies)
             else:
                 self._deliver_and_wait(
-                    Call(session, session.db, [row] * len(commands), commands, arrived_ns, row), replies
+                    Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec), replies
                 )
 
     def _has_long(self, commands: list[Args]) -> bool:
@@ -321,18 +325,18 @@ class Service:
         """Whether commands of several callers must not run as one: each is refused, held, timed, or shown to others."""
         return self.refusal is not None or self.holds.is_paused or self.runner.is_timing_each or self.monitors.are_there
 
-    def may_serve_plain(self) -> tuple[bool, bool, bool]:
+    def may_use_fast_path(self) -> tuple[bool, bool, bool]:
         """Tell whether plain commands may run without a look at each: reads at once, reads in rounds, writes."""
         if self.looks_at_each:
             return False, False, False
-        is_home = not self.router.is_away and self._node.is_leader
+        is_home = not self.router.is_forwarding and self._node.is_leader
         at_once = self._is_stale or self._node.reads_at_once
         return at_once, is_home and not at_once, is_home and self._node.bytes_pending <= QUEUED_BYTES_MAX
 
-    def write_group(self, group: Group) -> None:
+    def write_group(self, group: CommandBatch) -> None:
         """Take the plain writes of many callers; each by itself where memory is short. Hot."""
         if not self.maxmemory or self.reserve(len(group.payload) + group.writes * COMMAND_BYTES):
-            self.router.enqueue_group(group)
+            self.router.enqueue_command_batch(group)
             return
         for session, text in group.unfold():
             session.pending -= 1
@@ -350,8 +354,8 @@ class Service:
 
         They are answered as not applied if this node does not lead.
         """
-        rows = [self.table.row_for(args) for args in commands]
-        self._enqueue(Call(session, session.db, rows, commands, perf_counter_ns(), None), encode_commands(commands))
+        specs = [self.table.spec_for(args) for args in commands]
+        self._enqueue(Call(session, session.db, specs, commands, perf_counter_ns(), None), encode_commands(commands))
 
     def release(self, session: Session) -> None:
         """Let a session's held commands go, until one of them holds it again."""
@@ -368,96 +372,96 @@ class Service:
         if not self.router.may_write(session):
             self._hold(session, commands)
             return
-        rows: list[Command] = []
+        specs: list[CommandSpec] = []
         group: list[Args] = []
         for position, args in enumerate(commands):
             # Calls that are sent again are put in order by their arrival, so no two of one caller may share a time.
             arrived_ns += 1
             transaction, watch = session.transaction, session.watch
-            row, args = self._admit(session, args)
-            growth = self._admitter.growth_of(session.db, row, args)
+            spec, args = self._admit(session, args)
+            growth = self._admitter.growth_of(session.db, spec, args)
             # A call of another node is not cut for want of room: if this node lost its leadership between the parts,
             # the other one would send all of them again.
             may_cut = position == 0 or session.kind != "remote"
-            waits_for_room = may_cut and self.coming.makes_wait(session, row, growth)
-            if waits_for_room or self._begins_call(session, row, args, growth if may_cut else NO_GROWTH):
-                self.dispatch(session, rows, group, arrived_ns)
-                rows, group = [], []
-                if waits_for_room or self._is_held_back(session, row, args, growth if may_cut else NO_GROWTH):
+            waits_for_room = may_cut and self.coming.makes_wait(session, spec, growth)
+            if waits_for_room or self._begins_call(session, spec, args, growth if may_cut else NO_GROWTH):
+                self.dispatch(session, specs, group, arrived_ns)
+                specs, group = [], []
+                if waits_for_room or self._is_held_back(session, spec, args, growth if may_cut else NO_GROWTH):
                     session.transaction, session.watch = transaction, watch
                     self._hold(session, commands[position:])
                     return
-            row, args = self._admitter.reserve(row, args, growth)
+            spec, args = self._admitter.reserve(spec, args, growth)
             if self.monitors.sessions:
-                self.monitors.note(session, commands[position], args[0] if row is ANSWERED else None, transaction)
+                self.monitors.note(session, commands[position], args[0] if spec is ANSWERED else None, transaction)
             if session.tracking is not None:
-                self.tracking.remember(session, row, args)
-            is_waiting = row.blocking is not None and session.kind == "normal" and row.blocking.may_wait(args)
-            if row.is_data and not is_waiting and not row.may_be_long(args):
-                rows.append(row)
+                self.tracking.remember(session, spec, args)
+            is_waiting = spec.blocking is not None and session.kind == "normal" and spec.blocking.may_wait(args)
+            if spec.is_data and not is_waiting and not spec.may_be_long(args):
+                specs.append(spec)
                 group.append(args)
                 continue
-            self.dispatch(session, rows, group, arrived_ns)
-            rows, group = [], []
+            self.dispatch(session, specs, group, arrived_ns)
+            specs, group = [], []
             if session.pending:
                 self._hold(session, commands[position:])
                 return
-            session.last_command = row.name
-            if row.is_data and not is_waiting:
-                if self._read_alone(session, row, args, arrived_ns):
+            session.last_command = spec.name
+            if spec.is_data and not is_waiting:
+                if self._read_alone(session, spec, args, arrived_ns):
                     continue
                 session.held = True
                 if rest := commands[position + 1 :]:
                     session.backlog.appendleft(rest)
                 return
-            if not self.server_plane.serve(session, row, args, arrived_ns):
+            if not self.server_plane.serve(session, spec, args, arrived_ns):
                 if rest := commands[position + 1 :]:
                     session.backlog.appendleft(rest)
                 return
-        self.dispatch(session, rows, group, arrived_ns + 1)
+        self.dispatch(session, specs, group, arrived_ns + 1)
 
-    def _begins_call(self, session: Session, row: Command, args: Args, growth: Growth) -> bool:
+    def _begins_call(self, session: Session, spec: CommandSpec, args: Args, growth: Growth) -> bool:
         """Tell whether a command may have to wait, here or at the leader; those before it go ahead without it."""
         return (
-            self._must_wait(session, row)
+            self._must_wait(session, spec)
             or growth.added_bytes >= LARGE_BYTES
             or growth.copies > 0
-            or (row.is_write and self._speculator.may_take(row, args))
+            or (spec.is_write and self._speculator.may_take(spec, args))
         )
 
-    def _must_wait(self, session: Session, row: Command) -> bool:
+    def _must_wait(self, session: Session, spec: CommandSpec) -> bool:
         """Tell whether an admitted command waits: a script for its caller's earlier replies, any other for a pause."""
-        if row.is_script and session.pending:
+        if spec.is_script and session.pending:
             return True
-        is_paused = self.holds.is_paused and row is not ANSWERED and self.holds.holds(session, row)
+        is_paused = self.holds.is_paused and spec is not ANSWERED and self.holds.holds(session, spec)
         if is_paused:
             self.holds.add(session)
         return is_paused
 
-    def _is_held_back(self, session: Session, row: Command, args: Args, growth: Growth) -> bool:
+    def _is_held_back(self, session: Session, spec: CommandSpec, args: Args, growth: Growth) -> bool:
         """Tell whether a command that begins a call has to be sent again later; who holds it sees to that."""
-        if self._must_wait(session, row) or not self.router.may_write(session):
+        if self._must_wait(session, spec) or not self.router.may_write(session):
             return True
         if growth.copies > 1 and session.pending:
             # A transaction is judged by the sizes of the keys that it copies, which these writes may change.
             return True
-        return self._speculator.holds(session, row, args)
+        return self._speculator.holds(session, spec, args)
 
     def _hold(self, session: Session, commands: list[Args]) -> None:
         session.held = True
         session.backlog.appendleft(commands)
 
     def dispatch(
-        self, session: Session, rows: list[Command], group: list[Args], arrived_ns: int, payload: bytes = b""
+        self, session: Session, specs: list[CommandSpec], group: list[Args], arrived_ns: int, payload: bytes = b""
     ) -> None:
         """Run or propose admitted data commands, refused ones among them; ``payload``: the writes' RESP if at hand."""
         if not group:
             return
-        session.last_command = rows[-1].name
-        call = Call(session, session.db, rows, group, arrived_ns, rows[0] if len(rows) == 1 else None)
+        session.last_command = specs[-1].name
+        call = Call(session, session.db, specs, group, arrived_ns, specs[0] if len(specs) == 1 else None)
         if payload:
             self._enqueue(call, payload)
-        elif (call.row is None and call.has_scripts) or (call.row is not None and call.row.is_script):
+        elif (call.spec is None and call.has_scripts) or (call.spec is not None and call.spec.is_script):
             self.router.enqueue_scripts(call)
         elif call.has_writes:
             self._enqueue(call, encode_commands(call.writes()))
@@ -473,9 +477,9 @@ class Service:
         """Tell whether this node may answer reads of a caller from what it has applied."""
         return self._node.reads_at_once or (self._is_stale if session.is_stale is None else session.is_stale)
 
-    def _read_alone(self, session: Session, row: Command, args: Args, arrived_ns: int) -> bool:
+    def _read_alone(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> bool:
         """Run a read that may take long; False if nothing of its caller may run before it is answered."""
-        self.dispatch(session, [row], [args], arrived_ns)
+        self.dispatch(session, [spec], [args], arrived_ns)
         return not session.pending
 
     # -- reading and proposing ----------------------------------------------------------------------------------------
@@ -486,7 +490,7 @@ class Service:
         if answered:
             call.session.deliver(replies)
         if answered < len(call.commands):
-            rest = call._replace(rows=call.rows[answered:], commands=call.commands[answered:])
+            rest = call._replace(specs=call.specs[answered:], commands=call.commands[answered:])
             self._enqueue(rest, b"")
 
     def move_time(self) -> None:

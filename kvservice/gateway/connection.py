@@ -266,7 +266,7 @@ class Connection(Session, asyncio.Protocol):
             self.pending
             or self.held
             or self.db
-            or not self.is_plain_but_for_rights
+            or not self.takes_fast_path_but_for_rights
             or self.no_touch
             or self.reply_mode != "on"
             or self._waiting

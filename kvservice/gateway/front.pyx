@@ -2,7 +2,7 @@
 """The sockets of RESP clients, so that a turn of the event loop costs one Python call and not one for each client.
 
 A ``Front`` has an epoll set of its own, which is one reader of the event loop. A turn reads what has come, answers
-plain reads, gathers the plain commands that have to wait into a ``Group`` for all clients together, and writes once for
+plain reads, gathers the plain commands that have to wait into a ``CommandBatch`` for all clients together, and writes once for
 each client. Whatever is not plain goes, from that command on, to the client's ``Connection``, for which a ``Transport``
 is what it is for any protocol of asyncio.
 
@@ -28,18 +28,18 @@ from libc.stdlib cimport free, malloc, realloc
 from libc.string cimport memcpy, memmove
 
 from kvservice.keyspace.database_compiled cimport has_prefix
-from kvservice.state_machine.plain cimport Plain
-from kvservice.state_machine.row_table cimport (
+from kvservice.state_machine.fast_path cimport FastPath
+from kvservice.state_machine.spec_table cimport (
     CUT,
     GET,
     OTHER,
-    PING_ROW,
+    PING_SPEC,
     SET,
     Bounds,
     Buffer,
     Command,
     Keys,
-    RowTable,
+    SpecTable,
     Tally,
     begin_keys,
     cut,
@@ -88,7 +88,7 @@ cdef int _AT_ONCE = AT_ONCE
 cdef int _IN_ROUNDS = IN_ROUNDS
 
 include "front_transport.pxi"
-include "front_group.pxi"
+include "front_batch.pxi"
 
 
 cdef class Front:
@@ -100,15 +100,15 @@ cdef class Front:
     cdef object _count
     cdef object _wake
     cdef object _prefixes_of
-    cdef Plain _plain
+    cdef FastPath _fast_path
     cdef Bounds _bounds
     cdef set _transports
     cdef list _dirty
     cdef list _resumed
     cdef list _gone
-    cdef Group _gathered
-    cdef Group _for_round
-    cdef Group _riders
+    cdef CommandBatch _gathered
+    cdef CommandBatch _for_round
+    cdef CommandBatch _riders
     cdef Buffer _unheard
     cdef char* _chunk
     cdef long long _turn
@@ -138,7 +138,7 @@ cdef class Front:
         self._count = count
         self._wake = wake
         self._prefixes_of = prefixes_of
-        self._plain = Plain.__new__(Plain)
+        self._fast_path = FastPath.__new__(FastPath)
         self._last_names = (b"GET", b"SET", b"MGET", b"PING")
         self._transports = set()
         self._dirty = []
@@ -164,14 +164,14 @@ cdef class Front:
         self._bounds.key_bytes_max = min(key_bytes_max, CUT_BYTES_MAX)
         self._bounds.text_bytes_max = min(text_bytes_max, CUT_BYTES_MAX)
 
-    def take_rows(self, RowTable rows, names: list[bytes]) -> None:
+    def take_specs(self, SpecTable specs, names: list[bytes]) -> None:
         """Take the table of commands that run by their own functions, and the names of all."""
-        self._plain.calls = rows
+        self._fast_path.calls = specs
         self._last_names = names
 
-    def let_rows(self, may_run: bool) -> None:
+    def let_specs(self, may_run: bool) -> None:
         """Say whether the commands of that table may run here."""
-        self._bounds.rows = &self._plain.calls.rows if may_run else NULL
+        self._bounds.specs = &self._fast_path.calls.specs if may_run else NULL
 
     def add(self, connected, session) -> Transport:
         """Take a socket that does not block, and the Connection of its client, which is to be told of the transport."""
@@ -212,7 +212,7 @@ cdef class Front:
         cdef epoll_event events[EVENTS]
         cdef int count, at
         cdef Transport transport
-        cdef Group group
+        cdef CommandBatch group
         self._turn += 1
         self._read_way = read_way
         self._may_write = may_write
@@ -220,7 +220,7 @@ cdef class Front:
         self._is_turning = True
         self._served = 0
         self._wall_clock_ms = wall_clock_ms
-        self._plain.begin(db, now_ms, stamp_ms, wall_clock_ms)
+        self._fast_path.begin(db, now_ms, stamp_ms, wall_clock_ms)
         try:
             if self._resumed:
                 resumed, self._resumed = self._resumed, []
@@ -263,9 +263,9 @@ cdef class Front:
         return found
 
     cdef int _finish_plain(self) except -1:
-        self._hits += self._plain.hits
-        self._misses += self._plain.misses
-        return self._plain.finish()
+        self._hits += self._fast_path.hits
+        self._misses += self._fast_path.misses
+        return self._fast_path.finish()
 
     cdef int _serve(self, Transport transport, uint32_t events) except -1:
         if events & EPOLLOUT:
@@ -316,8 +316,8 @@ cdef class Front:
         cdef int kind
         cdef const char* place = at
         cdef Py_ssize_t reads = 0, writes = 0, stopped
-        cdef int last_row = 0
-        cdef Group group
+        cdef int last_spec = 0
+        cdef CommandBatch group
         if self.answers_pings and not transport._waiting and ping_size(at, end):
             at += self._answer_pings(transport, at, end)
             if at == end:
@@ -326,8 +326,8 @@ cdef class Front:
         if kind == OTHER or (transport._is_other and not self._is_plain(transport)):
             return self._hand_over(transport, at, end)
         if kind != CUT and not command.is_write and not transport._waiting and self._read_way == _AT_ONCE:
-            if self._plain.calls is not None:
-                self._plain.calls.session = transport._session
+            if self._fast_path.calls is not None:
+                self._fast_path.calls.session = transport._session
             try:
                 stopped = self._run(at, 0, end - at, &transport._out, transport._protocol, True, transport._prefixes)
             except MemoryError as error:
@@ -336,7 +336,7 @@ cdef class Front:
             if stopped:
                 self._answered(transport)
                 at += stopped
-                self._note_read(transport, stopped, command.row)
+                self._note_read(transport, stopped, command.spec)
                 if at == end:
                     return 0
             kind = cut(at, end, &self._bounds, &command)
@@ -353,7 +353,7 @@ cdef class Front:
                 return self._hand_over(transport, at, end)
             writes += command.is_write
             reads += not command.is_write
-            last_row = command.row
+            last_spec = command.spec
             place = command.end
         if place > at:
             if transport._waiting >= WAITING_MAX:
@@ -372,7 +372,7 @@ cdef class Front:
             group._add(transport, at, place - at)
             group.reads += reads
             group.writes += writes
-            self._note_read(transport, place - at, last_row)
+            self._note_read(transport, place - at, last_spec)
         if place < end:
             put(&transport._unread, place, end - place)
         return 0
@@ -382,43 +382,43 @@ cdef class Front:
         cdef Py_ssize_t length = 0, size
         if transport._is_other and not self._is_plain(transport):
             return 0
-        if transport._prefixes is not None and not transport._prefixes[PING_ROW]:
+        if transport._prefixes is not None and not transport._prefixes[PING_SPEC]:
             return 0
         size = ping_size(at, end)
         while size:
             put(&transport._out, "+PONG\r\n", 7)
             self._bytes_written += 7
-            note(&self._run_here, PING_ROW)
+            note(&self._run_here, PING_SPEC)
             length += size
             size = ping_size(at + length, end)
         self._mark(transport)
-        self._note_read(transport, length, PING_ROW)
+        self._note_read(transport, length, PING_SPEC)
         return length
 
     cdef bint _is_allowed(self, list prefixes, const Command* command) noexcept:
         """Tell whether all keys of a command have one of the prefixes of its row."""
-        cdef tuple of_row = <tuple>prefixes[command.row]
+        cdef tuple of_spec = <tuple>prefixes[command.spec]
         cdef Keys keys
         if command.kind == GET or command.kind == SET:
-            return has_prefix(of_row, command.key, command.key_size)
-        begin_keys(&keys, command, self._bounds.rows)
+            return has_prefix(of_spec, command.key, command.key_size)
+        begin_keys(&keys, command, self._bounds.specs)
         while next_key(&keys):
-            if not has_prefix(of_row, keys.key, keys.key_size):
+            if not has_prefix(of_spec, keys.key, keys.key_size):
                 return False
         return True
 
-    cdef Group _group(self, Group group):
+    cdef CommandBatch _group(self, CommandBatch group):
         if group is None:
-            group = Group.__new__(Group)
+            group = CommandBatch.__new__(CommandBatch)
             group._front = self
             group._transports = []
         return group
 
-    cdef int _note_read(self, Transport transport, Py_ssize_t size, int last_row) except -1:
+    cdef int _note_read(self, Transport transport, Py_ssize_t size, int last_spec) except -1:
         self._reads += 1
         self._bytes_read += size
         transport._session.last_active_s = self._now_s
-        transport._session.last_name = self._last_names[last_row]
+        transport._session.last_name = self._last_names[last_spec]
         return 0
 
     cdef Py_ssize_t _run(
@@ -452,9 +452,9 @@ cdef class Front:
                 count += 1
             if not count:
                 break
-            done = self._plain.run(commands, count, out, protocol)
+            done = self._fast_path.run(commands, count, out, protocol)
             for at in range(done):
-                note(&self._run_here, commands[at].row)
+                note(&self._run_here, commands[at].spec)
             if done < count:
                 place = commands[done - 1].end if done else text + start
                 break
@@ -482,7 +482,7 @@ cdef class Front:
         transport._is_other = True
         text = PyBytes_FromStringAndSize(at, end - at)
         # What the Connection does may run commands: the accounts have to be there, and the lists to be taken anew.
-        db, now_ms, stamp_ms = self._plain._db, self._plain._now_ms, self._plain._stamp_ms
+        db, now_ms, stamp_ms = self._fast_path._db, self._fast_path._now_ms, self._fast_path._stamp_ms
         self._finish_plain()
         if self._hits or self._misses or self._run_here.kinds:
             self._count()
@@ -492,7 +492,7 @@ cdef class Front:
             self._report(transport._session, error)
             self._lose(transport)
         finally:
-            self._plain.begin(db, now_ms, stamp_ms, self._wall_clock_ms)
+            self._fast_path.begin(db, now_ms, stamp_ms, self._wall_clock_ms)
         return 0
 
     cdef int _lend(self, Transport transport) except -1:

@@ -15,14 +15,14 @@ from weakref import WeakKeyDictionary
 
 from kvservice.dispatch.service import Service
 from kvservice.gateway.connection import Connection
-from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_by_row
+from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_by_spec
 from kvservice.node.acl.rules import User
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.session import Session
 from persistence.compiled import load
 
 _front: Final[Any] = load("kvservice.gateway.front")
-_row_table: Final[Any] = load("kvservice.state_machine.row_table")
+_spec_table: Final[Any] = load("kvservice.state_machine.spec_table")
 
 TURNS_NS_MAX: Final = 1_000_000
 """So long the front looks for more clients before others of the event loop have their turn."""
@@ -47,10 +47,10 @@ class Gate:
         self._started_ns = 0
         groups, machine = service.runner.groups, service.machine
         groups.read_again = self._read_again
-        self._rows = _row_table.RowTable(machine, groups.rows, service.runner.note_slow)
-        self._front.take_rows(self._rows, [row.name.upper().encode() for row in groups.rows])
-        self._rows_level = max(row.level for row in groups.rows)
-        self._has_rows = False
+        self._specs = _spec_table.SpecTable(machine, groups.specs, service.runner.note_slow)
+        self._front.take_specs(self._specs, [spec.name.upper().encode() for spec in groups.specs])
+        self._specs_level = max(spec.level for spec in groups.specs)
+        self._has_specs = False
         """Whether the commands of the table run in the front."""
         loop.add_reader(self._front.fileno(), self._turn)
 
@@ -84,15 +84,15 @@ class Gate:
         runner, router, machine = service.runner, service.router, service.machine
         clock = machine.clock
         served = 1
-        self._rows.watched_ns = runner.watched_ns
+        self._specs.watched_ns = runner.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
         while served and self._started_ns - begun_ns < TURNS_NS_MAX:
-            at_once, in_rounds, may_write = service.may_serve_plain()
+            at_once, in_rounds, may_write = service.may_use_fast_path()
             front.answers_pings = at_once or not service.looks_at_each
             # Commands that run by their own functions are gathered too once every member can read all of them.
-            if self._has_rows != (machine.level >= self._rows_level):
-                self._has_rows = not self._has_rows
-                self._front.let_rows(self._has_rows)
+            if self._has_specs != (machine.level >= self._specs_level):
+                self._has_specs = not self._has_specs
+                self._front.let_specs(self._has_specs)
             wall_clock_ms = runner.wall_clock_ms()
             now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
             writes, reads, riders, served = front.turn(
@@ -132,12 +132,12 @@ class Gate:
         """Return for each row of the front which keys a client may name; None if it may do everything."""
         if session.forbids is None:
             return None
-        rows = self._service.runner.groups.rows
+        specs = self._service.runner.groups.specs
         user = self._service.this_node.rights.find(session.user)
         if user is None:
-            return [NO_KEY] * len(rows)
+            return [NO_KEY] * len(specs)
         if user not in self._prefixes:
-            self._prefixes[user] = prefixes_by_row(user, rows)
+            self._prefixes[user] = prefixes_by_spec(user, specs)
         return self._prefixes[user]
 
     def _read_again(self, session: Session, text: bytes) -> None:

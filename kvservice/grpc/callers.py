@@ -75,14 +75,14 @@ def _named(given: str) -> tuple[bytes, bytes]:
 def guarded(service: Service, name: str, call: Callable[[Any, CallContext], Awaitable[Message]]) -> Any:
     """Return a call of ClusterService that only those may make who have the right to it."""
     rights, table = service.this_node.rights, service.table
-    row = table.find(NEEDS[name])
-    assert row is not None
+    spec = table.find(NEEDS[name])
+    assert spec is not None
 
     async def guard(request: Any, context: CallContext) -> Message:
         if rights.are_set:
             caller = user_of(rights, service.config, authorization_of(context), address_of(context))
             user = rights.find(caller)
-            if user is not None and (found := denial(user, table, row, [NEEDS[name]])) is not None:
+            if user is not None and (found := denial(user, table, spec, [NEEDS[name]])) is not None:
                 raise found.error(caller)
         return await call(request, context)
 

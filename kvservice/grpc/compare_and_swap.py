@@ -39,7 +39,7 @@ class CompareAndSwap:
 
     def _command_of(self, request: kv_pb2.CompareAndSwapRequest) -> Args:
         """Return the command that does what a request asks for. Raise InvalidField."""
-        config, row_for = self._edge.config, self._edge.service.table.row_for
+        config, spec_for = self._edge.config, self._edge.service.table.spec_for
         check_named(request, "key")
         key = check_key(request.key, "key", config)
         expected = Comparison(ABSENT, key)
@@ -52,4 +52,4 @@ class CompareAndSwap:
         else:
             change = [b"DEL", key]
         look = [b"GET", key]
-        return composed([expected], [row_for(change), row_for(look)], [change], [look])
+        return composed([expected], [spec_for(change), spec_for(look)], [change], [look])

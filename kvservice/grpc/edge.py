@@ -19,7 +19,7 @@ from kvservice.grpc.callers import address_of, authorization_of, is_tls, user_of
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_database
 from kvservice.grpc.convert import ReplyDropped, ReplyTooLarge
-from kvservice.grpc.once import once
+from kvservice.grpc.request_ids import once
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.unsent import UnsentAnswers
 from kvservice.protocol.reply import Reply

@@ -2,7 +2,7 @@
 """The sockets of gRPC clients, so that a turn of the event loop costs one Python call and not one for each call.
 
 libnghttp2 has the protocol: frames, compressed headers, windows, floods, GOAWAY. This file has sockets and connections.
-Two more are compiled with it: front_calls.pxi has what a stream of HTTP/2 is to gRPC, and front_plain.pxi the calls that
+Two more are compiled with it: front_calls.pxi has what a stream of HTTP/2 is to gRPC, and front_fast_path.pxi the calls that
 need no servicer of their own. A ``Front`` has an epoll set of its own, which is one reader of the event loop.
 
 States of a connection::
@@ -451,7 +451,7 @@ cdef class Front:
 
 
 include "front_calls.pxi"
-include "front_plain.pxi"
+include "front_fast_path.pxi"
 
 
 nghttp2_option_new(&_option)

@@ -32,8 +32,8 @@ from kvservice.grpc.commands import (
 )
 from kvservice.grpc.convert import to_value
 from kvservice.grpc.edge import Edge
-from kvservice.grpc.once import once
 from kvservice.grpc.pipeline import Pipeline
+from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan import read_page, read_walk, token_of
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import txn

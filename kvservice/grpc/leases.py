@@ -16,7 +16,7 @@ from kvservice.errors import LeaseNotFound
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import integer_of, lease_number, list_of, ttl_ms
 from kvservice.grpc.edge import Edge
-from kvservice.grpc.once import once
+from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan import cursor_in, token_at
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply

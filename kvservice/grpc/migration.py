@@ -17,12 +17,12 @@ from kvservice.errors import RequestError
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal
 from kvservice.grpc.edge import Edge
-from kvservice.grpc.once import once
+from kvservice.grpc.request_ids import once
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.keyspace.slots import SLOTS
 from kvservice.protocol.reply import ErrorReply
-from kvservice.protocol.table import QUOTED_BYTES_MAX, Args, Command
+from kvservice.protocol.table import QUOTED_BYTES_MAX, Args, CommandSpec
 from redan.migration.v1 import migration_pb2 as pb
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
@@ -79,13 +79,13 @@ class MigrationService:
         if not request.request_id:
             raise InvalidField("request_id", "is required")
         refusals: list[pb.Refusal] = []
-        rows: set[Command] = set()
+        specs: set[CommandSpec] = set()
         placed: list[tuple[int, Args]] = []
         for command in request.commands:
             database, args = command.database, command.args[:]
             try:
                 check_database(database, self._edge.config)
-                rows.add(self._row_for(args))
+                specs.add(self._spec_for(args))
             except RequestError as error:
                 refusals.append(self._refusal(database, args, error.text))
                 continue
@@ -93,7 +93,7 @@ class MigrationService:
                 placed.append((database, [b"SELECT", b"%d" % database]))
             placed.append((database, args))
         if placed:
-            whole = once(self._table, composed(b"", rows, [args for _, args in placed]).args, request.request_id)
+            whole = once(self._table, composed(b"", specs, [args for _, args in placed]).args, request.request_id)
             replies = list_of(await self._edge.one(context, placed[0][0], whole))
             refusals += [
                 self._refusal(*place, reply.cause.text)
@@ -102,21 +102,21 @@ class MigrationService:
             ]
         return pb.ReplayResponse(refusals=refusals)
 
-    def _row_for(self, args: Args) -> Command:
+    def _spec_for(self, args: Args) -> CommandSpec:
         """Return the row of a command that may be replayed. Raise RequestError."""
         # The usual error would quote the arguments, which are the user's values.
         if args and self._table.find(args[0]) is None:
             raise RequestError("Redan does not have this command")
         if (error := refusal(args, self._edge.config, self._table)) is not None:
             raise error
-        row = self._table.row_for(args)
-        if not row.is_data or "no_multi" in row.flags:
+        spec = self._table.spec_for(args)
+        if not spec.is_data or "no_multi" in spec.flags:
             raise RequestError("the command is about one node")
-        return row
+        return spec
 
     def _refusal(self, database: int, args: Args, text: str) -> pb.Refusal:
         try:
-            keys = self._table.row_for(args).keys_of(args) if args and self._table.find(args[0]) else ()
+            keys = self._table.spec_for(args).keys_of(args) if args and self._table.find(args[0]) else ()
         except RequestError:
             keys = ()
         name = b"".join(args[:1])[:QUOTED_BYTES_MAX].upper().decode("utf-8", "replace")

@@ -30,7 +30,7 @@ from kvservice.grpc.calls import CallContext, Gate, NotAMessage
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.convert import encode_values
 from kvservice.grpc.edge import Edge, SessionEnded
-from kvservice.grpc.once import once
+from kvservice.grpc.request_ids import once
 from kvservice.grpc.session import IS_STALE, ApiSession
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.reply import ErrorReply, Reply

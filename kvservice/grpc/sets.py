@@ -12,7 +12,7 @@ from typing import Final
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_key, check_keys, check_named, check_values, integer_of, known, list_of
 from kvservice.grpc.edge import Edge
-from kvservice.grpc.once import once
+from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan_members import read_members
 from redan.kv.v1 import kv_pb2
 

@@ -3,9 +3,9 @@
 With its servicer a call is a task, a session, a future, and messages that generated code reads and makes. A group has
 one session for all of its calls, and nothing else for each of them but its command and its answer.
 
-Order: is a call plain, and its client let in (grpc/front_plain.pxi) → are there too many calls, or too many bytes of
-them → the service, as for the commands of any caller → responses → counts. A call that is not let through here goes to
-its servicer, which says why it is refused.
+Order: is a call plain, and its client let in (grpc/front_fast_path.pxi) → are there too many calls, or too many bytes
+of them → the service, as for the commands of any caller → responses → counts. A call that is not let through here goes
+to its servicer, which says why it is refused.
 
 What waits for a leader ends when the first of its callers gives up: nothing was done for any of them, so the others are
 run again.
@@ -98,7 +98,7 @@ class Group(CollectingSession[None]):
 
     def run(self) -> None:
         """Submit the commands; hot."""
-        if self._turn.edge.service.is_away:
+        if self._turn.edge.service.is_forwarding:
             self.watch_clients()
         self.waiting.append((len(self._plain.calls), None))
         self._turn.edge.service.submit(self, self._plain.commands, None, alike=True)
@@ -268,7 +268,7 @@ class Turn:
         """Stands for the rules by which clients were let in: others, another object."""
 
     def _leader_changed(self) -> None:
-        if self.edge.service.is_away:
+        if self.edge.service.is_forwarding:
             for group in self.open:
                 group.watch_clients()
 

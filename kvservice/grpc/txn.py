@@ -1,7 +1,7 @@
 """The call Txn as one command: what it compares, and the commands that it may run.
 
 Guarantees: what cannot run inside others is refused by the name of its field, and nothing of the call runs.
-Leaves to the caller: running the command (grpc/kv), once for its request id (grpc/once).
+Leaves to the caller: running the command (grpc/kv), once for its request id (grpc/request_ids).
 Reference: commands/internal/txn.
 """
 
@@ -26,7 +26,7 @@ from kvservice.commands.internal.txn import (
 from kvservice.errors import RequestError
 from kvservice.grpc.commands import check_key, check_value, refusal
 from kvservice.grpc.status import InvalidField
-from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
 
@@ -54,12 +54,12 @@ def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable) -> Args
     comparisons = [
         _comparison(compare, f"compare[{position}]", config) for position, compare in enumerate(request.compare)
     ]
-    rows: list[Command] = []
+    specs: list[CommandSpec] = []
     branches = [
-        _commands(commands, field, config, table, rows)
+        _commands(commands, field, config, table, specs)
         for field, commands in (("success", request.success), ("failure", request.failure))
     ]
-    return composed(comparisons, rows, *branches)
+    return composed(comparisons, specs, *branches)
 
 
 def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparison:
@@ -85,9 +85,9 @@ def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparis
 
 
 def _commands(
-    commands: Sequence[kv_pb2.Command], field: str, config: Config, table: CommandTable, rows: list[Command]
+    commands: Sequence[kv_pb2.Command], field: str, config: Config, table: CommandTable, specs: list[CommandSpec]
 ) -> list[Args]:
-    """Return the commands of one field, and add their rows to ``rows``."""
+    """Return the commands of one field, and add their rows to ``specs``."""
     found: list[Args] = []
     for position, command in enumerate(commands):
         args = command.args[:]
@@ -95,14 +95,14 @@ def _commands(
             raise InvalidField(f"{field}[{position}].request_id", "must be empty: the call has one for all")
         error = refusal(args, config, table)
         try:
-            row = None if error is not None else table.row_for(args)
+            spec = None if error is not None else table.spec_for(args)
         except RequestError as unknown:
-            row, error = None, unknown
-        if row is None or not row.is_data or "no_multi" in row.flags:
+            spec, error = None, unknown
+        if spec is None or not spec.is_data or "no_multi" in spec.flags:
             text = error.text if error is not None else f"'{args[0].decode('utf-8', 'replace')}' is about one node"
             raise InvalidField(f"{field}[{position}].args", text)
-        for key in row.keys_of(args):
+        for key in spec.keys_of(args):
             check_key(key, f"{field}[{position}].args", config)
-        rows.append(row)
+        specs.append(spec)
         found.append(args)
     return found

@@ -58,7 +58,7 @@ async def read_with_version(session: ApiSession, table: CommandTable, key: bytes
         read_as = type_name
         name, *rest = READS[read_as]
         commands: list[Args] = [[ask, key], [name, key, *rest]]
-        _has_held, (found, content) = await _run(session, composed([], [*map(table.row_for, commands)], commands, []))
+        _has_held, (found, content) = await _run(session, composed([], [*map(table.spec_for, commands)], commands, []))
         version, type_name = list_of(found)
         if version is not None and type_name == read_as:
             return Versioned(version, type_name, succeeded(content))

@@ -86,7 +86,7 @@ class Watching:
         self._edge = edge
         self._loop = loop
         self._machine = edge.service.machine
-        self._history = self._machine.news.history
+        self._history = self._machine.notifications.history
         self._history.bytes_max = edge.config.watch_history_bytes
         self._history.on_restart = self._changed
         self._feeds = Feeds()
@@ -217,7 +217,7 @@ class Watching:
 
     def _is_kept(self) -> bool:
         """Whether changes are kept, and will be until this node has said that somebody watches."""
-        watched_ms = self._machine.news.table.watched_ms
+        watched_ms = self._machine.notifications.table.watched_ms
         return watched_ms > self._machine.clock.stamp_ms - RENEWED_SECONDS * 1000
 
     def _check(self, watcher: Watcher) -> None:

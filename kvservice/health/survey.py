@@ -20,7 +20,7 @@ from kvservice.health.answers import BigKey, KeySurvey, Prefix
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.large_slots import LISTS
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import cost_of
 from kvservice.node.commands.memory import key_bytes
 from kvservice.node.ports import MachinePort
@@ -90,7 +90,7 @@ class KeyWalk:
             database, slot = self._machine.databases[db], slot_of(key)
             if (size := key_bytes(database, key, now_ms)) is not None:
                 deadline_ms = (database.expires[slot] or {}).get(key)
-                kind = kind_of(database.values[slot][key]).type_name.decode()
+                kind = type_of(database.values[slot][key]).type_name.decode()
                 big.append(BigKey(db, key, kind, None if deadline_ms is None else deadline_ms - now_ms, size))
         big.sort(key=lambda key: -key.size_bytes)
         prefixes = [Prefix(db, *pair) for db, counts in self._prefixes.items() for pair in counts.most_common(SHOWN)]

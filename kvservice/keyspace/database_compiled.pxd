@@ -21,7 +21,7 @@ cdef bint is_of_interest(object interest, bytes key) except -1
 cdef bint find(object db, bytes key, Found* found) except -1
 cdef bint is_unheard(object db, bytes key) except -1
 cdef int store(object db, const Found* found, bytes key, object value) except -1
-cdef int set_deadline(object db, const Found* found, bytes key, long long deadline_ms) except -1
+cdef int set_expiry(object db, const Found* found, bytes key, long long deadline_ms) except -1
 cdef int unschedule(object index, bytes key, long long deadline_ms) except -1
 
 

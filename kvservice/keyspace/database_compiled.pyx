@@ -15,7 +15,7 @@ from libc.stdint cimport uint8_t, uint16_t, uint64_t
 from libc.string cimport memchr, memcmp
 
 from kvservice.keyspace import database, expiry
-from kvservice.keyspace.database import NO_DEADLINES, Database
+from kvservice.keyspace.database import NO_EXPIRY_TIMES, Database
 
 cdef extern from "Python.h":
     PyObject* dict_item "PyDict_GetItemWithError"(PyObject* keys, PyObject* key) except? NULL
@@ -25,7 +25,7 @@ cdef int NEAR_BITS = expiry.NEAR_BITS
 cdef int FAR_BITS = expiry.FAR_BITS
 cdef uint32_t PIECES = expiry.PIECES
 cdef Py_ssize_t CHUNK_KEYS_MAX = expiry.CHUNK_KEYS_MAX
-cdef Py_ssize_t DEADLINE_BYTES = database.DEADLINE_BYTES
+cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
 
 
 # -- keys and texts ------------------------------------------------------------------------------------------------
@@ -138,7 +138,7 @@ cdef bint is_of_interest(object interest, bytes key) except -1:
 cdef bint is_unheard(object db, bytes key) except -1:
     """Tell whether a key may change without a word to a snapshot, a watch or a listener."""
     saver = db.saver
-    return saver is None or (saver is db.watches and db.news is None and not is_of_interest(saver.interest, key))
+    return saver is None or (saver is db.watches and db.notifications is None and not is_of_interest(saver.interest, key))
 
 
 cdef int store(object db, const Found* found, bytes key, object value) except -1:
@@ -162,12 +162,12 @@ cdef int store(object db, const Found* found, bytes key, object value) except -1
     return 0
 
 
-cdef int set_deadline(object db, const Found* found, bytes key, long long deadline_ms) except -1:
-    """Do what Database.set_deadline does. The key is stored; ``found`` may be of the moment before."""
+cdef int set_expiry(object db, const Found* found, bytes key, long long deadline_ms) except -1:
+    """Do what Database.set_expiry does. The key is stored; ``found`` may be of the moment before."""
     cdef list expires = db.expires
     cdef dict keys, deadlines
-    if expires is NO_DEADLINES or db.order is not None:
-        db.set_deadline(key, deadline_ms)
+    if expires is NO_EXPIRY_TIMES or db.order is not None:
+        db.set_expiry(key, deadline_ms)
         db.changes -= 1
         return 0
     if found.value != NULL:
@@ -180,7 +180,7 @@ cdef int set_deadline(object db, const Found* found, bytes key, long long deadli
     index = db.expiry
     if found.deadline == NULL:
         db.expiry_count += 1
-        db.bytes_used += DEADLINE_BYTES
+        db.bytes_used += EXPIRY_BYTES
     else:
         unschedule(index, key, deadlines.pop(key))
     cdef object deadline = deadline_ms

@@ -21,7 +21,7 @@ THRESHOLDS: Final[Mapping[str, str]] = {
 would differ: CONFIG SET changes them for the whole cluster."""
 
 
-class Thresholds:
+class EncodingLimits:
     """The numbers, under their Redis names."""
 
     __slots__ = tuple(name.replace("-", "_") for name in THRESHOLDS)

@@ -26,7 +26,7 @@ from kvservice.keyspace.access import AccessTable
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.sampling import Fraction, Sampler
 from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 
 POOL_SIZE: Final = 16
 VICTIMS_MAX: Final = 1024
@@ -267,5 +267,5 @@ class Evictor:
         slot = slot_of(key)
         value = db.values[slot][key]
         expires = db.expires[slot]
-        deadline_bytes = DEADLINE_BYTES + ENTRY_BYTES if expires is not None and key in expires else 0
+        deadline_bytes = EXPIRY_BYTES + ENTRY_BYTES if expires is not None and key in expires else 0
         return key_cost(key) + cost_of(value) + ENTRY_BYTES + deadline_bytes

@@ -24,7 +24,7 @@ BYTES_PER_KEY: Final = 100
 """A list for each key at the worst; 16 bytes when there are a million."""
 
 
-class CrowdedSlot:
+class LargeSlot:
     """An index of the keys of one slot."""
 
     __slots__ = ("lists",)

@@ -74,7 +74,7 @@ def has_waste(db: Database) -> bool:
     return bool(db.retired or db.dropped)
 
 
-def reap_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues | None = None) -> bool:
+def free_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues | None = None) -> bool:
     """Free about ``budget_keys`` keys, or as much of large collections; tell whether there is more to free.
 
     ``kept`` gets their long values, if it is there, to free them later.

@@ -36,7 +36,7 @@ class KeyWatches(SlotSaver, Protocol):
     def changed(self, index: int, key: bytes) -> None:
         """Learn that a key of the database ``index`` is there and changes, or comes to be."""
 
-    def lapsed(self, index: int, key: bytes) -> None:
+    def expired_removed(self, index: int, key: bytes) -> None:
         """Learn that this node has removed a key because its deadline had passed."""
 
     def emptied(self, db: Database) -> None:
@@ -92,10 +92,10 @@ class Watchers:
         for watcher in self._watchers:
             watcher.changed(index, key)
 
-    def lapsed(self, index: int, key: bytes) -> None:
+    def expired_removed(self, index: int, key: bytes) -> None:
         """Tell each."""
         for watcher in self._watchers:
-            watcher.lapsed(index, key)
+            watcher.expired_removed(index, key)
 
     def emptied(self, db: Database) -> None:
         """Tell each."""
@@ -108,7 +108,7 @@ class Watchers:
             watcher.swapped(left, right)
 
 
-class KeyNews(Protocol):
+class KeyEventListener(Protocol):
     """Those who listen to what happens to keys (state_machine/tables/notifications)."""
 
     def changing(self, db: Database, key: bytes) -> None:
@@ -117,7 +117,7 @@ class KeyNews(Protocol):
     def came(self, db: Database, key: bytes) -> None:
         """Learn that a key is new."""
 
-    def lapse(self, db: Database, slot: int, key: bytes) -> None:
+    def remove_expired(self, db: Database, slot: int, key: bytes) -> None:
         """Remove a key whose deadline has passed, and say so."""
 
     def happened(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:

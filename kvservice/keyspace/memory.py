@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from sys import getsizeof
 from typing import Final
 
-from kvservice.keyspace.database import EMPTY_SLOT, NO_DEADLINES, NO_VALUES, Database
+from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
 from kvservice.keyspace.large_slots import BYTES_PER_KEY
 from kvservice.keyspace.slots import SHARDS, SLOTS_PER_SHARD
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
@@ -112,7 +112,7 @@ def shard_bytes(db: Database, shard: int) -> int:
     first = shard * SLOTS_PER_SHARD
     own = [keys for keys in db.values[first : first + SLOTS_PER_SHARD] if keys is not EMPTY_SLOT]
     size = LIST_BYTES // SHARDS + sum(map(getsizeof, own))
-    if db.expires is not NO_DEADLINES:
+    if db.expires is not NO_EXPIRY_TIMES:
         deadlines = [slot for slot in db.expires[first : first + SLOTS_PER_SHARD] if slot is not None]
         size += LIST_BYTES // SHARDS + sum(map(getsizeof, deadlines))
     return size

@@ -18,7 +18,7 @@ EMBSTR_BYTES_MAX: Final = 44
 """Redis stores a string up to this size in one allocation with its object; OBJECT ENCODING shows the difference."""
 
 
-class Kind(NamedTuple):
+class ValueType(NamedTuple):
     """The functions of one class of values."""
 
     type_name: bytes
@@ -38,21 +38,21 @@ class Kind(NamedTuple):
 COLLECTIONS_LEVEL: Final = 2
 """The feature level from which on there are collections: that of all commands that make one."""
 
-KINDS: Final[dict[type, Kind]] = {}
-KINDS_BY_CODE: Final[dict[int, Kind]] = {}
+VALUE_TYPES: Final[dict[type, ValueType]] = {}
+VALUE_TYPES_BY_CODE: Final[dict[int, ValueType]] = {}
 
 
-def register(value_class: type, kind: Kind) -> None:
+def register(value_class: type, kind: ValueType) -> None:
     """Make a class of values known."""
-    assert value_class not in KINDS, f"{value_class.__name__} is registered already"
-    assert kind.code not in KINDS_BY_CODE, f"two kinds have the code {kind.code}"
-    KINDS[value_class] = kind
-    KINDS_BY_CODE[kind.code] = kind
+    assert value_class not in VALUE_TYPES, f"{value_class.__name__} is registered already"
+    assert kind.code not in VALUE_TYPES_BY_CODE, f"two kinds have the code {kind.code}"
+    VALUE_TYPES[value_class] = kind
+    VALUE_TYPES_BY_CODE[kind.code] = kind
 
 
-def kind_of(value: Value) -> Kind:
+def type_of(value: Value) -> ValueType:
     """Return the kind of a stored value."""
-    return KINDS[type(value)]
+    return VALUE_TYPES[type(value)]
 
 
 def _same(value: Any) -> Any:
@@ -88,13 +88,13 @@ def _thawing(value_class: type[Collection]) -> Callable[[Any], Collection]:
 def register_collection(value_class: type[Collection], type_name: bytes, code: int, encodings: Sequence[bytes]) -> None:
     """Make a class of collections known; ``encodings`` are the names of their forms."""
     encoding = lambda value: encodings[value.form]  # noqa: E731 - it says all
-    register(value_class, Kind(type_name, code, encoding, value_class.copy, _frozen, _thawing(value_class)))
+    register(value_class, ValueType(type_name, code, encoding, value_class.copy, _frozen, _thawing(value_class)))
 
 
-register(bytes, Kind(b"string", 0, _text_encoding, _same, _same, _same))
-register(int, Kind(b"string", 1, lambda _value: b"int", _same, _same, _same))
-register(bytearray, Kind(b"string", 2, lambda _value: b"raw", bytearray, bytes, bytearray))
-KINDS[SparseString] = KINDS[bytearray]._replace(copied=_same)
+register(bytes, ValueType(b"string", 0, _text_encoding, _same, _same, _same))
+register(int, ValueType(b"string", 1, lambda _value: b"int", _same, _same, _same))
+register(bytearray, ValueType(b"string", 2, lambda _value: b"raw", bytearray, bytes, bytearray))
+VALUE_TYPES[SparseString] = VALUE_TYPES[bytearray]._replace(copied=_same)
 register_collection(Hash, b"hash", 3, (b"listpack", b"hashtable"))
 register_collection(List, b"list", 4, (b"listpack", b"quicklist"))
 register_collection(Set, b"set", 5, (b"intset", b"listpack", b"hashtable"))

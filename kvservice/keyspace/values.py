@@ -28,7 +28,7 @@ INT64_MAX: Final = (1 << 63) - 1
 INT_TEXT_BYTES_MAX: Final = 20
 """A longer text spells no 64-bit integer."""
 
-DEADLINE_BYTES: Final = 76
+EXPIRY_BYTES: Final = 76
 """What a deadline costs: an int object (32) and an entry of the expiry index (measured: 20 to 52). The entry of the
 slot's dict is measured with that dict (keyspace/memory)."""
 

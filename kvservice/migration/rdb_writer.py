@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from kvservice.commands.generic.dump import VERSION_WRITTEN, crc64
 from kvservice.commands.internal.importing import released
-from kvservice.keyspace.value_types import KINDS_BY_CODE
+from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.rdb import file as rdb
 from kvservice.rdb.collections import body_pieces
@@ -50,7 +50,7 @@ class RdbWriter:
                     self._last[3].extend(items)
                     del values[key]
                 else:
-                    values[key] = KINDS_BY_CODE[code].thawed(frozen)
+                    values[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
             for (key, value), deadline_ms in zip(values.items(), deadlines or [None] * len(values), strict=True):
                 if self._last is not None:
                     self._write_key(*self._last)

@@ -13,10 +13,10 @@ from kvservice.state_machine.tables.subscriptions import PATTERN
 
 def last_command(session: Session, table: CommandTable) -> str:
     """Return the name of the last command of a session, NULL before any."""
-    row = table.find(session.last_name)
+    spec = table.find(session.last_name)
     # While a reply is awaited, what came behind that command has not run.
-    if session.awaited is None and row is not None and row.name != session.last_command.partition("|")[0]:
-        return row.name
+    if session.awaited is None and spec is not None and spec.name != session.last_command.partition("|")[0]:
+        return spec.name
     return session.last_command or "NULL"
 
 
@@ -31,7 +31,7 @@ def describe(session: Session, now_s: float, table: CommandTable, running: Args)
         ("t", session.tracking is not None),
         ("R", session.tracking is not None and session.tracking.is_broken),
         ("B", session.tracking is not None and session.tracking.is_broadcast),
-        ("P", bool(session.names_heard)),
+        ("P", bool(session.subscribed_names)),
         ("x", transaction is not None),
         ("b", session.held),
         ("U", session.is_unix),
@@ -59,8 +59,8 @@ def describe(session: Session, now_s: float, table: CommandTable, running: Args)
 
 
 def _subscriptions(session: Session) -> str:
-    patterns = sum(name.startswith(PATTERN) for name in session.names_heard)
-    channels = len(session.names_heard) - patterns - session.shards_heard
+    patterns = sum(name.startswith(PATTERN) for name in session.subscribed_names)
+    channels = len(session.subscribed_names) - patterns - session.shards_heard
     return f"sub={channels} psub={patterns} ssub={session.shards_heard}"
 
 

@@ -26,7 +26,7 @@ from kvservice.node.cluster_shape import followers, is_clustered, shard_id
 from kvservice.node.commands.connection import REDIS_VERSION
 from kvservice.node.info_sample import Parts, Reading, Value, human_size, percent, ratio
 from kvservice.state_machine.tables.subscriptions import CHANNEL, SHARD
-from persistence.compiled import twin
+from persistence.compiled import implementation
 
 
 class Figure(NamedTuple):
@@ -94,7 +94,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
         *_always("POSIX clock_gettime", "monotonic_clock"),
         *_always("epoll", "multiplexing_api"),
         Figure("python_version", lambda _: platform.python_version()),
-        Figure("redan_hot_path", lambda _: twin()),
+        Figure("redan_hot_path", lambda _: implementation()),
         Figure("redan_grpc_server", lambda r: r.node.grpc_server),
         Figure("process_id", lambda _: os.getpid()),
         *_always("no", "process_supervised"),

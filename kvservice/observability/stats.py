@@ -16,7 +16,7 @@ from kvservice.errors import RedanError
 from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.observability.latency_monitor import LatencyMonitor
 from kvservice.observability.slowlog import SlowLog
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from kvservice.settings.config import Config
 from kvservice.settings.printable import printable
 
@@ -129,7 +129,7 @@ class Stats:
         self._clear_counts()
 
     def _clear_counts(self) -> None:
-        self.commands: dict[Command, CommandStats] = {}
+        self.commands: dict[CommandSpec, CommandStats] = {}
         self.errors: dict[str, int] = {}
         """Error replies by RESP prefix."""
         self.error_replies = 0
@@ -191,45 +191,45 @@ class Stats:
         turns = self.turns_rate.per_second
         return self.work_rate.per_second / turns / 1000 if turns else 0.0
 
-    def of(self, row: Command) -> CommandStats:
+    def of(self, spec: CommandSpec) -> CommandStats:
         """Return the counts of a command."""
-        stats = self.commands.get(row)
+        stats = self.commands.get(spec)
         if stats is None:
-            stats = self.commands[row] = CommandStats() if row.counts_as is None else self.of(row.counts_as)
+            stats = self.commands[spec] = CommandStats() if spec.counts_as is None else self.of(spec.counts_as)
         return stats
 
-    def told(self) -> list[tuple[Command, CommandStats]]:
+    def told(self) -> list[tuple[CommandSpec, CommandStats]]:
         """Return what is shown by command: rows without a summary stand for no command that a client can name."""
-        return [(row, stats) for row, stats in self.commands.items() if row.summary]
+        return [(spec, stats) for spec, stats in self.commands.items() if spec.summary]
 
-    def executed(self, row: Command, count: int, nanoseconds: int) -> None:
+    def executed(self, spec: CommandSpec, count: int, nanoseconds: int) -> None:
         """Count ``count`` executions of one command that took ``nanoseconds`` together; hot."""
-        stats = self.of(row)
+        stats = self.of(spec)
         stats.calls += count
         stats.nanoseconds += nanoseconds
         self.commands_processed += count
 
-    def answered(self, row: Command, count: int, latency_us: int) -> None:
+    def answered(self, spec: CommandSpec, count: int, latency_us: int) -> None:
         """Count ``count`` answers that each came ``latency_us`` after their command; hot."""
         if self._config.latency_tracking:
-            self.of(row).buckets[bucket_of(latency_us)] += count
+            self.of(spec).buckets[bucket_of(latency_us)] += count
 
-    def ran(self, row: Command, count: int, spent_ns: int, latency_us: int) -> None:
+    def ran(self, spec: CommandSpec, count: int, spent_ns: int, latency_us: int) -> None:
         """Do what ``executed`` and ``answered`` do, for the hot path."""
-        stats = self.commands.get(row)
+        stats = self.commands.get(spec)
         if stats is None:
-            stats = self.of(row)
+            stats = self.of(spec)
         stats.calls += count
         stats.nanoseconds += spent_ns
         self.commands_processed += count
         if self._config.latency_tracking:
             stats.buckets[bucket_of(latency_us)] += count
 
-    def ran_elsewhere(self, row: Command, count: int, latency_us: int) -> None:
+    def ran_elsewhere(self, spec: CommandSpec, count: int, latency_us: int) -> None:
         """Count commands that the leader ran for callers of this node; hot."""
-        stats = self.commands.get(row)
+        stats = self.commands.get(spec)
         if stats is None:
-            stats = self.of(row)
+            stats = self.of(spec)
         stats.calls += count
         stats.forwarded += count
         self.commands_processed += count
@@ -238,9 +238,9 @@ class Stats:
             stats.buckets[bucket] += count
             stats.forwarded_buckets[bucket] += count
 
-    def ran_together(self, row: Command, count: int, spent_ns: int, waits: list[tuple[int, int]]) -> None:
+    def ran_together(self, spec: CommandSpec, count: int, spent_ns: int, waits: list[tuple[int, int]]) -> None:
         """Do what ``ran`` does for several callers; ``waits`` has, for each, its commands and their latency in us."""
-        stats = self.of(row)
+        stats = self.of(spec)
         stats.calls += count
         stats.nanoseconds += spent_ns
         self.commands_processed += count
@@ -249,22 +249,22 @@ class Stats:
             for of_caller, latency_us in waits:
                 buckets[bucket_of(latency_us)] += of_caller
 
-    def ran_inside(self, called: list[tuple[Command, int]], spent_ns: int, latency_us: int) -> None:
+    def ran_inside(self, called: list[tuple[CommandSpec, int]], spent_ns: int, latency_us: int) -> None:
         """Count commands that ran inside one, each as an equal part of its time; ``called`` is empty afterwards."""
         total = sum([count for _row, count in called])
-        for row, count in called:
-            self.ran(row, count, spent_ns * count // total, latency_us)
+        for spec, count in called:
+            self.ran(spec, count, spent_ns * count // total, latency_us)
         called.clear()
 
-    def failed(self, row: Command, error: RedanError) -> None:
+    def failed(self, spec: CommandSpec, error: RedanError) -> None:
         """Count an execution that answered an error (``executed`` counts it as well)."""
-        self.of(row).failed += 1
+        self.of(spec).failed += 1
         self._count_error(error)
 
-    def rejected(self, row: Command | None, error: RedanError) -> None:
-        """Count a command that was refused before it ran; ``row`` is None for an unknown one."""
-        if row is not None:
-            self.of(row).rejected += 1
+    def rejected(self, spec: CommandSpec | None, error: RedanError) -> None:
+        """Count a command that was refused before it ran; ``spec`` is None for an unknown one."""
+        if spec is not None:
+            self.of(spec).rejected += 1
         self._count_error(error)
 
     def _count_error(self, error: RedanError) -> None:

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from time import perf_counter_ns, time
 from typing import Final
 
-from kvservice.dispatch.leader.expired_keys import Lapsing
+from kvservice.dispatch.leader.expired_keys import ActiveExpiry
 from kvservice.dispatch.service import Service
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.expiry import expire_slice
@@ -53,7 +53,7 @@ class Housekeeping:
 
     def __init__(self, service: Service, listener: Listener, loop: asyncio.AbstractEventLoop) -> None:
         self._service = service
-        self._lapsing = Lapsing(service)
+        self._active_expiry = ActiveExpiry(service)
         self._listener = listener
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
@@ -124,9 +124,7 @@ class Housekeeping:
         if self._idle_ticks <= SETTLED_TICKS:
             return TICK_SECONDS
         deadlines = [
-            due
-            for each in machine.databases
-            if each.expiry_count and (due := each.expiry.next_deadline_ms()) is not None
+            due for each in machine.databases if each.expiry_count and (due := each.expiry.next_expiry_ms()) is not None
         ]
         left_s = (min(deadlines) - service.runner.wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
         return min(REST_SECONDS, max(TICK_SECONDS, left_s))
@@ -137,8 +135,8 @@ class Housekeeping:
         self._watch_clock(now_s)
         machine = service.machine
         if service.refusal is None and service.stats.is_expiring_actively and not service.holds.is_paused:
-            if machine.news.table.is_needed:
-                self._lapsing.look()
+            if machine.notifications.table.is_needed:
+                self._active_expiry.look()
             else:
                 self._move_time_if_due()
             self._expire()
@@ -172,7 +170,7 @@ class Housekeeping:
         machine = self._service.machine
         now_ms = self._service.runner.wall_clock_ms()
         for database in machine.databases:
-            due_ms = database.expiry.next_deadline_ms() if database.expiry_count else None
+            due_ms = database.expiry.next_expiry_ms() if database.expiry_count else None
             if due_ms is not None and machine.clock.stamp_ms < due_ms <= now_ms:
                 self._service.move_time()
                 return
@@ -184,9 +182,9 @@ class Housekeeping:
         started_ns = perf_counter_ns()
         spent_ns = 0
         while True:
-            until_ms = machine.news.removed_alone_until_ms
+            until_ms = machine.notifications.removed_alone_until_ms
             removed, has_more = expire_slice(machine.databases, until_ms, self._expire_keys)
-            service.stats.expired_keys += removed + machine.news.take_expired()
+            service.stats.expired_keys += removed + machine.notifications.take_expired()
             before_ns, spent_ns = spent_ns, perf_counter_ns() - started_ns
             slices = EXPIRE_SLICE_NS / (spent_ns - before_ns + 1)
             self._expire_keys = max(1, min(EXPIRE_KEYS, int(self._expire_keys * min(2, slices)) + 1))

@@ -26,7 +26,7 @@ import uvloop
 
 from kvservice.cluster.addresses import ClientPorts
 from kvservice.cluster.bootstrap import BootstrapRefused
-from kvservice.cluster.group import Group
+from kvservice.cluster.group import RaftGroup
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.opening import open_directory
 from kvservice.cluster.peer_plane import PeerPlane
@@ -37,7 +37,7 @@ from kvservice.gateway.listener import Listener
 from kvservice.health.metrics import VitalsMetrics
 from kvservice.health.monitor import Vitals
 from kvservice.keyspace.database import TooFewDatabases
-from kvservice.keyspace.lazy_free import LongValues, has_waste, reap_slice
+from kvservice.keyspace.lazy_free import LongValues, free_slice, has_waste
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability import allocator
@@ -51,11 +51,11 @@ from kvservice.process.housekeeping import Housekeeping
 from kvservice.process.planes import Planes
 from kvservice.process.user_files import UserFiles
 from kvservice.process.value_limit import ValueLimit
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from kvservice.security.client_tls import client_tls
 from kvservice.settings.config import Config
 from kvservice.state_machine.machine import Machine
-from persistence.compiled import twin
+from persistence.compiled import implementation
 from persistence.data_dir import DataDir
 from persistence.disk import SPARE_FILES, Disk, RealDisk
 from persistence.errors import StorageError
@@ -125,7 +125,7 @@ class Server:
         systemd.start_watchdog(self.loop)
         for number in (signal.SIGTERM, signal.SIGINT):
             self.loop.add_signal_handler(number, self._stop.set)
-        log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir), hot_path=twin())
+        log.info(Event.NODE_STARTING, pid=os.getpid(), data_dir=str(self.config.data_dir), hot_path=implementation())
         directory, is_unreadable = open_directory(self.config, self.disk)
         gc_policy.suspend()
         self._assemble(directory)
@@ -167,7 +167,7 @@ class Server:
         self.planes.registry.register(VitalsMetrics(vitals))
         self.stats.loop_counts = LoopMeter(loop).read
         self.stats.peer_traffic = self.peers.traffic
-        self.group = Group(
+        self.group = RaftGroup(
             config,
             directory,
             self.disk,
@@ -282,7 +282,7 @@ class Server:
         retired = list(filter(has_waste, self.machine.databases))
         if retired:
             key_bytes = max(each.retired_key_bytes for each in retired)
-            reap_slice(retired, min(REAP_KEYS, REAP_BYTES // (key_bytes + 1) + 1), self._reaped_values)
+            free_slice(retired, min(REAP_KEYS, REAP_BYTES // (key_bytes + 1) + 1), self._reaped_values)
         else:
             self._reaped_values.free_region()
             allocator.give_back()
@@ -389,8 +389,8 @@ def _wall_clock_ms() -> int:
     return time_ns() // 1_000_000
 
 
-def _log_defect(row: Command, error: BaseException) -> None:
-    log.error(Event.COMMAND_DEFECT, command=row.name, error=repr(error), exc_info=error)
+def _log_defect(spec: CommandSpec, error: BaseException) -> None:
+    log.error(Event.COMMAND_DEFECT, command=spec.name, error=repr(error), exc_info=error)
 
 
 def _crash_point() -> CrashPoint:

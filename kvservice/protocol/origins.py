@@ -20,7 +20,7 @@ import msgspec
 Places = dict[bytes, list[int | bytes | None]]
 """By origin, three elements for each of its calls: see above."""
 
-MARK_LEVEL: Final = 2
+ORIGIN_HEADER_LEVEL: Final = 2
 """The feature level of marks."""
 ANSWER_BYTES_MAX: Final = 1024
 """Longer replies of scripts are not kept in the log."""
@@ -38,7 +38,7 @@ def marked(places: Places) -> bytes:
     return b"%b%d\r\n%b\r\n" % (BEGINNING, len(content), content)
 
 
-def end_of_mark(payload: bytes) -> int:
+def end_of_origin_header(payload: bytes) -> int:
     """Return where the commands of an entry begin."""
     if not payload.startswith(BEGINNING):
         return 0
@@ -48,5 +48,5 @@ def end_of_mark(payload: bytes) -> int:
 
 def places_of(origin: bytes, payload: bytes) -> list[int | bytes | None]:
     """Return where the calls of one origin are in an entry that begins with a mark; hot."""
-    content = payload[payload.index(_LINE_END, _LENGTH_AT) + 2 : end_of_mark(payload) - 2]
+    content = payload[payload.index(_LINE_END, _LENGTH_AT) + 2 : end_of_origin_header(payload) - 2]
     return _decode(content).get(origin, [])

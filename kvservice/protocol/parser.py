@@ -15,8 +15,8 @@ d. The same, but unlike one another: hiredis reads the complete ones, and encodi
 e. Inline commands without quotes, odd blanks, NUL, HTTP's words or the first byte of a TLS hello, and no multibulk
    among them: lines, split at blanks.
 
-Guarantees: the same answer as ``Walker`` for any bytes in any cut; memory as the walker bounds it, because headers
-that claim more than the chunk can hold never reach hiredis, which allocates what they claim, nested ones again;
+Guarantees: the same answer as ``StrictParser`` for any bytes in any cut; memory as the walker bounds it, because
+headers that claim more than the chunk can hold never reach hiredis, which allocates what they claim, nested ones again;
 ``raw`` holds exactly ``commands`` for ``decode_commands``, so that it may be stored in the log as it is (in case b the
 two bytes behind an argument may be other than CRLF: nobody looks at them).
 Leaves to the caller: to run the commands, then send ``error``, then close and feed no more.
@@ -43,7 +43,7 @@ from kvservice.protocol.limits import (
     MULTIBULK_LENGTH_MAX,
     Limits,
 )
-from kvservice.protocol.strict_parser import ProtocolError, Walker
+from kvservice.protocol.strict_parser import ProtocolError, StrictParser
 from kvservice.protocol.table import Args
 from kvservice.protocol.uniform import read_uniform
 
@@ -99,7 +99,7 @@ class Parser:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._walker: Walker | None = None
+        self._walker: StrictParser | None = None
         """Holds the command under way; None between commands."""
 
     @property
@@ -194,7 +194,7 @@ class Parser:
 
     def _walk(self, chunk: bytes, commands: list[Args], raw: bytes, authenticated: bool = True) -> Parsed:
         """Read everything with the walker, behind commands that are already read and their encoding."""
-        walker = self._walker or Walker(self._limits)
+        walker = self._walker or StrictParser(self._limits)
         self._walker = walker
         before = len(commands)
         try:

@@ -14,7 +14,7 @@ from typing import Final, Protocol
 
 from kvservice.errors import RedanError
 from kvservice.protocol.reply import Pending, Reply
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.tracking_mode import TrackingMode
 from kvservice.protocol.transaction import Transaction
 
@@ -28,7 +28,7 @@ class Forbids(Protocol):
     """The limits of a user (node/acl/users)."""
 
     def __call__(
-        self, row: Command, args: Args, *, in_script: bool = False, is_noted: bool = True
+        self, spec: CommandSpec, args: Args, *, in_script: bool = False, is_noted: bool = True
     ) -> RedanError | None:
         """Return why a command may not run, or None; what is refused is noted, unless somebody only asks."""
 
@@ -66,12 +66,12 @@ class Session:
         self.user = b"default"
         self.protocol = 2
         self.db = 0
-        self.is_plain = True
+        self.takes_fast_path = True
         """Whether its commands need no look at the session: it is authenticated, in no transaction, no feed limits what
         it may ask, and its reads do not ask for less than those of others, and its user may do everything."""
-        self.is_plain_but_for_rights = True
+        self.takes_fast_path_but_for_rights = True
         """The same without the last: the compiled front looks at rights itself."""
-        self.names_heard: dict[bytes, None] = {}
+        self.subscribed_names: dict[bytes, None] = {}
         """What it subscribes to, each name with the letter of its kind in front (tables/subscriptions)."""
         self.shards_heard = 0
         """How many of them are channels of shards."""
@@ -145,11 +145,11 @@ class Session:
 
     def look_at_state(self) -> None:
         """Find out what the session may do now, behind a change of its subscriptions or its protocol."""
-        self.is_confined = self.protocol == 2 and bool(self.names_heard)
+        self.is_confined = self.protocol == 2 and bool(self.subscribed_names)
         is_limited = self.is_confined or self.is_monitor or self.tracking is not None
         is_usual = self._is_authenticated and self._transaction is None
-        self.is_plain_but_for_rights = is_usual and not (is_limited or self.is_stale)
-        self.is_plain = self.is_plain_but_for_rights and self.forbids is None
+        self.takes_fast_path_but_for_rights = is_usual and not (is_limited or self.is_stale)
+        self.takes_fast_path = self.takes_fast_path_but_for_rights and self.forbids is None
 
     def rights_changed(self) -> None:
         """Learn that others have changed what the session may do."""

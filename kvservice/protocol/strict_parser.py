@@ -67,7 +67,7 @@ def parse_integer(text: bytes) -> int | None:
     return value if -_INT64_MAX - 1 <= value <= _INT64_MAX else None
 
 
-class Walker:
+class StrictParser:
     """One stream of client bytes; ``feed`` then ``next_command`` until it answers None."""
 
     __slots__ = ("_args", "_args_bytes", "_at", "_buffer", "_bulk_bytes", "_limits", "_missing", "_scanned", "_trusted")

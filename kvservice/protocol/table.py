@@ -122,7 +122,7 @@ PAIRS: Final = KeySpec(1, -1, 2)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Command:
+class CommandSpec:
     """One row. ``arity`` counts the name; negative means at least that many."""
 
     name: str
@@ -160,7 +160,7 @@ class Command:
     Beside a script each of them runs by itself, because the log gets the effect of each (dispatch/scripts/runs)."""
     find_level: Callable[[Args], int] | None = None
     """Returns the feature level of what stands inside, if that may be above its own."""
-    counts_as: Command | None = None
+    counts_as: CommandSpec | None = None
     """The command that a client sent for it, under which it is counted."""
     level: int = OLDEST_LEVEL
     """The feature level that the cluster must have reached: members below it could not read the command in the log."""
@@ -174,14 +174,14 @@ class Command:
     """Whether it is a write that may go through all elements of its keys: it runs ahead then (slicing/speculator)."""
     needs_order: bool = False
     """Whether it reads keys in order, and waits for that if the node has to put them there first."""
-    subcommands: dict[bytes, Command] = field(default_factory=dict)
+    subcommands: dict[bytes, CommandSpec] = field(default_factory=dict)
     arity_min: int = field(init=False)
     arity_max: int = field(init=False)
-    plain_max: int = field(init=False)
+    fast_path_args_max: int = field(init=False)
     """Most arguments, the name among them, with which the hot path takes it."""
     is_write: bool = field(init=False)
     is_data: bool = field(init=False)
-    is_plain: bool = field(init=False)
+    takes_fast_path: bool = field(init=False)
     """Of the data plane, never long, without subcommands and a check of its own: what the hot path takes."""
     needs_leader: bool = field(init=False)
     """Whether it reads or changes data, so that a round or the leader decides when it runs; PING does not."""
@@ -193,14 +193,22 @@ class Command:
         fixed = object.__setattr__
         fixed(self, "arity_min", abs(self.arity))
         fixed(self, "arity_max", self.arity if self.arity > 0 else 1 << 31)
-        fixed(self, "plain_max", min(self.arity_max, MANY_ARGUMENTS - 1))
+        fixed(self, "fast_path_args_max", min(self.arity_max, MANY_ARGUMENTS - 1))
         # What a script does shows when it has run.
         uses = self.flags | {self.access}
         fixed(self, "is_write", "write" in uses or (self.is_script and "readonly" not in uses))
         fixed(self, "is_data", self.plane is Plane.DATA)
-        is_plain = self.is_data and not (self.subcommands or self.check_growth or self.is_script or self.blocking)
-        is_plain = is_plain and not self.makes_collection and not (self.sizes_after and "denyoom" in self.flags)
-        fixed(self, "is_plain", is_plain and (self.begin is None or self.begins_from > self.plain_max))
+        takes_fast_path = self.is_data and not (
+            self.subcommands or self.check_growth or self.is_script or self.blocking
+        )
+        takes_fast_path = (
+            takes_fast_path and not self.makes_collection and not (self.sizes_after and "denyoom" in self.flags)
+        )
+        fixed(
+            self,
+            "takes_fast_path",
+            takes_fast_path and (self.begin is None or self.begins_from > self.fast_path_args_max),
+        )
         fixed(self, "needs_leader", self.is_write or "readonly" in uses)
         fixed(self, "deny_oom", "denyoom" in self.flags)
         fixed(self, "is_quick", "fast" in self.flags if self.quick is None else self.quick)
@@ -209,11 +217,11 @@ class Command:
         """Return the keys that ``args`` names."""
         if self.find_keys is not None:
             return self.find_keys(args)
-        spec = self.keys
-        if spec.first == 0:
+        key_spec = self.keys
+        if key_spec.first == 0:
             return ()
-        last = spec.last if spec.last >= 0 else len(args) + spec.last
-        return args[spec.first : last + 1 : spec.step]
+        last = key_spec.last if key_spec.last >= 0 else len(args) + key_spec.last
+        return args[key_spec.first : last + 1 : key_spec.step]
 
     def may_be_long(self, args: Args) -> bool:
         """Tell whether ``begin`` is to be asked."""
@@ -227,23 +235,23 @@ class Command:
 class CommandTable:
     """All rows by name, in any letter case."""
 
-    def __init__(self, rows: Iterable[Command]) -> None:
-        self.rows: list[Command] = []
-        self.by_name: dict[bytes, Command] = {}
-        for row in rows:
-            upper = row.name.upper().encode()
-            assert upper not in self.by_name, f"two rows for {row.name}"
-            self.rows.append(row)
-            self.by_name[upper] = row
-            self.by_name[upper.lower()] = row
-        self._internal: dict[bytes, Command] = {}
+    def __init__(self, specs: Iterable[CommandSpec]) -> None:
+        self.specs: list[CommandSpec] = []
+        self.by_name: dict[bytes, CommandSpec] = {}
+        for spec in specs:
+            upper = spec.name.upper().encode()
+            assert upper not in self.by_name, f"two rows for {spec.name}"
+            self.specs.append(spec)
+            self.by_name[upper] = spec
+            self.by_name[upper.lower()] = spec
+        self._internal: dict[bytes, CommandSpec] = {}
 
-    def add_internal(self, rows: Iterable[Command]) -> None:
+    def add_internal(self, specs: Iterable[CommandSpec]) -> None:
         """Add rows that only nodes may name: they stand in the log, and no client finds them."""
-        self._internal.update((row.name.upper().encode(), row) for row in rows)
+        self._internal.update((spec.name.upper().encode(), spec) for spec in specs)
 
     @property
-    def internal_rows(self) -> list[Command]:
+    def internal_specs(self) -> list[CommandSpec]:
         """The rows that only nodes may name."""
         return [*self._internal.values()]
 
@@ -251,57 +259,57 @@ class CommandTable:
         """Tell whether only nodes may name a command, whose name is in capitals."""
         return name in self._internal
 
-    def find_any(self, name: bytes) -> Command | None:
+    def find_any(self, name: bytes) -> CommandSpec | None:
         """Return the row of a command of the log or of a trusted caller, or None."""
-        row = self.by_name.get(name)
-        return row if row is not None else self._internal.get(name) or self.find(name)
+        spec = self.by_name.get(name)
+        return spec if spec is not None else self._internal.get(name) or self.find(name)
 
-    def find(self, name: bytes) -> Command | None:
+    def find(self, name: bytes) -> CommandSpec | None:
         """Return the row of a command in any letter case, or None."""
-        row = self.by_name.get(name)
-        return row if row is not None else self.by_name.get(bytes(name).upper())
+        spec = self.by_name.get(name)
+        return spec if spec is not None else self.by_name.get(bytes(name).upper())
 
-    def named(self, name: bytes) -> Command | None:
+    def named(self, name: bytes) -> CommandSpec | None:
         """Return the row of ``get`` or ``config|get``, in any letter case, or None."""
         first, bar, second = name.partition(b"|")
-        row = self.find(first)
-        return row.subcommands.get(second.upper()) if row is not None and bar else row
+        spec = self.find(first)
+        return spec.subcommands.get(second.upper()) if spec is not None and bar else spec
 
-    def with_subcommands(self) -> Iterator[Command]:
+    def with_subcommands(self) -> Iterator[CommandSpec]:
         """Yield all rows but those that only nodes may name, each container before its subcommands."""
-        for row in self.rows:
-            yield row
-            yield from row.subcommands.values()
+        for spec in self.specs:
+            yield spec
+            yield from spec.subcommands.values()
 
-    def row_for(self, args: Args) -> Command:
+    def spec_for(self, args: Args) -> CommandSpec:
         """Return the row that runs a command, which may be one of nodes: that of its subcommand if it has any.
 
         Raise Redis's error for a command that does not exist or has the wrong number of arguments.
         """
-        row = self.find_any(args[0])
-        if row is None:
+        spec = self.find_any(args[0])
+        if spec is None:
             raise unknown_command(args)
-        return leaf(row, args)
+        return leaf(spec, args)
 
     def may_write(self, args: Args) -> bool:
         """Tell whether a command changes anything if it is run."""
         try:
-            return self.row_for(args).is_write
+            return self.spec_for(args).is_write
         except RequestError:
             return False
 
 
-def leaf(row: Command, args: Args) -> Command:
-    """Return the row that runs ``args``: its subcommand's, or ``row`` if it is no container. Raise RequestError."""
-    if row.subcommands and len(args) > 1:
-        found = row.subcommands.get(args[1].upper())
+def leaf(spec: CommandSpec, args: Args) -> CommandSpec:
+    """Return the row that runs ``args``: its subcommand's, or ``spec`` if it is no container. Raise RequestError."""
+    if spec.subcommands and len(args) > 1:
+        found = spec.subcommands.get(args[1].upper())
         if found is None:
-            raise unknown_subcommand(row.name, args[1])
-        row = found
+            raise unknown_subcommand(spec.name, args[1])
+        spec = found
     count = len(args)
-    if count < row.arity_min or count > row.arity_max:
-        raise row.arity_error()
-    return row
+    if count < spec.arity_min or count > spec.arity_max:
+        raise spec.arity_error()
+    return spec
 
 
 def unknown_subcommand(container_name: str, subcommand: bytes) -> RequestError:

@@ -7,31 +7,31 @@ Leaves to the caller: who may queue what (dispatch/clients/multi).
 from __future__ import annotations
 
 from kvservice.protocol.limits import ARGUMENT_OVERHEAD_BYTES
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 
 class Transaction:
     """The commands of one caller between MULTI and EXEC."""
 
-    __slots__ = ("bytes", "commands", "is_spoilt", "rows")
+    __slots__ = ("bytes", "commands", "is_spoilt", "specs")
 
     def __init__(self) -> None:
-        self.rows: list[Command] = []
+        self.specs: list[CommandSpec] = []
         """Row of each command."""
         self.commands: list[Args] = []
         self.bytes = 0
         self.is_spoilt = False
         """Whether a command could not be queued: EXEC runs nothing then."""
 
-    def queue(self, row: Command, args: Args) -> None:
+    def queue(self, spec: CommandSpec, args: Args) -> None:
         """Add a command; hot."""
-        self.rows.append(row)
+        self.specs.append(spec)
         self.commands.append(args)
         self.bytes += sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * len(args)
 
     def spoil(self) -> None:
         """Let EXEC run nothing; what was queued is not needed any more."""
         self.is_spoilt = True
-        self.rows.clear()
+        self.specs.clear()
         self.commands.clear()
         self.bytes = 0

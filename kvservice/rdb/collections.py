@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any, Final
 
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.values import compact
 from kvservice.rdb.listpack import NO_LIMIT, intset_of, listpack_from, listpack_of
@@ -68,7 +68,7 @@ _compiled: Final[Any] = load("kvservice.rdb.compiled")
 # -- writing -----------------------------------------------------------------------------------------------------------
 
 
-def body_pieces(value: Collection, limits: Thresholds) -> Iterator[bytes]:
+def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
     """Yield a collection piece by piece, beginning with the byte of its type; an empty piece is work done."""
     if isinstance(value, Stream):
         return stream_pieces(value)
@@ -143,7 +143,7 @@ def node_limits(node_size: int) -> tuple[int, int]:
 # -- reading -----------------------------------------------------------------------------------------------------------
 
 
-def collection_of(body: bytes, limits: Thresholds) -> Collection:
+def collection_of(body: bytes, limits: EncodingLimits) -> Collection:
     """Return the collection that a body holds. Raise BadPayload."""
     if _compiled is not None:
         try:
@@ -155,7 +155,7 @@ def collection_of(body: bytes, limits: Thresholds) -> Collection:
     return _collection_in_python(body, limits)
 
 
-def _collection_in_python(body: bytes, limits: Thresholds) -> Collection:
+def _collection_in_python(body: bytes, limits: EncodingLimits) -> Collection:
     if body[:1] and body[0] in STREAMS:
         return stream_of(body)
     reader = reader_of(body)
@@ -208,7 +208,7 @@ def _list_form(body: bytes, value: List, node_size: int) -> int:
     return SMALL if end == len(value) and len(node) <= bytes_max else LARGE
 
 
-def _set_form(kind: int, value: Set, limits: Thresholds) -> int:
+def _set_form(kind: int, value: Set, limits: EncodingLimits) -> int:
     count = len(value)
     if kind == SET_LISTPACK:
         return LISTPACK if count <= limits.set_max_listpack_entries else HASHTABLE

@@ -13,7 +13,7 @@ from cpython.object cimport PyObject
 from libc.math cimport signbit
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
-from kvservice.keyspace.database_compiled cimport Found, set_deadline, slot_at, string_cost
+from kvservice.keyspace.database_compiled cimport Found, set_expiry, slot_at, string_cost
 
 from kvservice import structures
 from kvservice.rdb.lzf import compress, expanded
@@ -21,7 +21,7 @@ from kvservice.keyspace import database
 from kvservice.keyspace.pausing import pause
 
 cdef object Hash = structures.Hash, List = structures.List, Set = structures.Set, SortedSet = structures.SortedSet
-cdef object EMPTY_SLOT = database.EMPTY_SLOT, NO_VALUES = database.NO_VALUES, NO_DEADLINES = database.NO_DEADLINES
+cdef object EMPTY_SLOT = database.EMPTY_SLOT, NO_VALUES = database.NO_VALUES, NO_EXPIRY_TIMES = database.NO_EXPIRY_TIMES
 
 cdef enum:  # types of values, and of the nodes of a list, as in rdb_values.py
     SET = 2
@@ -277,7 +277,7 @@ cdef uint64_t _skip_string(_Reader reader) except? 0xFFFFFFFFFFFFFFFF:
 
 
 cdef struct _Key:
-    bint has_deadline
+    bint has_expiry
     int64_t deadline_ms
     uint8_t kind
     Py_ssize_t name_at, value_at
@@ -288,8 +288,8 @@ cdef int _skip_key(_Reader reader, _Key* key) except -1:
     """Skip a key, and note where its parts are. The numbers are those of rdb_file.py and rdb_values.py."""
     cdef uint8_t kind = reader.take(1)[0]
     cdef uint64_t count
-    key.has_deadline = kind == 0xFC
-    if key.has_deadline:
+    key.has_expiry = kind == 0xFC
+    if key.has_expiry:
         memcpy(&key.deadline_ms, reader.take(8), 8)
         kind = reader.take(1)[0]
     if kind == 0xF8:
@@ -349,7 +349,7 @@ def read_keys(
             _skip_key(reader, &key)
             end, reader.at = reader.at, key.name_at
             name = reader.string()
-            deadline_ms = <object>key.deadline_ms if key.has_deadline else None
+            deadline_ms = <object>key.deadline_ms if key.has_expiry else None
             if key.kind == 0 and len(name) <= key_bytes_max and key.string_bytes <= value_bytes_max:
                 strings.append((deadline_ms, name, reader.string()))
             else:

@@ -1,8 +1,8 @@
-# The keys of an import go into a database, with the state and the accounts that Database.set and set_deadline leave.
+# The keys of an import go into a database, with the state and the accounts that Database.set and set_expiry leave.
 # Part of rdb_compiled.pyx. The twin is in importing.py, and it gets every key that is refused, expired or unusual.
 #
 # Most of the time is spent waiting for memory, because each key lies in another of 16,384 dicts. So the processor is
-# asked for the dicts of some keys at once, as in state_machine/plain.pyx.
+# asked for the dicts of some keys at once, as in state_machine/fast_path.pyx.
 
 cdef extern from *:
     """
@@ -91,7 +91,7 @@ cdef class Storing:
         if size >= self.sparse_max or len(name) > self.key_bytes_max or self.values is NO_VALUES:
             return False
         if deadline is not None:
-            if self.expires is NO_DEADLINES or (not self.hold_ms and <int64_t>deadline <= self.now_ms):
+            if self.expires is NO_EXPIRY_TIMES or (not self.hold_ms and <int64_t>deadline <= self.now_ms):
                 return False
         if is_text:
             value = content
@@ -132,4 +132,4 @@ cdef class Storing:
         if self.hold_ms and deadline_ms < self.held_span_ms:
             deadline_ms = self.hold_ms + max(<int64_t>0, deadline_ms)
         self.changes += 1
-        return set_deadline(self.db, &absent, name, deadline_ms)
+        return set_expiry(self.db, &absent, name, deadline_ms)

@@ -22,7 +22,7 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import ONE_KEY
 from kvservice.scripting import frames
 from kvservice.scripting.core import ScriptCore
-from kvservice.scripting.key_cache import NearKeys
+from kvservice.scripting.key_cache import KeyCache
 from kvservice.scripting.link import Link, end
 from kvservice.scripting.task import Task
 from kvservice.state_machine.tables.functions import Library
@@ -41,7 +41,7 @@ def serve(parent: int, memory_bytes_max: int, families: list[str]) -> None:
     link = Link(socket.socket(fileno=SOCKET))
     try:
         core = ScriptCore(memory_bytes_max, link.log, link.give_up)
-        batches = Batches(core, link, NearKeys(families))
+        batches = Batches(core, link, KeyCache(families))
         _give_up_rights(memory_bytes_max)
         link.tell(frames.READY, [])
         while True:
@@ -61,7 +61,7 @@ def serve(parent: int, memory_bytes_max: int, families: list[str]) -> None:
 class Batches:
     """Runs lists of tasks: commands here where that is possible, and on the node where not."""
 
-    def __init__(self, core: ScriptCore, link: Link, near: NearKeys) -> None:
+    def __init__(self, core: ScriptCore, link: Link, near: KeyCache) -> None:
         self._core = core
         self._link = link
         self._near = near
@@ -87,26 +87,26 @@ class Batches:
     def _call(self, command: list[bytes], protocol: int) -> Reply:
         """Run a command of a script; hot."""
         near = self._near
-        row = near.rows.get(command[0]) or near.rows.get(command[0].upper())
+        spec = near.specs.get(command[0]) or near.specs.get(command[0].upper())
         if (
-            row is None
+            spec is None
             or not self._is_near
             or protocol != 2
-            or not row.arity_min <= len(command) <= row.arity_max
-            or (row.is_write and not self._may_write)
+            or not spec.arity_min <= len(command) <= spec.arity_max
+            or (spec.is_write and not self._may_write)
         ):
             return self._call_node(command, protocol)
-        if not (row.keys is ONE_KEY and command[1] in near.known) and not self._fetch(row.keys_of(command)):
+        if not (spec.keys is ONE_KEY and command[1] in near.known) and not self._fetch(spec.keys_of(command)):
             return self._call_node(command, protocol)
         try:
-            reply: Reply = row.run(near.context, command)
+            reply: Reply = spec.run(near.context, command)
         except RedanError as error:
             return ErrorReply(error)
         except Exception:
             # It needs more than its keys (near_keys.Elsewhere), or has a defect: the node knows what to do with both.
             near.forget()
             return self._call_node(command, protocol)
-        if row.is_write and type(reply) is not ErrorReply:
+        if spec.is_write and type(reply) is not ErrorReply:
             self._writes.append(command)
         return reply
 

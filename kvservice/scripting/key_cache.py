@@ -16,13 +16,13 @@ from importlib import import_module
 from typing import Final, NoReturn
 
 from kvservice.errors import RequestError
-from kvservice.keyspace.database import EMPTY_SLOT, NO_DEADLINES, NO_VALUES, Clock, Database
+from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Clock, Database
 from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.value_types import KINDS, KINDS_BY_CODE
+from kvservice.keyspace.value_types import VALUE_TYPES, VALUE_TYPES_BY_CODE
 from kvservice.keyspace.values import Value, cost_of
-from kvservice.protocol.table import Command, CommandTable
+from kvservice.protocol.table import CommandSpec, CommandTable
 from kvservice.scripting.frames import State
-from kvservice.state_machine.context import Chance, Context
+from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.fork import NO_INDEX, to_read
 
 VALUE_BYTES_MAX: Final = 4096
@@ -43,7 +43,7 @@ class NearDatabase(Database):
     def __init__(self, clock: Clock) -> None:
         super().__init__(0, clock)
         self.expiry = NO_INDEX
-        self.values, self.expires = NO_VALUES.copy(), NO_DEADLINES.copy()
+        self.values, self.expires = NO_VALUES.copy(), NO_EXPIRY_TIMES.copy()
         self.known: dict[bytes, int] = {}
         """Keys that the node has told of, also those that do not exist, with their slots."""
 
@@ -71,13 +71,13 @@ class _OtherDatabases(list[Database]):
         raise Elsewhere
 
 
-class NearKeys:
+class KeyCache:
     """The known keys of one database, and the commands that run on them."""
 
     def __init__(self, families: Iterable[str]) -> None:
         # families: the modules that have the rows of data commands.
-        self._table = CommandTable(row for family in families for row in import_module(family).ROWS)
-        self.rows = {name: row for name, row in self._table.by_name.items() if _runs_alone(row)}
+        self._table = CommandTable(spec for family in families for spec in import_module(family).ROWS)
+        self.specs = {name: spec for name, spec in self._table.by_name.items() if _runs_alone(spec)}
         """The commands that can run here once their keys are known."""
         self._clock = Clock()
         self._db = NearDatabase(self._clock)
@@ -107,7 +107,7 @@ class NearKeys:
                 continue
             if values[slot] is EMPTY_SLOT:
                 values[slot] = {}
-            values[slot][key] = KINDS_BY_CODE[code].thawed(frozen)
+            values[slot][key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
             if deadline_ms:
                 deadlines = expires[slot] = expires[slot] or {}
                 deadlines[key] = deadline_ms
@@ -124,15 +124,15 @@ class NearKeys:
     def forget_what_changed(self, command: Sequence[bytes]) -> None:
         """Learn that the node has run a command."""
         try:
-            row = self._table.row_for(command)
+            spec = self._table.spec_for(command)
         except RequestError:
             # A command about the node, or one that the node has refused.
             self.forget()
             return
-        if row.is_write and not _shows_its_keys(row):
+        if spec.is_write and not _shows_its_keys(spec):
             self.forget()
-        elif row.is_write:
-            for key in self.known.keys() & row.keys_of(command):
+        elif spec.is_write:
+            for key in self.known.keys() & spec.keys_of(command):
                 self._db.delete(key)
                 del self.known[key]
 
@@ -154,19 +154,19 @@ def states_of(db: Database, keys: Iterable[bytes]) -> list[State]:
         elif cost_of(value) > VALUE_BYTES_MAX:
             states.append((key, slot, _LARGE, None, 0))
         else:
-            kind = KINDS[type(value)]
+            kind = VALUE_TYPES[type(value)]
             states.append((key, slot, kind.code, kind.frozen(value), deadline_ms or 0))
     return states
 
 
-def _runs_alone(row: Command) -> bool:
+def _runs_alone(spec: CommandSpec) -> bool:
     """Tell whether the arguments of a command show all keys that it touches, and nothing else decides what it does."""
-    return row.is_plain and row.needs_leader and _shows_its_keys(row) and row.inside is None
+    return spec.takes_fast_path and spec.needs_leader and _shows_its_keys(spec) and spec.inside is None
 
 
-def _shows_its_keys(row: Command) -> bool:
-    return row.keys.first > 0 and row.find_keys is None
+def _shows_its_keys(spec: CommandSpec) -> bool:
+    return spec.keys.first > 0 and spec.find_keys is None
 
 
-def _no_chance(index: int) -> Chance:
+def _no_chance(index: int) -> RandomSource:
     raise Elsewhere

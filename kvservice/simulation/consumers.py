@@ -21,7 +21,7 @@ from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.structures import Stream
 from kvservice.structures.streams import parts_of_id
 
@@ -60,7 +60,7 @@ class Shared:
         new = {_text_of(entry_id) for entry_id, _ in stream.entries.between(group.last_id + 1, stream.last_id)}
         if lost := self.added - new - pending - self.asked.keys():
             return f"lost are {sorted(lost)}"
-        if new and machine.context.tables.of(WaitTable).key_count:
+        if new and machine.context.tables.of(BlockedClientTable).key_count:
             return f"clients wait, and there are {sorted(new)}"
         return ""
 

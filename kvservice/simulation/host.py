@@ -293,7 +293,7 @@ class Host:
         """Return from where on its process has all changes of keys, and up to ``count`` from a position on."""
         if self.process is None:
             return position, []
-        history = self.process.state.machine.news.history
+        history = self.process.state.machine.notifications.history
         return history.first, history.since(position, count) if history.is_on and position >= history.first else []
 
     def connect(self, client: Client) -> ClientSession:

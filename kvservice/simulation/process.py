@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from kvservice.cluster import meta as charters
-from kvservice.cluster.meta import Charter
-from kvservice.cluster.opening import Opened, Opening, stored_charter
+from kvservice.cluster import cluster_meta as meta_format
+from kvservice.cluster.cluster_meta import ClusterMeta
+from kvservice.cluster.opening import Opened, Opening, stored_cluster_meta
 from kvservice.cluster.replica import Replica
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.host import Host
@@ -136,8 +136,8 @@ class Process:
             other_refusal=lambda: None,
             crash_point=host.reach,
         )
-        charter = stored_charter(directory) or self._enter_cluster(directory)
-        opened = await self.replica.open(charter, self._log_opened, self._until_durable)
+        cluster_meta = stored_cluster_meta(directory) or self._enter_cluster(directory)
+        opened = await self.replica.open(cluster_meta, self._log_opened, self._until_durable)
         self.node = self._new_node(opened)
         self.replica.attach(self.node, self.snapshot_files)
         state.attach(self.node)
@@ -150,14 +150,14 @@ class Process:
         state.ready(self.replica.refusal)
         self._housekeep()
 
-    def _enter_cluster(self, directory: DataDir) -> Charter:
+    def _enter_cluster(self, directory: DataDir) -> ClusterMeta:
         """Give an empty directory the charter that `kvservice.cluster.bootstrap` would conclude."""
         world = self.world
         is_founder = self.host.name in world.founders and not self.host.is_wiped
         members = world.founding if is_founder else world.configuration
-        charter = Charter("simulated", members, is_quarantined=not is_founder, latest=members)
-        directory.write_charter(charters.encode(charter))
-        return charter
+        cluster_meta = ClusterMeta("simulated", members, is_quarantined=not is_founder, latest=members)
+        directory.write_cluster_meta(meta_format.encode(cluster_meta))
+        return cluster_meta
 
     def _log_opened(self, opened: Opened) -> None:
         """Show the rules what the start has found."""
@@ -165,7 +165,7 @@ class Process:
         assert isinstance(opened.storage, WatchedStorage)
         self.wal, self.storage, self._has_log = opened.wal, opened.storage, True
         host.has_log = True
-        if opened.charter.is_quarantined:
+        if opened.cluster_meta.is_quarantined:
             self.world.count("quarantines")
             self.world.rules.loses_disk(host.name)
             host.durable.is_doubtful = True

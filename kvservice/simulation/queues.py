@@ -25,7 +25,7 @@ from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Asked, Ledger
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.structures import List
 
 KEY: Final = b"queue"
@@ -55,7 +55,7 @@ class Queue:
         lost = self.pushed - self.taken.keys() - set(left)
         if len(lost) > self.excused:
             return f"lost are {sorted(lost)}, and {self.excused} may be"
-        if left and machine.context.tables.of(WaitTable).key_count:
+        if left and machine.context.tables.of(BlockedClientTable).key_count:
             return f"clients wait, and there are {left}"
         # Excuses that nothing needed must not cover later losses.
         self.pushed -= lost

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvservice.keyspace.database import NO_VALUES, Database
 from kvservice.keyspace.slots import SLOTS
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 
 if TYPE_CHECKING:
     from replication.core.membership import Configuration
@@ -263,6 +263,6 @@ def digest_of(databases: Sequence[Database], stamp_ms: int) -> int:
                 deadline = deadlines.get(key)
                 if deadline is None or deadline > stamp_ms:
                     value = values[key]
-                    plain = value if type(value) in PLAIN else repr(kind_of(value).frozen(value))
+                    plain = value if type(value) in PLAIN else repr(type_of(value).frozen(value))
                     parts.append((database.index, key, deadline, plain))
     return hash(tuple(parts))

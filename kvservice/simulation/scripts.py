@@ -18,7 +18,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.scripting import frames
 from kvservice.scripting.child import Batches, _examine
 from kvservice.scripting.core import ScriptCore
-from kvservice.scripting.key_cache import NearKeys
+from kvservice.scripting.key_cache import KeyCache
 from kvservice.scripting.link import Link
 from kvservice.scripting.process import _FAMILIES, ScriptProcess, Wrote
 
@@ -43,7 +43,7 @@ class SimulatedChild(Link):
         # No thread is woken: the ends of tasks leave with the next frame.
         self._is_flush_due = True
         self._core = ScriptCore()
-        self._batches = Batches(self._core, self, NearKeys(_FAMILIES.split(",")))
+        self._batches = Batches(self._core, self, KeyCache(_FAMILIES.split(",")))
 
     def serve(self, kind: int, body: bytes) -> None:
         """Do what the node has asked for."""

@@ -56,7 +56,7 @@ class Saving(Protocol):
         """Begin a snapshot of the state as it is now. Raises RequestError while one is being written."""
 
 
-class Twin:
+class ReloadedMachine:
     """The second keyspace, and what it has not applied yet."""
 
     def __init__(self, fresh: Machine) -> None:
@@ -122,7 +122,7 @@ class Reload:
         self._snapshots = snapshots
         self._new_machine = new_machine
         self._spawn = spawn
-        self._twin: Twin | None = None
+        self._twin: ReloadedMachine | None = None
 
     def start(self) -> Pending:
         """Begin; the reply is OK or what went wrong. Raises RequestError while a snapshot is being written."""
@@ -132,21 +132,21 @@ class Reload:
         if machine.is_paused:
             raise RequestError("a long command is being applied; try again when it has ended")
         saved = self._snapshots.save()
-        twin = self._twin = Twin(self._new_machine())
+        twin = self._twin = ReloadedMachine(self._new_machine())
         path = snapshot_path(self._directory, machine.index, machine.term)
         self._runner.follow = twin.note
         pending = Pending()
         saved.then(lambda reply: self._saved(twin, path, reply, pending))
         return pending
 
-    def _saved(self, twin: Twin, path: Path, reply: Reply, pending: Pending) -> None:
+    def _saved(self, twin: ReloadedMachine, path: Path, reply: Reply, pending: Pending) -> None:
         if isinstance(reply, ErrorReply):
             self._end()
             pending.resolve(reply)
         else:
             self._spawn(self._load(twin, path, pending))
 
-    async def _load(self, twin: Twin, path: Path, pending: Pending) -> None:
+    async def _load(self, twin: ReloadedMachine, path: Path, pending: Pending) -> None:
         started = perf_counter()
         ours = self._runner.machine
         try:
@@ -168,7 +168,7 @@ class Reload:
         finally:
             self._end()
 
-    async def _compare(self, ours: Machine, twin: Twin) -> None:
+    async def _compare(self, ours: Machine, twin: ReloadedMachine) -> None:
         """Return in a turn in which both are the same. Raise ReloadFailed if they are not."""
         slot = 0
         while True:

@@ -14,12 +14,12 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.keyspace.lazy_free import free_slice
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.snapshot import ImageDamaged, ImageTooNew
+from kvservice.state_machine.snapshot import SnapshotDataDamaged, SnapshotDataTooNew
 from persistence.disk import Disk
 from persistence.errors import Damaged, DataDirIncompatible
 from persistence.snapshot import SnapshotMeta, SnapshotReader, newest_valid, remove_temporaries
@@ -90,7 +90,7 @@ async def free_keys(machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> None
         await scheduler.sleep(SLICE_SECONDS)
     for database in machine.databases:
         database.clear()
-    while reap_slice(machine.databases, FREED_KEYS):
+    while free_slice(machine.databases, FREED_KEYS):
         await scheduler.sleep(0)
 
 
@@ -116,9 +116,9 @@ async def load_file(path: Path, disk: Disk, machine: Machine, scheduler: Schedul
                     log.info(Event.REPLAY_PROGRESS, snapshot=path.name, keys=_keys(machine))
             assert reader.footer is not None, "chunks end with the footer or with an error"
             loader.check(reader.footer.item_count, reader.footer.digest)
-        except ImageTooNew as error:
+        except SnapshotDataTooNew as error:
             raise DataDirIncompatible(str(path), meta.format_version, FORMAT_VERSION, str(error)) from error
-        except ImageDamaged as error:
+        except SnapshotDataDamaged as error:
             raise Damaged(str(path), 0, str(error)) from error
     machine.stand_at(meta.last_index, meta.last_term, meta.stamp_ms, loader.chain)
     machine.configuration = meta.configuration

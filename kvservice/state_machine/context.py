@@ -11,19 +11,19 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from kvservice.keyspace.database import Clock, Database
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.reply_budget import ReplyBudget
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.registry import StateTables
-from kvservice.state_machine.tables.request_ids import OnceTable
+from kvservice.state_machine.tables.request_ids import RequestIdTable
 
 LONG_ELEMENTS: Final = 10_000
 """A command that goes through so many elements is a long one: 2 to 20 ms."""
 
 
-class Chance(Protocol):
+class RandomSource(Protocol):
     """The part of ``random.Random`` that commands use; seeded from the entry's index while an entry is applied."""
 
     def randrange(self, start: int, stop: int, /) -> int:
@@ -34,8 +34,8 @@ class Context:
     """The world of data commands. One object for each machine, reused for every command."""
 
     __slots__ = (
-        "_chance_for",
         "_chances",
+        "_random_source_for",
         "applying",
         "call",
         "call_all",
@@ -55,20 +55,22 @@ class Context:
         "tables",
     )
 
-    def __init__(self, clock: Clock, databases: list[Database], chance_for: Callable[[int], Chance]) -> None:
-        # chance_for: makes the source of chance of one entry, seeded with its index.
+    def __init__(
+        self, clock: Clock, databases: list[Database], random_source_for: Callable[[int], RandomSource]
+    ) -> None:
+        # random_source_for: makes the source of chance of one entry, seeded with its index.
         self.clock = clock
         self.databases = databases
         self.db = databases[0]
-        self._chance_for = chance_for
-        self._chances: dict[bool, Chance] = {}
+        self._random_source_for = random_source_for
+        self._chances: dict[bool, RandomSource] = {}
         self.call: Callable[[Args], Reply] = _no_machine
         """Runs one data command from within another, in ``db``, and returns its reply: an ErrorReply if it fails.
 
         A failure and a defect are counted as those of a command that a client sent."""
         self.call_all: Callable[[list[Args]], list[Reply]] = _no_machine
         """Runs known commands in order, as ``call`` does; SELECT chooses the database of those behind it."""
-        self.once = OnceTable()
+        self.once = RequestIdTable()
         """First replies to writes with a request id: part of the state."""
         self.tables = StateTables()
         """What else the state has beside keys."""
@@ -94,7 +96,7 @@ class Context:
         """Told of a long command by ``expect``; None where it runs whatever it takes."""
 
     @property
-    def chance(self) -> Chance:
+    def random_source(self) -> RandomSource:
         """The source of chance of writes, the same on every node; made when it is asked for, which takes 4 us.
 
         A write that draws from it says in ``effect`` what it did.
@@ -102,28 +104,28 @@ class Context:
         return self._source(is_write=True)
 
     @property
-    def read_chance(self) -> Chance:
+    def read_random_source(self) -> RandomSource:
         """The source of chance of reads.
 
         A read that rides with an entry runs on one node only, so it must not draw what writes draw.
         """
         return self._source(is_write=False)
 
-    def _source(self, *, is_write: bool) -> Chance:
-        chance = self._chances.get(is_write)
-        if chance is None:
-            chance = self._chances[is_write] = self._chance_for(self.index * 2 + is_write)
-        return chance
+    def _source(self, *, is_write: bool) -> RandomSource:
+        random_source = self._chances.get(is_write)
+        if random_source is None:
+            random_source = self._chances[is_write] = self._random_source_for(self.index * 2 + is_write)
+        return random_source
 
     @property
-    def thresholds(self) -> Thresholds:
+    def thresholds(self) -> EncodingLimits:
         """Up to where a type has its small encoding."""
         return self.tables.of(ClusterSettings).thresholds
 
     def expect(self, elements: int) -> None:
         """Say through how many elements a command will go, before it changes anything or draws from chance.
 
-        Raises StampNeeded if that is long and there can be no pause here: the command runs again where there can.
+        Raises TimestampNeeded if that is long and there can be no pause here: the command runs again where there can.
         """
         if elements >= LONG_ELEMENTS and self.on_long is not None:
             self.on_long()

@@ -103,22 +103,22 @@ def _string_digest(value: StringValue, start: int) -> int:
     return _mixed(_begun(_STRING, start), text_of(value))
 
 
-def digesting(value: Value, *, has_deadline: bool) -> Generator[None, None, int]:
+def digesting(value: Value, *, has_expiry: bool) -> Generator[None, None, int]:
     """Make the digest of a value that has a deadline or has none, some elements at a time."""
     if type(value) in STRING_TYPES:
-        return _with_deadline(_string_digest(cast("StringValue", value), 0), has_deadline=has_deadline)
+        return _with_deadline(_string_digest(cast("StringValue", value), 0), has_expiry=has_expiry)
     value = cast("Collection", value)
     its_type = _TYPES[type(value)]
     digest = _begun(its_type, 0)
     for first in range(0, len(value), PIECE):
         digest = its_type.take(digest, value.items(first, PIECE))
         yield
-    return _with_deadline(digest, has_deadline=has_deadline)
+    return _with_deadline(digest, has_expiry=has_expiry)
 
 
-def _with_deadline(digest: int, *, has_deadline: bool) -> int:
+def _with_deadline(digest: int, *, has_expiry: bool) -> int:
     """Return the digest of a value that has a deadline, or has none."""
-    return digest ^ _OF_DEADLINES if has_deadline else digest
+    return digest ^ _OF_DEADLINES if has_expiry else digest
 
 
 def shown(digest: int) -> bytes:
@@ -133,7 +133,7 @@ class _Piece(NamedTuple):
     key: bytes
     digest: int
     """So far; without what a deadline adds."""
-    has_deadline: bool
+    has_expiry: bool
     is_live: bool
 
 
@@ -156,14 +156,14 @@ class DatasetDigest:
                     self._add_piece(database, key, cast("Collection", value), due_ms is not None, is_live)
                 elif is_live:
                     digest = _string_digest(cast("StringValue", value), _mixed(0, key))
-                    self._add_key(database, _with_deadline(digest, has_deadline=due_ms is not None))
+                    self._add_key(database, _with_deadline(digest, has_expiry=due_ms is not None))
 
-    def _add_piece(self, database: int, key: bytes, value: Collection, has_deadline: bool, is_live: bool) -> None:
+    def _add_piece(self, database: int, key: bytes, value: Collection, has_expiry: bool, is_live: bool) -> None:
         """Take in a collection or a piece of one: those of a large one come one after the other, under its key."""
         piece = self._open
         if piece is None or piece.key != key or piece.database != database:
             self._close()
-            piece = _Piece(database, key, _begun(_TYPES[type(value)], _mixed(0, key)), has_deadline, is_live)
+            piece = _Piece(database, key, _begun(_TYPES[type(value)], _mixed(0, key)), has_expiry, is_live)
         if piece.is_live:
             piece = piece._replace(digest=_TYPES[type(value)].take(piece.digest, value.items()))
         self._open = piece
@@ -171,7 +171,7 @@ class DatasetDigest:
     def _close(self) -> None:
         piece, self._open = self._open, None
         if piece is not None and piece.is_live:
-            self._add_key(piece.database, _with_deadline(piece.digest, has_deadline=piece.has_deadline))
+            self._add_key(piece.database, _with_deadline(piece.digest, has_expiry=piece.has_expiry))
 
     def _add_key(self, database: int, digest: int) -> None:
         total = self._totals.get(database, 0)

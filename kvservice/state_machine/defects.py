@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvservice.errors import RedanError
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 
 
 class InternalError(RedanError):
@@ -13,6 +13,6 @@ class InternalError(RedanError):
     reason = "INTERNAL"
 
     @classmethod
-    def of(cls, row: Command, error: Exception) -> InternalError:
+    def of(cls, spec: CommandSpec, error: Exception) -> InternalError:
         """Return the error for a defect; it tells nothing of the data."""
-        return cls(f"internal error in '{row.name}': {type(error).__name__}")
+        return cls(f"internal error in '{spec.name}': {type(error).__name__}")

@@ -30,17 +30,17 @@ import msgspec
 
 from kvservice.errors import RedanError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.large_slots import LIST_BITS, LISTS, CrowdedSlot
+from kvservice.keyspace.large_slots import LIST_BITS, LISTS, LargeSlot
 from kvservice.keyspace.pausing import each
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.sparse_string import SparseString
-from kvservice.keyspace.value_types import KINDS, content_of, kind_of
+from kvservice.keyspace.value_types import VALUE_TYPES, content_of, type_of
 from kvservice.keyspace.values import Value
-from kvservice.protocol.origins import end_of_mark
+from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.reply import OK, ErrorReply, Reply, Status
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.tables.registry import StateTables
-from kvservice.state_machine.tables.request_ids import OnceTable
+from kvservice.state_machine.tables.request_ids import RequestIdTable
 from persistence.compiled import load
 
 CHECKPOINTS_MAX: Final = 600
@@ -61,7 +61,7 @@ SAMPLE_BYTES: Final = 64 * 1024
 LIST_MASK: Final = LISTS - 1
 PLACES: Final = SLOTS << LIST_BITS
 """Within a slot the rotation goes by the upper half of the CRC-32 of keys, as keyspace/large_slots does."""
-BYTEARRAY_CODE: Final = KINDS[bytearray].code
+BYTEARRAY_CODE: Final = VALUE_TYPES[bytearray].code
 FORMULA: Final = 2
 """Grows with every change of what an entry adds: a chain that began by another one is not comparable."""
 MASK: Final = (1 << 64) - 1
@@ -98,9 +98,9 @@ class StateDigests:
     def __init__(
         self,
         databases: Sequence[Database],
-        once: OnceTable,
+        once: RequestIdTable,
         tables: StateTables,
-        find: Callable[[bytes], Command | None],
+        find: Callable[[bytes], CommandSpec | None],
     ) -> None:
         self._databases = databases
         self._once = once
@@ -197,18 +197,18 @@ class StateDigests:
             # Too long, empty, or of an entry that carries something else than commands.
             return named
         reader = hiredis.Reader()
-        start = end_of_mark(payload)
+        start = end_of_origin_header(payload)
         reader.feed(payload, start, len(payload) - start)
         db = 0
         args: Args
         while len(named) < NAMED_KEYS_MAX and (args := reader.gets()) is not False:
-            row = self._find(args[0])
-            assert row is not None, f"the log holds the unknown command {args[0]!r}"
-            if row.name == "select":
+            spec = self._find(args[0])
+            assert spec is not None, f"the log holds the unknown command {args[0]!r}"
+            if spec.name == "select":
                 db = int(args[1])
             else:
                 with suppress(RedanError):
-                    named += [(db, key) for key in row.keys_of(args)]
+                    named += [(db, key) for key in spec.keys_of(args)]
         return named[:NAMED_KEYS_MAX]
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
@@ -294,7 +294,7 @@ class Reading:
 
     def _read_lists(self, filled: list[Database], slot: int, first_list: int, left: int) -> tuple[int, int]:
         """Do what ``_read_slot`` does where a database has an index of the slot; nothing is sorted."""
-        indexes = [(db, db.crowded[slot] if slot in db.crowded else CrowdedSlot(db.values[slot])) for db in filled]
+        indexes = [(db, db.crowded[slot] if slot in db.crowded else LargeSlot(db.values[slot])) for db in filled]
         for number in range(first_list, LISTS):
             for db, index in indexes:
                 keys = index.lists.get(number)
@@ -328,7 +328,7 @@ class Reading:
             elif type(value) is bytearray or type(value) is SparseString:
                 code, text = BYTEARRAY_CODE, value  # type: ignore[assignment]
             else:
-                code, text = kind_of(value).code, _pack(content_of(value))
+                code, text = type_of(value).code, _pack(content_of(value))
             if len(text) > SAMPLE_BYTES:
                 text = self._sample(text)
             elif code == BYTEARRAY_CODE:

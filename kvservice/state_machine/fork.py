@@ -18,12 +18,12 @@ from typing import Any, Final, Generic, TypeVar
 from kvservice.keyspace.database import EMPTY_SLOT, Clock, Database
 from kvservice.keyspace.expiry import ExpiryIndex
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
-from kvservice.state_machine.context import Chance, Context
+from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.tables.registry import FeatureLevel, StateTable, StateTables, Table
-from kvservice.state_machine.tables.request_ids import OnceTable
+from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 
 Slot = TypeVar("Slot")
@@ -92,7 +92,7 @@ class ForkedDatabase(Database):
         self.key_count, self.expiry_count = base.key_count, base.expiry_count
         self.bytes_used, self.flushed_keys = base.bytes_used, base.flushed_keys
         self.saver = self
-        self.watches = self.waits = self.news = None
+        self.watches = self.waits = self.notifications = None
         self._own: set[int] = set()
         """Slots whose dicts are the fork's."""
         self._copies: dict[int, Value] = {}
@@ -123,15 +123,15 @@ class ForkedDatabase(Database):
         """Return a copy of the value at a key, once for each value, so that it may be changed in place."""
         value = super().opened(key)
         if id(value) not in self._copies:
-            value = self.values[slot_of(key)][key] = kind_of(value).copied(value)
+            value = self.values[slot_of(key)][key] = type_of(value).copied(value)
             self._copies[id(value)] = value
         return value
 
 
-class ForkedOnce(OnceTable):
+class ForkedRequestIds(RequestIdTable):
     """The answers to request ids that a fork adds, before those of the state."""
 
-    def __init__(self, base: OnceTable) -> None:
+    def __init__(self, base: RequestIdTable) -> None:
         super().__init__()
         self._base = base
 
@@ -180,9 +180,11 @@ def clock_at(stamp_ms: int) -> Clock:
     return clock
 
 
-def fork(databases: Sequence[Database], index: int, stamp_ms: int, chance_for: Callable[[int], Chance]) -> Context:
+def fork(
+    databases: Sequence[Database], index: int, stamp_ms: int, random_source_for: Callable[[int], RandomSource]
+) -> Context:
     """Return the world of commands that change nothing, behind an entry and at a time that stands still."""
     clock = clock_at(stamp_ms)
-    forked = Context(clock, [ForkedDatabase(database, clock) for database in databases], chance_for)
+    forked = Context(clock, [ForkedDatabase(database, clock) for database in databases], random_source_for)
     forked.index = index
     return forked

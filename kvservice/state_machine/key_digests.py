@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
 
-from kvservice.keyspace.value_types import KINDS_BY_CODE
+from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
 from kvservice.state_machine.snapshot import parts_and_records_of
 
 BUCKETS: Final = 16384
@@ -72,7 +72,7 @@ class KeyDigests:
     def add(self, chunk: bytes) -> None:
         """Take in a chunk of a walk."""
         for database, _slot, plain, deadlines, others in parts_and_records_of(chunk)[0]:
-            frozen = {key: (KINDS_BY_CODE[code].type_name, content) for key, code, content in others or ()}
+            frozen = {key: (VALUE_TYPES_BY_CODE[code].type_name, content) for key, code, content in others or ()}
             for (key, value), due_ms in zip(plain.items(), deadlines or [None] * len(plain), strict=True):
                 if self._last != (database, key):
                     self._last, self._deadline_ms, self._length = (database, key), due_ms or 0, 0

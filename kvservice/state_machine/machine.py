@@ -14,48 +14,48 @@ from itertools import repeat
 from typing import Final, cast
 
 from kvservice.errors import OutOfMemory, RedanError, RequestError
-from kvservice.keyspace.database import Clock, Database, StampNeeded, TooFewDatabases
+from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
 from kvservice.keyspace.listeners import KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.pausing import each, paced, pieces
-from kvservice.protocol.origins import end_of_mark
+from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, Command, CommandTable, are_alike, leaf
-from kvservice.state_machine.context import Chance, Context
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike, leaf
+from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.digest import ChainState, StateDigests
 from kvservice.state_machine.fork import ForkedDatabase
 from kvservice.state_machine.machine_fork import fork_of
 from kvservice.state_machine.noting_fork import NotingDatabase
-from kvservice.state_machine.ready_keys import Serving
+from kvservice.state_machine.ready_keys import ReadyKeys
 from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
 from kvservice.state_machine.same_slots import have_same
-from kvservice.state_machine.snapshot import ImageLoader, SnapshotWalk
+from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.speculation import Speculations
-from kvservice.state_machine.tables.notifications import News
+from kvservice.state_machine.tables.notifications import Notifications
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.compiled import load
 from replication.feature_level import OLDEST_LEVEL
 
-plain: Final = load("kvservice.state_machine.plain")
+plain: Final = load("kvservice.state_machine.fast_path")
 """Applies the plain SETs that an entry begins with; None where Python does it."""
 
 
 class Machine:
     """Databases, context and the loop that runs commands."""
 
-    def __init__(self, table: CommandTable, databases: int, chance_for: Callable[[int], Chance]) -> None:
+    def __init__(self, table: CommandTable, databases: int, random_source_for: Callable[[int], RandomSource]) -> None:
         self.table = table
         self.clock = Clock()
         self.databases = [Database(index, self.clock) for index in range(databases)]
         self.memory = MemoryMeter(self.databases)
         self.overflow = Overflow(self.databases)
-        self._chance_for = chance_for
-        self.context = Context(self.clock, self.databases, chance_for)
+        self._random_source_for = random_source_for
+        self.context = Context(self.clock, self.databases, random_source_for)
         self.context.call = self._call
         self.context.call_all = self._call_all
         self.once = self.context.once
@@ -63,10 +63,10 @@ class Machine:
         self.tables = self.context.tables
         self._watches = self.tables.of(WatchTable)
         self._versions = self.tables.of(VersionTable)
-        self.news = News(self.context)
-        self._watches.on_use = self._versions.on_use = self.news.table.on_use = self._join_savers
+        self.notifications = Notifications(self.context)
+        self._watches.on_use = self._versions.on_use = self.notifications.table.on_use = self._join_savers
         self.digests = StateDigests(self.databases, self.once, self.tables, table.find_any)
-        self.serving = Serving(self.context, table, self.digests)
+        self.serving = ReadyKeys(self.context, table, self.digests)
         self._followers: list[KeyWatches] = []
         """Parts of this node that want to hear of changes."""
         self.on_replaced: Callable[[], None] = lambda: None
@@ -90,11 +90,11 @@ class Machine:
         """Payload of the entry that is being applied."""
         self._snapshot: SlotSaver | None = None
         self._digesting: SnapshotWalk | None = None
-        self.failures: list[tuple[Command, RedanError]] = []
+        self.failures: list[tuple[CommandSpec, RedanError]] = []
         """Commands that failed since the caller last looked; it clears the list."""
-        self.called: list[tuple[Command, int]] = []
+        self.called: list[tuple[CommandSpec, int]] = []
         """Commands that ran inside others since then, and how many of each; the caller clears it too."""
-        self.on_defect: Callable[[Command, BaseException], None] = lambda _row, _error: None
+        self.on_defect: Callable[[CommandSpec, BaseException], None] = lambda _spec, _error: None
 
     @property
     def level(self) -> int:
@@ -148,10 +148,10 @@ class Machine:
         self._join_savers()
 
     def _join_savers(self) -> None:
-        self.news.follow()
-        news = self.news if self.news.table.is_needed else None
+        self.notifications.follow()
+        notifications = self.notifications if self.notifications.table.is_needed else None
         # Who listens to events is told by way of those who watch: all changes take the way that tells.
-        watchers = ([self._watches] if self._watches.is_needed or news is not None else []) + self._followers
+        watchers = ([self._watches] if self._watches.is_needed or notifications is not None else []) + self._followers
         if self._versions.is_needed:
             watchers.append(self._versions)
         watches = None if not watchers else watchers[0] if len(watchers) == 1 else Watchers(*watchers)
@@ -159,7 +159,7 @@ class Machine:
         saver = Savers(*savers) if len(savers) > 1 else savers[0] if savers else None
         for database in self.databases:
             database.saver = saver
-            database.watches, database.news = watches, news
+            database.watches, database.notifications = watches, notifications
 
     def follow(self, watcher: KeyWatches, *, is_on: bool) -> None:
         """Tell a part of this node what commands do to keys from now on, or no more."""
@@ -193,9 +193,9 @@ class Machine:
         self.snapshot = walk
         return walk
 
-    def loader(self) -> ImageLoader:
+    def loader(self) -> SnapshotLoader:
         """Return what reads a snapshot into this machine, which must be empty; ``stand_at`` comes after it."""
-        return ImageLoader(self.databases, self.once, self.tables, self.overflow)
+        return SnapshotLoader(self.databases, self.once, self.tables, self.overflow)
 
     def stand_at(self, index: int, term: int, stamp_ms: int, chain: ChainState | None) -> None:
         """Go on from a snapshot that was loaded; ``chain`` is what it carries of the digest."""
@@ -210,7 +210,7 @@ class Machine:
         self.term = term
         self.clock.stamp_ms = self.clock.now_ms = stamp_ms
         self.digests.stand_at(stamp_ms, chain)
-        self.news.history.restart(index)
+        self.notifications.history.restart(index)
 
     def replace_by(self, fresh: Machine) -> None:
         """Take over the state of ``fresh``, into which a snapshot was loaded; the old one is freed by the reaper.
@@ -256,62 +256,62 @@ class Machine:
         clock.now_ms = max(wall_clock_ms, clock.stamp_ms)
         self.replies.renew()
 
-    def execute_alike(self, db: int, row: Command, commands: list[Args]) -> list[Reply]:
+    def execute_alike(self, db: int, spec: CommandSpec, commands: list[Args]) -> list[Reply]:
         """Do what ``execute`` does for commands of one row and one length; hot."""
         # Those who wait have their turn behind each command that may fill a key; strings are of the oldest level.
         if (
-            row.run_group is not None
+            spec.run_group is not None
             and len(commands) > 1
-            and (row.level == OLDEST_LEVEL or not len(self.serving.waits))
-            and (row.is_write or self.replies.left >= 0)
+            and (spec.level == OLDEST_LEVEL or not len(self.serving.waits))
+            and (spec.is_write or self.replies.left >= 0)
         ):
             self.context.db = self.databases[db]
-            together = row.run_group(self.context, commands)
+            together = spec.run_group(self.context, commands)
             if together is not None:
                 return together
-        return self._run_each(db, repeat(row), commands)
+        return self._run_each(db, repeat(spec), commands)
 
-    def read_group(self, db: int, row: Command, commands: list[Args]) -> list[Reply] | None:
+    def read_group(self, db: int, spec: CommandSpec, commands: list[Args]) -> list[Reply] | None:
         """Run reads of one row and one length together; None, and nothing has happened, if one is not plain. Hot."""
-        assert row.run_group is not None
+        assert spec.run_group is not None
         context = self.context
         context.db = self.databases[db]
-        return row.run_group(context, commands)
+        return spec.run_group(context, commands)
 
-    def execute(self, db: int, rows: list[Command], commands: list[Args]) -> list[Reply]:
+    def execute(self, db: int, specs: list[CommandSpec], commands: list[Args]) -> list[Reply]:
         """Run commands in order and return their replies.
 
         Fewer replies than commands mean that the command after the last reply needs an entry that moves time.
         """
-        return self._run_each(db, each(rows), commands)
+        return self._run_each(db, each(specs), commands)
 
-    def _run_each(self, db: int, rows: Iterable[Command], commands: list[Args]) -> list[Reply]:
+    def _run_each(self, db: int, specs: Iterable[CommandSpec], commands: list[Args]) -> list[Reply]:
         context, waits, budget = self.context, self.serving.waits, self.replies
         context.db = self.databases[db]
         replies: list[Reply] = []
         # Only what writes answer is in the digest, since reads run on one node.
         written: list[Reply] = []
-        for row, args in zip(rows, commands, strict=False):
-            if budget.left < 0 and row.needs_leader and not row.is_write:
+        for spec, args in zip(specs, commands, strict=False):
+            if budget.left < 0 and spec.needs_leader and not spec.is_write:
                 replies.append(NOT_RUN)
                 continue
             try:
-                reply = self.speculations.run(row, context, args) if self.speculations else row.run(context, args)
+                reply = self.speculations.run(spec, context, args) if self.speculations else spec.run(context, args)
             except RedanError as error:
-                reply = self.failed(row, error)
-            except StampNeeded:
+                reply = self.failed(spec, error)
+            except TimestampNeeded:
                 break
             except Exception as error:
-                reply = self.defect(row, error)
+                reply = self.defect(spec, error)
             # The replies of the commands inside another one have been here already.
-            if row.inside is None:
-                if not row.is_plain and row.deny_oom and self.overflow.is_reached:
-                    self.overflow.shrink(context.db, row.keys_of(args))
+            if spec.inside is None:
+                if not spec.takes_fast_path and spec.deny_oom and self.overflow.is_reached:
+                    self.overflow.shrink(context.db, spec.keys_of(args))
                 if type(reply) in SHORT_TYPES:
-                    if row.is_write:
+                    if spec.is_write:
                         written.append(reply)
                 else:
-                    reply = self._within_budget(row, args, reply)
+                    reply = self._within_budget(spec, args, reply)
             replies.append(reply)
             if waits.ready:
                 self.serving.serve()
@@ -319,36 +319,36 @@ class Machine:
             self.digests.answered(written)
         return replies
 
-    def _within_budget(self, row: Command, args: Args, reply: Reply) -> Reply:
+    def _within_budget(self, spec: CommandSpec, args: Args, reply: Reply) -> Reply:
         """Count a reply that may be long; return it, or what stands for it if there is no room to keep it."""
-        if row.is_write:
+        if spec.is_write:
             self.digests.answered((reply,))
             if self.replies.left < 0:
                 return DROPPED
         self.replies.spend(self.context.db, args, reply)
         return reply
 
-    def execute_all(self, written: list[tuple[int, list[Command], list[Args]]]) -> None:
+    def execute_all(self, written: list[tuple[int, list[CommandSpec], list[Args]]]) -> None:
         """Run the commands of an entry, each group in its database, whose replies nobody waits for."""
         with self.replies.replaced(-1):
-            for db, rows, commands in written:
-                self.execute(db, rows, commands)
+            for db, specs, commands in written:
+                self.execute(db, specs, commands)
         self.failures.clear()
 
     def _call(self, args: Args) -> Reply:
         """Do what ``Context.call`` says."""
         try:
-            row = self.table.row_for(args)
+            spec = self.table.spec_for(args)
         except RequestError as error:
             return ErrorReply(error)
         try:
-            return self.speculations.run(row, self.context, args)
+            return self.speculations.run(spec, self.context, args)
         except RedanError as error:
-            return self.failed(row, error)
-        except StampNeeded:
+            return self.failed(spec, error)
+        except TimestampNeeded:
             raise
         except Exception as error:
-            return self.defect(row, error)
+            return self.defect(spec, error)
 
     def _call_all(self, commands: list[Args]) -> list[Reply]:
         """Do what ``Context.call_all`` says."""
@@ -363,55 +363,55 @@ class Machine:
         db = first.index
         replies: list[Reply] = []
         self.context.expect(len(commands))
-        if len(commands) > 1 and are_alike(commands) and (row := self._row_of(commands[0])).run_group is not None:
+        if len(commands) > 1 and are_alike(commands) and (spec := self._spec_of(commands[0])).run_group is not None:
             for piece in pieces(commands):
-                replies += self.execute_alike(db, row, cast("list[Args]", piece))
+                replies += self.execute_alike(db, spec, cast("list[Args]", piece))
             if len(replies) < len(commands):
-                raise StampNeeded
-            self.called.append((row, len(commands)))
+                raise TimestampNeeded
+            self.called.append((spec, len(commands)))
             return replies
         for args in each(commands):
-            row = leaf(self._row_of(args), args)
-            if row.name == "select":
+            spec = leaf(self._spec_of(args), args)
+            if spec.name == "select":
                 db = int(args[1])
                 if db >= len(self.databases):
                     raise TooFewDatabases(db, len(self.databases))
                 replies.append(OK)
                 continue
-            answered = self.execute_alike(db, row, [args])
+            answered = self.execute_alike(db, spec, [args])
             if not answered:
-                raise StampNeeded
+                raise TimestampNeeded
             replies += answered
-            self.called.append((row, 1))
+            self.called.append((spec, 1))
         self.context.db = first
         return replies
 
     def fork(self, stamp_ms: int) -> Context:
         """Return a world in which commands are tried: what they change there changes nothing here."""
-        return fork_of(self, stamp_ms, self._chance_for)
+        return fork_of(self, stamp_ms, self._random_source_for)
 
     def fork_database(self, index: int, clock: Clock) -> ForkedDatabase:
         """Return one database for a fork. While keys have versions, it notes which keys change on it."""
         return (NotingDatabase if self._versions.is_needed else ForkedDatabase)(self.databases[index], clock)
 
-    def try_on(self, context: Context, row: Command, args: Args) -> Reply:
+    def try_on(self, context: Context, spec: CommandSpec, args: Args) -> Reply:
         """Run a command on a fork; hot for scripts."""
         try:
-            return row.run(context, args)
+            return spec.run(context, args)
         except RedanError as error:
             return ErrorReply(error)
         except Exception as error:
             if isinstance(error, MemoryError):
                 raise
-            self.on_defect(row, error)
-            return ErrorReply(InternalError.of(row, error))
+            self.on_defect(spec, error)
+            return ErrorReply(InternalError.of(spec, error))
 
     def replay(self, payload: bytes, db: int = 0) -> int:
         """Apply what an entry has that this node did not propose in this run; return the database selected last.
 
         A part of the payload is applied by itself if it begins in ``db``.
         """
-        start = end_of_mark(payload)
+        start = end_of_origin_header(payload)
         if plain is not None and not db:
             start = plain.store(self.databases[0], payload, start)
         if start == len(payload):
@@ -421,9 +421,9 @@ class Machine:
             for commands, alike in paced(groups_of(payload)):
                 if not commands:
                     continue
-                row = self._row_of(commands[0]) if alike or are_alike(commands) else None
-                if row is not None and row.name != "select" and not row.subcommands:
-                    self.execute_alike(db, row, commands)
+                spec = self._spec_of(commands[0]) if alike or are_alike(commands) else None
+                if spec is not None and spec.name != "select" and not spec.subcommands:
+                    self.execute_alike(db, spec, commands)
                 else:
                     db = self._replay_mixed(db, commands)
         self.failures.clear()
@@ -432,41 +432,41 @@ class Machine:
 
     def _replay_mixed(self, db: int, stored: list[Args]) -> int:
         """Apply commands, the first of them in ``db``; return the database of what comes behind them."""
-        rows: list[Command] = []
+        specs: list[CommandSpec] = []
         commands: list[Args] = []
         for args in stored:
-            row = self._row_of(args)
-            if row.name == "select":
-                self.execute(db, rows, commands)
-                rows, commands = [], []
+            spec = self._spec_of(args)
+            if spec.name == "select":
+                self.execute(db, specs, commands)
+                specs, commands = [], []
                 db = int(args[1])
                 if db >= len(self.databases):
                     raise TooFewDatabases(db, len(self.databases))
                 continue
-            rows.append(leaf(row, args) if row.subcommands else row)
+            specs.append(leaf(spec, args) if spec.subcommands else spec)
             commands.append(args)
-        self.execute(db, rows, commands)
+        self.execute(db, specs, commands)
         return db
 
-    def _row_of(self, args: Args) -> Command:
-        row = self.table.find_any(args[0])
-        assert row is not None, f"the log holds the unknown command {args[0]!r}"
-        return row
+    def _spec_of(self, args: Args) -> CommandSpec:
+        spec = self.table.find_any(args[0])
+        assert spec is not None, f"the log holds the unknown command {args[0]!r}"
+        return spec
 
-    def failed(self, row: Command, error: RedanError) -> ErrorReply:
+    def failed(self, spec: CommandSpec, error: RedanError) -> ErrorReply:
         """Note that a command has failed, and return its reply."""
-        self.failures.append((row, error))
-        if row.is_write:
+        self.failures.append((spec, error))
+        if spec.is_write:
             # Reads that ride with an entry run on one node only.
             self.digests.failures += 1
         return ErrorReply(error)
 
-    def defect(self, row: Command, error: Exception) -> ErrorReply:
+    def defect(self, spec: CommandSpec, error: Exception) -> ErrorReply:
         """Note that a command's function has a defect, and return its reply."""
         if isinstance(error, MemoryError):
             # A write may be half done, and other nodes may have had the memory. A read has changed nothing.
-            if row.is_write:
+            if spec.is_write:
                 raise error
-            return self.failed(row, OutOfMemory("there is not enough memory for the reply"))
-        self.on_defect(row, error)
-        return self.failed(row, InternalError.of(row, error))
+            return self.failed(spec, OutOfMemory("there is not enough memory for the reply"))
+        self.on_defect(spec, error)
+        return self.failed(spec, InternalError.of(spec, error))

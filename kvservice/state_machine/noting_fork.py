@@ -26,10 +26,10 @@ class NotingDatabase(ForkedDatabase):
         """Tell whether a key was changed on the fork."""
         return self._is_replaced or key in self._changed
 
-    def tell(self, key: bytes) -> None:
+    def signal_modified(self, key: bytes) -> None:
         """Note that a key changes."""
         self._changed.add(key)
-        super().tell(key)
+        super().signal_modified(key)
 
     def flush(self) -> None:
         """Drop every key."""

@@ -12,11 +12,11 @@ from __future__ import annotations
 from kvservice.protocol.table import CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import StateDigests
-from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from replication.feature_level import CORRECTED_LEVEL
 
 
-class Serving:
+class ReadyKeys:
     """The order of one machine."""
 
     def __init__(self, context: Context, table: CommandTable, digests: StateDigests) -> None:
@@ -27,7 +27,7 @@ class Serving:
         """How many commands the one that runs now is a part of."""
         self.is_serving = False
         """Whether the command that runs now is that of a client who has waited."""
-        self.waits = context.tables.of(WaitTable)
+        self.waits = context.tables.of(BlockedClientTable)
         self.waits.on_use = self._tell_of_filled
         self.waits.is_order_shared = lambda: context.tables.level >= CORRECTED_LEVEL
 
@@ -47,11 +47,11 @@ class Serving:
             self.waits.are_together = False
             self.serve()
         if self.waits.lost_keys:
-            self._digests.answered(self.waits.end_lost(self._context, self._table.row_for))
+            self._digests.answered(self.waits.end_lost(self._context, self._table.spec_for))
 
     def serve(self) -> None:
         """Serve those who wait for keys that were filled, if what has filled them is over."""
         if not self.depth and not self.waits.are_together:
             self.is_serving = True
-            self._digests.answered(self.waits.serve(self._context, self._table.row_for))
+            self._digests.answered(self.waits.serve(self._context, self._table.spec_for))
             self.is_serving = False

@@ -7,7 +7,7 @@ Leaves to the caller: walking over the slots (snapshots/reload).
 from __future__ import annotations
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.value_types import content_of, kind_of
+from kvservice.keyspace.value_types import content_of, type_of
 
 
 def have_same(ours: Database, theirs: Database, slot: int, stamp_ms: int) -> bool:
@@ -31,7 +31,7 @@ def _live(db: Database, slot: int, stamp_ms: int) -> dict[bytes, tuple[int, obje
     """Return what the live keys of a slot have: type, content, deadline in ms or 0."""
     deadlines = db.expires[slot] or {}
     return {
-        key: (kind_of(value).code, content_of(value), due_ms)
+        key: (type_of(value).code, content_of(value), due_ms)
         for key, value in db.values[slot].items()
         if (due_ms := deadlines.get(key, 0)) == 0 or due_ms > stamp_ms
     }

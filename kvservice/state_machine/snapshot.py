@@ -30,16 +30,16 @@ from typing import Any, Final
 import google_crc32c
 import msgspec
 
-from kvservice.keyspace.database import NO_DEADLINES, NO_VALUES, Database, TooFewDatabases
-from kvservice.keyspace.large_slots import CROWDED_MIN, CrowdedSlot
+from kvservice.keyspace.database import NO_EXPIRY_TIMES, NO_VALUES, Database, TooFewDatabases
+from kvservice.keyspace.large_slots import CROWDED_MIN, LargeSlot
 from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.slots import SLOTS
-from kvservice.keyspace.value_types import KINDS_BY_CODE
-from kvservice.keyspace.values import DEADLINE_BYTES, Value, cost_of
+from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
+from kvservice.keyspace.values import EXPIRY_BYTES, Value, cost_of
 from kvservice.state_machine.digest import ChainState
-from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, KeptSlot, Other, Plain
+from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, Other, Plain, SnapshotSlot
 from kvservice.state_machine.tables.registry import CLASSES_BY_CODE, Record, StateTables
-from kvservice.state_machine.tables.request_ids import Answer, OnceTable
+from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 from kvservice.structures import COLLECTIONS
 
 PASSED_MAX: Final = 256
@@ -69,11 +69,11 @@ _decoder_tables: Final = msgspec.msgpack.Decoder(tuple[list[Part], list[Answer],
 _decoder_1: Final = msgspec.msgpack.Decoder(tuple[list[Part], dict[int, int] | None])
 
 
-class ImageDamaged(Exception):  # noqa: N818 - says what is the case
+class SnapshotDataDamaged(Exception):  # noqa: N818 - says what is the case
     """A chunk is not what a walk writes, or chunks are missing."""
 
 
-class ImageTooNew(ImageDamaged):
+class SnapshotDataTooNew(SnapshotDataDamaged):
     """A chunk holds what only a newer version knows."""
 
 
@@ -86,7 +86,7 @@ def parts_of(chunk: bytes) -> Iterator[tuple[int, dict[bytes, Value], Sequence[i
     """
     for index, _slot, plain, deadlines, others in _decoder.decode(chunk)[0]:
         for key, code, frozen in others or ():
-            plain[key] = KINDS_BY_CODE[code].thawed(frozen)
+            plain[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
         values: dict[bytes, Value] = plain  # type: ignore[assignment]  # no nil is left
         yield index, values, deadlines if deadlines is not None else [None] * len(values)
 
@@ -121,7 +121,7 @@ class SnapshotWalk:
         self._dropped = {db.index: db.dropped for db in databases}
         self._is_saved = bytearray(SLOTS)
         self._next_slot = 0
-        self._kept: deque[KeptSlot] = deque()
+        self._kept: deque[SnapshotSlot] = deque()
         self._key_counts = {index: 0 for index, _values, _expires in self._captured}
         self.is_finished = False
         self.digest = 0
@@ -139,7 +139,7 @@ class SnapshotWalk:
         self._is_saved[slot] = 1
         for index, values, expires in self._captured:
             if values[slot]:
-                self._kept.append(KeptSlot(index, slot, values[slot], expires[slot]))
+                self._kept.append(SnapshotSlot(index, slot, values[slot], expires[slot]))
                 values[slot] = NOTHING
                 expires[slot] = None
 
@@ -209,7 +209,7 @@ class SnapshotWalk:
         encoded[1 : len(ARRAY)] = count.to_bytes(4, "big")
         return bytes(encoded) if count else b""
 
-    def _encode_kept(self, kept: KeptSlot, budget: int, chunk: bytearray) -> int:
+    def _encode_kept(self, kept: SnapshotSlot, budget: int, chunk: bytearray) -> int:
         """Encode a slot, or a part of it; return how many keys and elements that were."""
         if kept.is_small():
             values, others, continues, elements = kept.values, None, False, len(kept.values)
@@ -229,11 +229,11 @@ class SnapshotWalk:
         return elements
 
 
-class ImageLoader:
+class SnapshotLoader:
     """Reads the chunks of a walk, in order, into databases and tables that are empty."""
 
     def __init__(
-        self, databases: Sequence[Database], once: OnceTable, tables: StateTables, overflow: Overflow | None = None
+        self, databases: Sequence[Database], once: RequestIdTable, tables: StateTables, overflow: Overflow | None = None
     ) -> None:
         self._databases = databases
         self._overflow = overflow
@@ -248,7 +248,7 @@ class ImageLoader:
     def load(self, chunk: bytes) -> bool:
         """Add what a chunk holds; tell whether it was the last.
 
-        Raise ImageDamaged if it cannot be a chunk, or if keys are missing at the end; TooFewDatabases.
+        Raise SnapshotDataDamaged if it cannot be a chunk, or if keys are missing at the end; TooFewDatabases.
         """
         self._digest = (self._digest + int(google_crc32c.value(chunk))) & DIGEST_MASK
         answers: list[Answer] = []
@@ -256,7 +256,7 @@ class ImageLoader:
         end: End | None = None
         try:
             if self.is_finished:
-                raise ImageDamaged("a chunk follows the last one")
+                raise SnapshotDataDamaged("a chunk follows the last one")
             if chunk[:1] == bytes((OPENING_1,)):
                 parts, counts = _decoder_1.decode(chunk)
                 end = (counts, None) if counts is not None else None
@@ -265,19 +265,19 @@ class ImageLoader:
             else:
                 parts, answers, end = _decoder.decode(chunk)
         except msgspec.MsgspecError as error:
-            raise ImageDamaged(f"not a chunk of a snapshot: {error}") from None
+            raise SnapshotDataDamaged(f"not a chunk of a snapshot: {error}") from None
         self._load_parts(parts)
         for answer in answers:
             if self._once.knows(answer.request_id):
-                raise ImageDamaged("a request is answered twice")
+                raise SnapshotDataDamaged("a request is answered twice")
             self._once.load(answer)
         for code, record in records:
             if code not in CLASSES_BY_CODE:
-                raise ImageTooNew(f"holds a table with the code {code}, which this version does not know")
+                raise SnapshotDataTooNew(f"holds a table with the code {code}, which this version does not know")
             try:
                 self._tables.load(code, record)
             except (TypeError, ValueError) as error:
-                raise ImageDamaged(f"no record of its table: {error}") from error
+                raise SnapshotDataDamaged(f"no record of its table: {error}") from error
         if end is not None:
             counts, self.chain = end
             self._check_counts(counts)
@@ -289,7 +289,7 @@ class ImageLoader:
             if index >= len(self._databases):
                 raise TooFewDatabases(index, len(self._databases))
             if not (index >= 0 and 0 <= slot < SLOTS):
-                raise ImageDamaged(f"no place for database {index}, slot {slot}")
+                raise SnapshotDataDamaged(f"no place for database {index}, slot {slot}")
             _load_part(self._databases[index], slot, values, deadlines, others)
             if others and self._overflow is not None and self._overflow.is_reached:
                 self._overflow.shrink(self._databases[index], [key for key, _code, _frozen in others])
@@ -298,32 +298,32 @@ class ImageLoader:
         for index, count in counts.items():
             found = self._databases[index].key_count if 0 <= index < len(self._databases) else 0
             if found != count:
-                raise ImageDamaged(f"database {index} has {found} keys of {count}")
+                raise SnapshotDataDamaged(f"database {index} has {found} keys of {count}")
 
     def check(self, item_count: int, digest: bytes) -> None:
-        """Raise ImageDamaged unless all was loaded that the snapshot's footer says."""
+        """Raise SnapshotDataDamaged unless all was loaded that the snapshot's footer says."""
         if not self.is_finished:
-            raise ImageDamaged("the last chunk is missing")
+            raise SnapshotDataDamaged("the last chunk is missing")
         found = sum(db.key_count for db in self._databases)
         if found != item_count:
-            raise ImageDamaged(f"{found} keys are there, the footer says {item_count}")
+            raise SnapshotDataDamaged(f"{found} keys are there, the footer says {item_count}")
         if digest != self._digest.to_bytes(8, "big"):
-            raise ImageDamaged("the digest of the content does not match")
+            raise SnapshotDataDamaged("the digest of the content does not match")
 
 
 def _load_part(
     db: Database, slot: int, plain: Plain, deadlines: list[int | None] | None, others: list[Other] | None
 ) -> None:
     for key, code, frozen in others or ():
-        if code not in KINDS_BY_CODE:
-            raise ImageTooNew(f"holds values of the kind {code}, which this version does not know")
+        if code not in VALUE_TYPES_BY_CODE:
+            raise SnapshotDataTooNew(f"holds values of the kind {code}, which this version does not know")
         try:
             if key in db.values[slot]:
                 _continue(db, db.values[slot][key], frozen)
                 return
-            plain[key] = KINDS_BY_CODE[code].thawed(frozen)
+            plain[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
         except (ArithmeticError, TypeError, ValueError) as error:
-            raise ImageDamaged(f"no value of the kind {code}: {error}") from error
+            raise SnapshotDataDamaged(f"no value of the kind {code}: {error}") from error
     values: dict[bytes, Value] = plain  # type: ignore[assignment]
     if db.values is NO_VALUES:
         db.values = NO_VALUES.copy()
@@ -337,7 +337,7 @@ def _load_part(
             for key in values:
                 db.crowded[slot].add(key)
         elif len(present) > CROWDED_MIN:
-            db.crowded[slot] = CrowdedSlot(present)
+            db.crowded[slot] = LargeSlot(present)
     else:
         db.values[slot] = values
     if deadlines is not None:
@@ -356,11 +356,11 @@ def _continue(db: Database, value: Value, frozen: Any) -> None:
 
 
 def _load_deadlines(db: Database, slot: int, deadlines: dict[bytes, int]) -> None:
-    if db.expires is NO_DEADLINES:
+    if db.expires is NO_EXPIRY_TIMES:
         db.expires = [None] * SLOTS
     db.expiry.add_many(deadlines)
     db.expiry_count += len(deadlines)
-    db.bytes_used += DEADLINE_BYTES * len(deadlines)
+    db.bytes_used += EXPIRY_BYTES * len(deadlines)
     present = db.expires[slot]
     if present is None:
         db.expires[slot] = deadlines

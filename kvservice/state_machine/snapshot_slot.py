@@ -15,7 +15,7 @@ from itertools import chain
 from sys import getsizeof
 from typing import Any, Final, NamedTuple
 
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value, cost_of
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
 
@@ -44,7 +44,7 @@ class Part(NamedTuple):
     """How much work it is, counted in keys and elements."""
 
 
-class KeptSlot:
+class SnapshotSlot:
     """What one slot of one database held."""
 
     __slots__ = ("_copies", "_is_plain", "_items", "_open", "db", "deadlines", "done", "slot", "values")
@@ -60,7 +60,7 @@ class KeptSlot:
         if not self._is_plain:
             for key, value in values.items():
                 if type(value) not in PLAIN:
-                    self._copies[key] = kind_of(value).copied(value)
+                    self._copies[key] = type_of(value).copied(value)
                     self.values[key] = None
         self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
         """What of ``values`` is not given out yet, if that is done in parts."""
@@ -92,7 +92,7 @@ class KeptSlot:
                         return part._replace(elements=elements) if part.values else self.next_part(elements_max)
                     elements += len(copy)  # type: ignore[arg-type]
                 size += cost_of(copy)
-                kind = kind_of(copy)
+                kind = type_of(copy)
                 part.others.append((key, kind.code, kind.frozen(copy)))
             part.values[key] = value
             elements += 1
@@ -110,7 +110,7 @@ class KeptSlot:
         else:
             self._open = None
             self.done.append(copy)
-        return Part({key: None}, [(key, kind_of(copy).code, [copy.form, items])], first > 0, len(items))
+        return Part({key: None}, [(key, type_of(copy).code, [copy.form, items])], first > 0, len(items))
 
 
 def _bytes_of(items: list[Any]) -> int:

@@ -21,7 +21,7 @@ from kvservice.keyspace.database import Database
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import COLLECTIONS, Collection, Stream
 
@@ -121,8 +121,8 @@ def _form_of(value: Value | None) -> int:
 class Speculation:
     """One command. It hears of changes as those do who watch keys (keyspace/listeners)."""
 
-    def __init__(self, context: Context, db: int, row: Command, args: Args, caller: int) -> None:
-        self.db, self.row, self.args, self.caller = db, row, args, caller
+    def __init__(self, context: Context, db: int, spec: CommandSpec, args: Args, caller: int) -> None:
+        self.db, self.spec, self.args, self.caller = db, spec, args, caller
         self.is_valid = True
         """False once a key that it has read was changed."""
         self._base = context.databases[db]
@@ -134,7 +134,7 @@ class Speculation:
     def run(self) -> None:
         """Run the command on the stand-ins. Whatever goes wrong there goes wrong again when the entry is applied."""
         try:
-            self._reply = self.row.run(self._context, self.args)
+            self._reply = self.spec.run(self._context, self.args)
         except Exception:
             self.is_valid = False
 
@@ -171,7 +171,7 @@ class Speculation:
         if index == self.db and key in self._context.db.seen:
             self.is_valid = False
 
-    lapsed = changed
+    expired_removed = changed
 
     def emptied(self, db: Database) -> None:
         """Learn that a database loses all keys."""
@@ -189,17 +189,17 @@ class Speculations(list[Speculation]):
         super().__init__()
         self._unfollow = unfollow
 
-    def run(self, row: Command, context: Context, args: Args) -> Reply:
-        """Do what ``row.run`` does."""
+    def run(self, spec: CommandSpec, context: Context, args: Args) -> Reply:
+        """Do what ``spec.run`` does."""
         for speculation in self:
-            if speculation.row is row and speculation.db == context.db.index and speculation.args == args:
+            if speculation.spec is spec and speculation.db == context.db.index and speculation.args == args:
                 break
         else:
-            return row.run(context, args)
+            return spec.run(context, args)
         is_done = speculation.holds_in(context)
         reply = speculation.carry_out(context) if is_done else None
         self.drop(speculation)
-        return reply if is_done else row.run(context, args)
+        return reply if is_done else spec.run(context, args)
 
     def keep(self, speculation: Speculation) -> None:
         """Let one wait for its entry. One that has failed stays too, so that its command is not tried again."""

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from kvservice.structures.streams import Stream
 
 if TYPE_CHECKING:
-    from kvservice.structures.twin import Hash, List, Set, SortedSet
+    from kvservice.structures.fallback import Hash, List, Set, SortedSet
 else:
-    from kvservice.structures import twin
+    from kvservice.structures import fallback
     from persistence.compiled import load
 
-    chosen = load("kvservice.structures.packed") or twin
+    chosen = load("kvservice.structures.packed") or fallback
     Hash, List, Set, SortedSet = chosen.Hash, chosen.List, chosen.Set, chosen.SortedSet
 
 Collection: TypeAlias = Hash | List | Set | SortedSet | Stream

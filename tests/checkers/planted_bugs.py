@@ -6,22 +6,22 @@ without the compiled modules, which would bypass them.
 
 import sys
 
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 
 
 def _replace_commands(**replacements) -> None:
     """Let `replacement(run, context, args)` stand for the function `run` of a command."""
-    finish_row = Command.__post_init__
+    finish_spec = CommandSpec.__post_init__
 
-    def finish_changed_row(row: Command) -> None:
-        if replacement := replacements.get(row.name):
-            run = row.run
-            object.__setattr__(row, "run", lambda context, args: replacement(run, context, args))
-            object.__setattr__(row, "run_group", None)
-            object.__setattr__(row, "begin", None)
-        finish_row(row)
+    def finish_changed_spec(spec: CommandSpec) -> None:
+        if replacement := replacements.get(spec.name):
+            run = spec.run
+            object.__setattr__(spec, "run", lambda context, args: replacement(run, context, args))
+            object.__setattr__(spec, "run_group", None)
+            object.__setattr__(spec, "begin", None)
+        finish_spec(spec)
 
-    Command.__post_init__ = finish_changed_row
+    CommandSpec.__post_init__ = finish_changed_spec
 
 
 def _lose_or_repeat(reply_if_lost):
@@ -70,9 +70,9 @@ def snapshots_lose_deadlines() -> None:
 def coordination_goes_wrong() -> None:
     """Request ids are forgotten, and all comparisons of tokens and versions hold."""
     from kvservice.commands.internal import txn
-    from kvservice.state_machine.tables.request_ids import OnceTable
+    from kvservice.state_machine.tables.request_ids import RequestIdTable
 
-    OnceTable.load = lambda _table, _answer: None
+    RequestIdTable.load = lambda _table, _answer: None
     txn.holds = lambda *_arguments: True
 
 

@@ -68,9 +68,9 @@ class InProcess:
         if args[0].upper() == b"SELECT":
             self.context.db = self.databases[int(args[1])]
             return OK
-        row = self.table.find(args[0])
-        if row is None or row.plane is not Plane.DATA:
+        spec = self.table.find(args[0])
+        if spec is None or spec.plane is not Plane.DATA:
             raise RequestError(f"unknown command '{args[0].decode()}'")
-        if not row.arity_min <= len(args) <= row.arity_max:
-            raise row.arity_error()
-        return row.run(self.context, args)
+        if not spec.arity_min <= len(args) <= spec.arity_max:
+            raise spec.arity_error()
+        return spec.run(self.context, args)

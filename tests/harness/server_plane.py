@@ -226,10 +226,10 @@ class FakeService:
         context.db = self.machine.databases[db]
         replies: list[Reply] = []
         for args in commands:
-            row = TABLE.find_any(args[0])
-            assert row is not None
+            spec = TABLE.find_any(args[0])
+            assert spec is not None
             try:
-                replies.append(row.run(context, args))
+                replies.append(spec.run(context, args))
             except RedanError as error:
                 replies.append(ErrorReply(error))
         answered(replies)
@@ -276,12 +276,12 @@ class Caller:
 
     def run(self, args: Args) -> Reply | Pending:
         """Run one command and return its reply."""
-        row = self.node.table.find(args[0])
+        spec = self.node.table.find(args[0])
         try:
-            if row is None:
+            if spec is None:
                 raise RequestError("unknown command")
-            row = leaf(row, args)
-            return row.run(self.node.machine.context if row.is_data else self, args)
+            spec = leaf(spec, args)
+            return spec.run(self.node.machine.context if spec.is_data else self, args)
         except RedanError as error:
             return ErrorReply(error)
 

@@ -49,13 +49,13 @@ def test_that_the_log_exists_is_remembered_durably() -> None:
 def test_the_charter_is_durable_and_whether_the_log_exists_is_said_with_it() -> None:
     disk = FaultyDisk()
     data_dir = open_dir(disk)
-    assert data_dir.charter == b""
+    assert data_dir.cluster_meta == b""
     data_dir.mark_log_created()
-    data_dir.write_charter(b"first")
+    data_dir.write_cluster_meta(b"first")
     again = open_dir(disk.after_power_cut())
-    assert (again.charter, again.log_created) == (b"first", True)
-    again.write_charter(b"second", log_created=False)
-    assert (again.charter, again.log_created) == (b"second", False)
+    assert (again.cluster_meta, again.log_created) == (b"first", True)
+    again.write_cluster_meta(b"second", log_created=False)
+    assert (again.cluster_meta, again.log_created) == (b"second", False)
 
 
 def test_a_directory_of_the_first_format_is_read_and_keeps_what_it_has() -> None:

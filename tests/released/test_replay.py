@@ -45,7 +45,7 @@ def test_a_random_log_gives_the_digests_of_the_release_after_every_entry(commit,
         commands = [
             command
             for command in entries.entry()
-            if TABLE.row_for(command).level <= level and not command[0].startswith(b"REDAN.NEEDS.NEWER")
+            if TABLE.spec_for(command).level <= level and not command[0].startswith(b"REDAN.NEEDS.NEWER")
         ]
     program = released_program(commit)
     environment = {name: value for name, value in {**os.environ, **program.environment}.items() if value is not None}

@@ -51,11 +51,11 @@ async def logged_in(node: LocalServer, rules: str):
     return reader, writer
 
 
-def some_command(chance: random.Random, rows) -> list[bytes]:
+def some_command(chance: random.Random, specs) -> list[bytes]:
     """Return a command that the front knows. Every argument looks like a key, and mostly like one that is allowed."""
-    row = chance.choice(rows[:4] if chance.random() < 0.4 else rows)
-    count = min(row.arity_max, row.arity_min + chance.choice([0, 0, 1, 2, 4]))
-    return [row.name.encode(), *[chance.choice(KEYS[:2] if chance.random() < 0.7 else KEYS) for _ in range(count - 1)]]
+    spec = chance.choice(specs[:4] if chance.random() < 0.4 else specs)
+    count = min(spec.arity_max, spec.arity_min + chance.choice([0, 0, 1, 2, 4]))
+    return [spec.name.encode(), *[chance.choice(KEYS[:2] if chance.random() < 0.7 else KEYS) for _ in range(count - 1)]]
 
 
 @pytest.mark.parametrize("rules", RULES)
@@ -63,12 +63,12 @@ async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalSer
     chance = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     reader, writer = await logged_in(node, rules)
-    rows = node.server.service.runner.groups.rows
+    specs = node.server.service.runner.groups.specs
     for _ in range(700):
-        commands = [some_command(chance, rows) for _ in range(chance.choice([1, 1, 4]))]
+        commands = [some_command(chance, specs) for _ in range(chance.choice([1, 1, 4]))]
         writer.write(b"".join(map(encode_command, commands)))
         for command in commands:
-            is_denied = denial(user, TABLE, TABLE.row_for(command), command) is not None
+            is_denied = denial(user, TABLE, TABLE.spec_for(command), command) is not None
             assert await is_refused(reader) == is_denied, command
     writer.close()
 

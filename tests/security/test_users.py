@@ -82,25 +82,25 @@ def example_of(name: str, arity: int) -> list[bytes]:
 
 
 def test_no_command_runs_for_a_user_without_the_right_to_it(ours: Connection, node: NodeProcess) -> None:
-    rows = [row for row in TABLE.with_subcommands() if not row.subcommands and "no_auth" not in row.flags]
+    specs = [spec for spec in TABLE.with_subcommands() if not spec.subcommands and "no_auth" not in spec.flags]
     ours.send([[b"ACL", b"SETUSER", b"nobody", b"on", b"nopass", b"~*", b"&*", b"+multi", b"+exec", b"+eval"]])
     free = {"multi", "exec", "eval"}
     with node.connect() as peer:
         theirs = Connection(peer)
         assert theirs.send([[b"AUTH", b"nobody", b"x"]]) == [b"+OK\r\n"]
-        for row in rows:
-            if row.name in free:
+        for spec in specs:
+            if spec.name in free:
                 continue
-            command = example_of(row.name, row.arity)
+            command = example_of(spec.name, spec.arity)
             [alone] = theirs.send([command])
-            assert alone.startswith(b"-NOPERM User nobody has no permissions to run the '"), (row.name, alone)
+            assert alone.startswith(b"-NOPERM User nobody has no permissions to run the '"), (spec.name, alone)
             _, queued, ended = theirs.send([[b"MULTI"], command, [b"EXEC"]])
-            assert queued.startswith(b"-NOPERM "), (row.name, queued)
-            assert ended.startswith(b"-EXECABORT "), (row.name, ended)
-            if "noscript" not in row.flags and row.is_data:
+            assert queued.startswith(b"-NOPERM "), (spec.name, queued)
+            assert ended.startswith(b"-EXECABORT "), (spec.name, ended)
+            if "noscript" not in spec.flags and spec.is_data:
                 script = b"return redis.pcall(unpack(ARGV))"
                 [called] = theirs.send([[b"EVAL", script, b"0", *command]])
-                assert called.startswith(b"-ERR ACL failure in script: User nobody has no"), (row.name, called)
+                assert called.startswith(b"-ERR ACL failure in script: User nobody has no"), (spec.name, called)
 
 
 def test_changed_rules_hold_at_once_and_a_removed_user_is_gone(ours: Connection, node: NodeProcess) -> None:
@@ -162,17 +162,17 @@ def test_no_command_runs_by_grpc_or_http_for_a_user_without_the_right(ours: Conn
     others = {}
     with channel_of(node.addresses["grpc"]) as channel, httpx.Client(headers=headers, trust_env=False) as web:
         execute = kv_pb2_grpc.KVServiceStub(channel).Execute
-        for row in TABLE.with_subcommands():
-            if row.subcommands or "no_auth" in row.flags:
+        for spec in TABLE.with_subcommands():
+            if spec.subcommands or "no_auth" in spec.flags:
                 continue
-            command = example_of(row.name, row.arity)
+            command = example_of(spec.name, spec.arity)
             try:
                 by_grpc = str(execute(kv_pb2.ExecuteRequest(args=command), 60, [*headers.items()]))
             except grpc.RpcError as error:
                 by_grpc = "NOPERM" if error.code() is grpc.StatusCode.PERMISSION_DENIED else error.details()
             by_http = web.post(url, json={"command": [word.decode() for word in command]}, timeout=60)
             if "NOPERM" not in by_grpc or (by_http.status_code, by_http.json()["error"]["code"]) != (403, "NOPERM"):
-                others[row.name] = by_grpc, by_http.text
+                others[spec.name] = by_grpc, by_http.text
     # SUBSCRIBE, SELECT and their like are refused to every user here.
     assert {name: texts for name, texts in others.items() if not all(" a connection" in text for text in texts)} == {}
     assert not any(TABLE.named(name.encode()).is_write for name in others)

@@ -22,7 +22,7 @@ from kvservice.dispatch.runner import Runner
 from kvservice.protocol.reply import Reply
 from kvservice.simulation.disk import SimulatedDisk
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.snapshot import ImageLoader, SnapshotWalk
+from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from persistence import log_writer, recovery
 from persistence.errors import Damaged
 from persistence.log_writer import LogWriter
@@ -174,15 +174,15 @@ def snapshots_are_not_of_one_moment() -> Planted:
 @contextmanager
 def snapshots_leave_out_deadlines() -> Planted:
     """Keys come back from a snapshot without their deadlines."""
-    load = ImageLoader.load
+    load = SnapshotLoader.load
 
-    def load_lasting(loader: ImageLoader, chunk: bytes) -> bool:
+    def load_lasting(loader: SnapshotLoader, chunk: bytes) -> bool:
         is_last = load(loader, chunk)
         for database in loader._databases:
             database.expires = [None] * len(database.expires)
         return is_last
 
-    with patch.object(ImageLoader, "load", load_lasting):
+    with patch.object(SnapshotLoader, "load", load_lasting):
         yield
 
 

@@ -15,12 +15,12 @@ from textwrap import dedent
 from unittest.mock import patch
 
 from kvservice.dispatch.admitter import Admitter
-from kvservice.dispatch.clients.blocked import Blocked
-from kvservice.dispatch.clients.watch import Watching
+from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.scripts.runs import ScriptRuns
-from kvservice.scripting.key_cache import NearKeys
+from kvservice.scripting.key_cache import KeyCache
 from kvservice.state_machine.machine import Machine
 
 
@@ -64,7 +64,7 @@ def reads_behind_an_entry_that_was_proposed_before() -> Iterator[None]:
 @contextmanager
 def revives_a_forgotten_watch() -> Iterator[None]:
     """A second WATCH creates the watch anew that the leader has forgotten."""
-    with edited(Watching, "command", "WATCH_MORE if is_more else WATCH", "WATCH"):
+    with edited(ClientWatches, "command", "WATCH_MORE if is_more else WATCH", "WATCH"):
         yield
 
 
@@ -78,14 +78,14 @@ def evicts_without_looking_again() -> Iterator[None]:
 @contextmanager
 def keeps_a_stale_copy_of_a_key_in_a_script() -> Iterator[None]:
     """The script process asks the container command, and not its subcommand, whether a key was written."""
-    with edited(NearKeys, "forget_what_changed", "self._table.row_for(command)", "self._table.find(command[0])"):
+    with edited(KeyCache, "forget_what_changed", "self._table.spec_for(command)", "self._table.find(command[0])"):
         yield
 
 
 @contextmanager
 def pops_again_after_a_snapshot() -> Iterator[None]:
     """A blocking pop that a received snapshot says nothing of is taken for never applied, and is sent again."""
-    with edited(Blocked, "_refused", "self._outcome_by_snapshot(client) if client.snapshots else LEFT", "LEFT"):
+    with edited(BlockedClients, "_refused", "self._outcome_by_snapshot(client) if client.snapshots else LEFT", "LEFT"):
         yield
 
 
@@ -94,12 +94,12 @@ def takes_replies_for_commands_when_it_comes_to_lead() -> Iterator[None]:
     """A new leader measures the memory that a waiting call needs by all its parts, the known replies among them."""
     copying = "rows, commands = [*call.rows], [*call.commands]"
     measuring = "if self._service.maxmemory: sum(len(word) for args in call.commands for word in args)"
-    with edited(Admitter, "admit_home", copying, f"{measuring}\n    {copying}"):
+    with edited(Admitter, "admit_locally", copying, f"{measuring}\n    {copying}"):
         yield
 
 
 @contextmanager
 def drops_a_waiting_call_when_it_comes_to_lead() -> Iterator[None]:
     """As the one before, but nothing is logged: all that shows is a caller who is never answered."""
-    with edited(Router, "_take_home", "call.session.pending -= 1", "return"):
+    with edited(Router, "_take_over_locally", "call.session.pending -= 1", "return"):
         yield

@@ -23,22 +23,22 @@ SOME_ENTRIES = 5
 
 
 def _row(name: bytes) -> Any:
-    row = TABLE.find(name)
-    assert row is not None
-    return row
+    spec = TABLE.find(name)
+    assert spec is not None
+    return spec
 
 
 @contextmanager
 def _done_otherwise(name: bytes, otherwise: Callable[[Handler], Handler]) -> Planted:
     """Let a command be done by another function, which is made of the right one."""
-    row = _row(name)
-    run = row.run
+    spec = _row(name)
+    run = spec.run
     # Rows are frozen.
-    object.__setattr__(row, "run", otherwise(run))
+    object.__setattr__(spec, "run", otherwise(run))
     try:
         yield
     finally:
-        object.__setattr__(row, "run", run)
+        object.__setattr__(spec, "run", run)
 
 
 @contextmanager

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from unittest.mock import patch
 
 from kvservice.commands.internal import txn
-from kvservice.dispatch.leader.expired_leases import LeaseEnds
+from kvservice.dispatch.leader.expired_leases import LeaseExpiry
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import LeaseTable
 
@@ -63,12 +63,12 @@ def gives_a_lock_that_is_held() -> Iterator[None]:
 @contextmanager
 def ends_no_lease_after_a_failover() -> Iterator[None]:
     """Only the first leader looks for leases that have passed."""
-    begin = LeaseEnds.__init__
+    begin = LeaseExpiry.__init__
 
-    def begin_once(ends: LeaseEnds, service) -> None:  # type: ignore[no-untyped-def]
+    def begin_once(ends: LeaseExpiry, service) -> None:  # type: ignore[no-untyped-def]
         begin(ends, service)
         listeners: set[Callable[[], None]] = service.on_switched
         listeners.discard(ends._arm)
 
-    with patch.object(LeaseEnds, "__init__", begin_once):
+    with patch.object(LeaseExpiry, "__init__", begin_once):
         yield

@@ -15,7 +15,7 @@ from kvservice.simulation.diverging_world import DivergingWorld
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import collecting_rarely
 from kvservice.simulation.rules import RuleBroken
-from kvservice.snapshots.reload import Twin
+from kvservice.snapshots.reload import ReloadedMachine
 from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL
 
@@ -61,13 +61,13 @@ def keeps_leading():
 
 
 def skips_the_entries_behind_the_snapshot():
-    shipped = Twin.note
+    shipped = ReloadedMachine.note
 
     def note(self, entry):
         with patch.object(Machine, "replay", lambda *_arguments: 0):
             shipped(self, entry)
 
-    return patch.object(Twin, "note", note)
+    return patch.object(ReloadedMachine, "note", note)
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.skipif(OPENSSL is None, reason="openssl is not installe
 # SORT is held up for the same time on every machine. A call through PyDLL keeps the interpreter lock, as a sort does.
 SLOW_SORT = """
 import ctypes
-from kvservice.commands.generic import sort_weights as weights
+from kvservice.commands.generic import sort_weights
 
 def slowly(texts, weights_of=weights.weights_of):
     ctypes.PyDLL(None).sleep(4)

@@ -240,7 +240,7 @@ def test_a_founder_that_starts_late_begins_like_the_others(tmp_path: Path) -> No
         late.kill()
         # What a crash leaves that comes before the charter is written, but after the others have seen the directory.
         with DataDir.open(late.data_dir, RealDisk(), identity=b"", make_salt=bytes) as directory:
-            directory.write_charter(b"", log_created=False)
+            directory.write_cluster_meta(b"", log_created=False)
             shutil.rmtree(directory.wal)
             directory.wal.mkdir()
         assert cluster.leader().client().set("k", 1)

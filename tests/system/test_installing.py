@@ -119,7 +119,7 @@ class Newcomer:
             process.communicate()
 
     def has_compiled_modules(self, python: Path) -> bool:
-        code = "from persistence.compiled import load; print(load('kvservice.state_machine.plain') is not None)"
+        code = "from persistence.compiled import load; print(load('kvservice.state_machine.fast_path') is not None)"
         return self.read(str(python), "-c", code) == "True\n"
 
 

@@ -124,10 +124,10 @@ def test_all_who_wait_for_news_get_each_entry_once_through_a_death_of_the_leader
             # Of an entry whose fate is UNKNOWN the stream tells.
             with suppress(redis.ResponseError):
                 client.xadd("news", {"number": number})
-        news = [entry_id for entry_id, _ in client.xrange("news")][1:]
-        assert len(news) > JOBS // 2
-        cluster.until(lambda: all(len(reader.taken) >= len(news) for reader in readers), "all news to be read")
-        assert [reader.taken for reader in readers] == [news] * len(readers)
+        notifications = [entry_id for entry_id, _ in client.xrange("news")][1:]
+        assert len(notifications) > JOBS // 2
+        cluster.until(lambda: all(len(reader.taken) >= len(notifications) for reader in readers), "all news to be read")
+        assert [reader.taken for reader in readers] == [notifications] * len(readers)
         assert not any(reader.error for reader in readers)
         client.close()
         other.close()

@@ -60,7 +60,7 @@ def check_length(size: int, added: int, bytes_max: int | None = None) -> None:
         raise RequestError(TOO_LONG)
 
 
-def deadline_of_option(word: bytes, text: bytes, now_ms: int, command: str) -> int:
+def expiry_of_option(word: bytes, text: bytes, now_ms: int, command: str) -> int:
     """Return the deadline in ms that an option such as ``EX 10`` means at ``now_ms``. Raise RequestError."""
     amount_ms = integer(text) * UNIT_MS[word]
     deadline_ms = amount_ms + now_ms if word in RELATIVE else amount_ms
@@ -84,7 +84,7 @@ class StringOptions:
         """Return the deadline in ms that was asked for, or None if there was none. Raise RequestError."""
         if not self.expire_word:
             return None
-        return deadline_of_option(self.expire_word, self.expire_text, now_ms, command)
+        return expiry_of_option(self.expire_word, self.expire_text, now_ms, command)
 
 
 def string_options(args: Args, start: int, allowed: frozenset[bytes]) -> StringOptions:

@@ -11,7 +11,7 @@ from typing import Final
 from kvservice.commands.base.long_double import parse
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
-from kvservice.protocol.table import Blocking, Command
+from kvservice.protocol.table import Blocking, CommandSpec
 
 TIMEOUT_MS_MAX: Final = INT64_MAX - (1 << 41)
 """A deadline has to fit into 64 bits for some decades to come."""
@@ -36,6 +36,6 @@ def timeout_ms_of(seconds: bytes) -> int:
     return milliseconds
 
 
-def blocking(row: Command, how: Blocking) -> Command:
+def blocking(spec: CommandSpec, how: Blocking) -> CommandSpec:
     """Return a row whose command waits."""
-    return replace(row, blocking=how)
+    return replace(spec, blocking=how)

@@ -63,7 +63,7 @@ def closed(ctx: Context, key: bytes, value: Collection, cost_before: int, change
     ctx.db.closed(key, value, cost_before, changes)
 
 
-def tell(ctx: Context, kind: bytes, name: bytes, key: bytes, value: Collection) -> None:
+def signal_modified(ctx: Context, kind: bytes, name: bytes, key: bytes, value: Collection) -> None:
     """Tell what a command did to a collection of ``closed``, and that it is gone if it is empty now."""
     if ctx.on_event is not None:
         ctx.on_event(kind, name, key)
@@ -78,5 +78,5 @@ def dropped(ctx: Context, key: bytes) -> None:
 
 
 if not TYPE_CHECKING and (compiled := load("kvservice.commands.base.collections_compiled")):
-    compiled.take_twins(read, found, opened, closed)
+    compiled.take_fallbacks(read, found, opened, closed)
     read, found, opened, closed = compiled.read, compiled.found, compiled.opened, compiled.closed

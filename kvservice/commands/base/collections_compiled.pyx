@@ -19,7 +19,7 @@ cdef enum State:
 cdef object _read, _found, _opened, _closed
 
 
-def take_twins(read, found, opened, closed):
+def take_fallbacks(read, found, opened, closed):
     """Learn which functions do what is unusual."""
     global _read, _found, _opened, _closed
     _read, _found, _opened, _closed = read, found, opened, closed

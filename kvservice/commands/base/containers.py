@@ -13,7 +13,7 @@ from typing import Any, Final, cast
 
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import Pending, Reply, Status
-from kvservice.protocol.table import NO_KEYS, Args, Command, Handler, KeySpec, Plane, flags, leaf
+from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, Handler, KeySpec, Plane, flags, leaf
 from replication.feature_level import OLDEST_LEVEL
 
 IMPLIED_CATEGORIES = {"admin": "admin dangerous", "readonly": "read", "write": "write", "fast": "fast"}
@@ -33,13 +33,13 @@ def server_row(
     keys: KeySpec = NO_KEYS,
     plane: Plane = Plane.SERVER,
     level: int = OLDEST_LEVEL,
-) -> Command:
+) -> CommandSpec:
     """Return a row; ``words`` are its flags, ``categories`` the ACL categories that do not follow from them."""
     its_flags = flags(words)
     implied = " ".join(IMPLIED_CATEGORIES[word] for word in IMPLIED_CATEGORIES if word in its_flags)
     its_categories = flags(f"{categories} {implied} {'' if 'fast' in its_flags else 'slow'}")
     handler = cast(Handler, run)  # the table's handlers are the data plane's, which never wait
-    return Command(
+    return CommandSpec(
         name,
         handler,
         arity,
@@ -61,7 +61,7 @@ REFUSED: Final = "Refused: "
 
 def refused_row(
     name: str, arity: int, words: str, categories: str, since: str, why: str, *, group: str = "server"
-) -> Command:
+) -> CommandSpec:
     """Return the row of a command that answers why it is not there, and what to use instead."""
 
     def refuse(_call: Any, _args: Args) -> Reply:
@@ -72,21 +72,21 @@ def refused_row(
 
 def container(
     name: str,
-    subcommands: Iterable[Command],
+    subcommands: Iterable[CommandSpec],
     since: str,
     summary: str,
     *,
     help_lines: str = "",
     help_categories: str = "",
     group: str = "server",
-) -> Command:
+) -> CommandSpec:
     """Return the row of a container; ``help_lines`` makes its HELP subcommand."""
-    rows = list(subcommands)
+    specs = list(subcommands)
     if help_lines:
-        rows.append(_help_row(name, help_lines, help_categories, group))
-    by_name = {row.name.partition("|")[2].upper().encode(): row for row in rows}
-    assert len(by_name) == len(rows), f"two subcommands of {name} have one name"
-    own = Command(
+        specs.append(_help_row(name, help_lines, help_categories, group))
+    by_name = {spec.name.partition("|")[2].upper().encode(): spec for spec in specs}
+    assert len(by_name) == len(specs), f"two subcommands of {name} have one name"
+    own = CommandSpec(
         name,
         _run_leaf,
         -2,
@@ -118,7 +118,7 @@ def help_reply(name: str, lines: str) -> Reply:
     return [Status(text.encode()) for text in texts]
 
 
-def _help_row(name: str, lines: str, categories: str, group: str) -> Command:
+def _help_row(name: str, lines: str, categories: str, group: str) -> CommandSpec:
     def run(_call: Any, _args: Args) -> Reply:
         return help_reply(name, lines)
 

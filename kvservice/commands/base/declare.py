@@ -15,7 +15,7 @@ from kvservice.commands.base.growth import copying
 from kvservice.protocol.table import (
     MANY_ARGUMENTS,
     Args,
-    Command,
+    CommandSpec,
     GroupHandler,
     GrowthCheck,
     Handler,
@@ -52,12 +52,12 @@ def keys_counted_at(position: int) -> KeyFinder:
     return keys_of
 
 
-def making_collection(row: Command, target_at: int = 0) -> Command:
+def making_collection(spec: CommandSpec, target_at: int = 0) -> CommandSpec:
     """Return the row of a write that may go through all elements of its keys, as SUNIONSTORE does.
 
     ``target_at`` is the position, among its keys, of the one where it stores the result.
     """
-    return copying(replace(row, makes_collection=True), target_at)
+    return copying(replace(spec, makes_collection=True), target_at)
 
 
 class Family:
@@ -68,7 +68,7 @@ class Family:
         self.category = category
         self.level = level
 
-    def row(
+    def spec(
         self,
         name: str,
         run: Handler,
@@ -84,7 +84,7 @@ class Family:
         level: int | None = None,
         begin_many: Callable[[Any, Args], Walk | None] | None = None,
         find_keys: KeyFinder | None = None,
-    ) -> Command:
+    ) -> CommandSpec:
         """Return the row of one command of this family; ``words`` are its flags.
 
         ``begin_many`` begins it where it names very many keys.
@@ -96,7 +96,7 @@ class Family:
                 categories.update(implied)
         if "fast" not in its_flags:
             categories.add("slow")
-        return Command(
+        return CommandSpec(
             name,
             run,
             arity,

@@ -13,27 +13,27 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from kvservice.protocol.table import Args, Command, SizeOf
+from kvservice.protocol.table import Args, CommandSpec, SizeOf
 
 
-def extending(row: Command, length_min: Callable[[Args], int]) -> Command:
+def extending(spec: CommandSpec, length_min: Callable[[Args], int]) -> CommandSpec:
     """Return the row of a write after which the string at its key is at least as long as ``length_min`` says."""
-    return replace(row, sizes_after=lambda args, size_of: {args[1]: max(size_of(args[1]), length_min(args))})
+    return replace(spec, sizes_after=lambda args, size_of: {args[1]: max(size_of(args[1]), length_min(args))})
 
 
-def copying(row: Command, target_at: int = 0) -> Command:
+def copying(spec: CommandSpec, target_at: int = 0) -> CommandSpec:
     """Return the row of a write that stores, at the key with this position among its keys, what the others hold."""
 
     def sizes_after(args: Args, size_of: SizeOf) -> dict[bytes, int]:
-        keys = [*row.keys_of(args)]
+        keys = [*spec.keys_of(args)]
         if len(keys) < 2:
             return {}
         target = keys.pop(target_at)
         return {target: sum(map(size_of, set(keys)))}
 
-    return replace(row, sizes_after=sizes_after)
+    return replace(spec, sizes_after=sizes_after)
 
 
-def renaming(row: Command) -> Command:
+def renaming(spec: CommandSpec) -> CommandSpec:
     """Return the row of a write that moves a value to another key. It adds nothing, but later writes may copy that."""
-    return replace(row, sizes_after=lambda args, size_of: {args[1]: 0, args[2]: size_of(args[1])})
+    return replace(spec, sizes_after=lambda args, size_of: {args[1]: 0, args[2]: size_of(args[1])})

@@ -88,8 +88,8 @@ def writable_bits(ctx: Context, key: bytes, value: StringValue | None, bytes_min
     db = ctx.db
     if value is None or bytes_min > len(raw_of(value)) or ctx.tables.level < CORRECTED_LEVEL:
         return writable(db, key, value, bytes_min)
-    if db.news is not None:
-        db.news.changing(db, key)
+    if db.notifications is not None:
+        db.notifications.changing(db, key)
     if type(value) is bytearray:
         return cast(bytearray, db.opened(key))
     buffer = bytearray(text_of(value))

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, cast
 
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, CommandTable, Handler, flags
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, Handler, flags
 from kvservice.state_machine.context import Context
 from replication.feature_level import OLDEST_LEVEL
 
@@ -52,37 +52,37 @@ class Inside:
     """What the rows need to know of the commands inside."""
 
     def __init__(self, table: CommandTable, cut: Cut, other_keys: Callable[[Args], Sequence[bytes]]) -> None:
-        self._row_for = table.row_for
+        self._spec_for = table.spec_for
         self._cut = cut
         self._other_keys = other_keys
 
-    def _rows_for(self, commands: list[Args]) -> list[Command]:
+    def _specs_for(self, commands: list[Args]) -> list[CommandSpec]:
         """Return the row of each command; one of a container is looked for each time."""
-        known: dict[bytes, Command] = {}
-        rows: list[Command] = []
+        known: dict[bytes, CommandSpec] = {}
+        specs: list[CommandSpec] = []
         for command in commands:
-            row = known.get(command[0])
-            if row is None:
-                row = self._row_for(command)
-                if "|" not in row.name:
-                    known[command[0]] = row
-            rows.append(row)
-        return rows
+            spec = known.get(command[0])
+            if spec is None:
+                spec = self._spec_for(command)
+                if "|" not in spec.name:
+                    known[command[0]] = spec
+            specs.append(spec)
+        return specs
 
     def keys_of(self, args: Args) -> Sequence[bytes]:
         """Return the keys of all commands inside, and those that are only looked at."""
         commands = self._cut(args)
-        keys = [row.keys_of(command) for row, command in zip(self._rows_for(commands), commands, strict=True)]
+        keys = [spec.keys_of(command) for spec, command in zip(self._specs_for(commands), commands, strict=True)]
         return [*self._other_keys(args), *chain.from_iterable(keys)]
 
     def level_of(self, args: Args) -> int:
         """Return the highest feature level of the commands inside."""
-        return max([row.level for row in set(self._rows_for(self._cut(args)))], default=OLDEST_LEVEL)
+        return max([spec.level for spec in set(self._specs_for(self._cut(args)))], default=OLDEST_LEVEL)
 
     def check_growth(self, args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
         """Look at each command as if those before it had run: together they may make a value too long."""
         commands = self._cut(args)
-        find = self._row_for
+        find = self._spec_for
         if not any(find(one).check_growth for one in {command[0]: command for command in commands}.values()):
             return
         lengths: dict[bytes, int] = {}
@@ -91,21 +91,21 @@ class Inside:
             return lengths[key] if key in lengths else length_of(key)
 
         for command in commands:
-            row = find(command)
-            if not row.is_write:
+            spec = find(command)
+            if not spec.is_write:
                 continue
             sent = max(map(len, command))
-            for key in row.keys_of(command):
-                bound = length_by_then(key) + (sent if row.check_growth is not None else 0)
-                while bound < bytes_max and not _fits(row, command, length_by_then, bound):
+            for key in spec.keys_of(command):
+                bound = length_by_then(key) + (sent if spec.check_growth is not None else 0)
+                while bound < bytes_max and not _fits(spec, command, length_by_then, bound):
                     bound *= 2
-                if bound >= bytes_max and not _fits(row, command, length_by_then, bytes_max):
-                    assert row.check_growth is not None
-                    row.check_growth(command, length_by_then, bytes_max)
+                if bound >= bytes_max and not _fits(spec, command, length_by_then, bytes_max):
+                    assert spec.check_growth is not None
+                    spec.check_growth(command, length_by_then, bytes_max)
                 lengths[key] = min(max(bound, sent), bytes_max)
 
 
-def rows_of(
+def specs_of(
     table: CommandTable,
     names: tuple[bytes, bytes, bytes, bytes],
     run: Handler,
@@ -113,12 +113,12 @@ def rows_of(
     cut: Cut,
     group: str = "generic",
     other_keys: Callable[[Args], Sequence[bytes]] = lambda _args: (),
-) -> list[Command]:
+) -> list[CommandSpec]:
     """Return the rows of a command made of those of ``table``: it writes, may need memory, only reads, or runs Lua."""
     inside = Inside(table, cut, other_keys)
     scripted = cast(Handler, run_scripted)
     return [
-        Command(
+        CommandSpec(
             name.decode().lower(), scripted if name is names[3] else run, -2, flags(words), group=group,
             find_keys=inside.keys_of, quick=False, level=2,
             check_growth=inside.check_growth, counts_as=table.by_name[b"EXEC"], inside=cut, find_level=inside.level_of,
@@ -128,15 +128,15 @@ def rows_of(
     ]  # fmt: skip
 
 
-def _fits(row: Command, command: Args, length_of: Callable[[bytes], int], bytes_max: int) -> bool:
+def _fits(spec: CommandSpec, command: Args, length_of: Callable[[bytes], int], bytes_max: int) -> bool:
     """Tell whether a command makes no value longer than that; one that will fail makes none."""
-    if row.check_growth is None:
+    if spec.check_growth is None:
         return True
     try:
-        row.check_growth(command, length_of, bytes_max)
+        spec.check_growth(command, length_of, bytes_max)
     except RequestError:
         try:
-            row.check_growth(command, length_of, ANY_LENGTH)
+            spec.check_growth(command, length_of, ANY_LENGTH)
         except RequestError:
             return True
         return False

@@ -12,7 +12,7 @@ from typing import Any, Final
 from kvservice.commands.base.arguments import integer
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
-from kvservice.state_machine.context import Chance
+from kvservice.state_machine.context import RandomSource
 from kvservice.structures import Members
 
 REPEATED_MAX: Final = 1 << 20
@@ -33,23 +33,23 @@ def count_of(text: bytes) -> int:
     return count
 
 
-def positions(chance: Chance, size: int, count: int) -> list[int]:
+def positions(random_source: RandomSource, size: int, count: int) -> list[int]:
     """Return ``count`` different positions below ``size``."""
     picked: dict[int, None] = {}
     for last in range(size - count, size):
-        position = chance.randrange(0, last + 1)
+        position = random_source.randrange(0, last + 1)
         picked[last if position in picked else position] = None
     return list(picked)
 
 
-def picked(chance: Chance, members: Members, count: int) -> list[Any]:
+def picked(random_source: RandomSource, members: Members, count: int) -> list[Any]:
     """Return ``count`` different items, all if there are fewer; a negative count picks each among all."""
     size = len(members)
     if count >= size:
         return members.items()
     if count < 0:
-        where = [chance.randrange(0, size) for _ in range(-count)]
+        where = [random_source.randrange(0, size) for _ in range(-count)]
     else:
-        where = positions(chance, size, count)
+        where = positions(random_source, size, count)
     item_at = members.items().__getitem__ if len(where) * SCATTERED > size else members.at
     return list(map(item_at, where))

@@ -18,7 +18,7 @@ from kvservice.keyspace.pausing import paced, pause
 from kvservice.keyspace.values import STRING_TYPES, Value
 from kvservice.protocol.long_reply import Freed, LongReply
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.context import Context
 from kvservice.structures import Collection, List, Members
 
@@ -48,9 +48,9 @@ def is_long_part(count: int, size: int) -> bool:
     return count >= LONG_FROM and count * COPY_SHARE >= size
 
 
-def sliced(row: Command) -> Command:
+def sliced(spec: CommandSpec) -> CommandSpec:
     """Return the row of a read whose function may return a ``LongReply``. Its ``run`` makes all, with pauses."""
-    start = row.run
+    start = spec.run
 
     def run(ctx: Context, args: Args) -> Reply:
         reply = start(ctx, args)
@@ -63,7 +63,7 @@ def sliced(row: Command) -> Command:
             free(copy)
         return whole
 
-    return replace(row, run=run, start=start)
+    return replace(spec, run=run, start=start)
 
 
 def later(kind: type, value: Copied, pieces_of: Callable[[Copied], Iterator[list[Any]]]) -> LongReply:

@@ -30,7 +30,7 @@ from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_lo
 from kvservice.commands.generic.keys import dangerous
 from kvservice.errors import BusyKey, RequestError
 from kvservice.keyspace.access import LFU_START
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
@@ -53,12 +53,12 @@ BAD_FORMAT: Final = "Bad data format"
 crc64: Final = anycrc.Model("CRC64-REDIS").calc
 
 
-def dumped(value: Value, limits: Thresholds) -> bytes:
+def dumped(value: Value, limits: EncodingLimits) -> bytes:
     """Return the payload of a value."""
     return at_once(dumping(value, limits))
 
 
-def dumping(value: Value, limits: Thresholds) -> Steps[bytes]:
+def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
     """Make the payload of a value, some elements at a time."""
     if type(value) in STRING_TYPES:
         return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
@@ -104,7 +104,7 @@ def body_of_payload(payload: bytes) -> bytes:
     return payload[:-FOOTER_BYTES]
 
 
-def restored(payload: bytes, limits: Thresholds) -> Value:
+def restored(payload: bytes, limits: EncodingLimits) -> Value:
     """Return the value of a payload. Raise RequestError."""
     body = body_of_payload(payload)
     try:
@@ -228,7 +228,7 @@ def _restore_use(ctx: Context, key: bytes, options: RestoreOptions) -> None:
         access.set_frequency(key, LFU_START if options.counter is None else options.counter, now_ms)
 
 
-_row = Family("generic", "keyspace").row
+_row = Family("generic", "keyspace").spec
 
 _DUMP = _row("dump", dump, 2, "readonly", ONE_KEY, "2.6.0", "Answers a value as bytes that RESTORE takes.", OF_VALUE)
 _RESTORE = extending(

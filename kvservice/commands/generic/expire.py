@@ -39,12 +39,12 @@ def expirer(name: str, unit_ms: int, relative: bool) -> Handler:
         key = args[1]
         if ctx.db.get(key) is None:
             return 0
-        if conditions and not _allowed(conditions, ctx.db.deadline_of(key), deadline_ms):
+        if conditions and not _allowed(conditions, ctx.db.expiry_of(key), deadline_ms):
             return 0
         if deadline_ms <= now_ms:
             ctx.db.delete(key)
         else:
-            ctx.db.set_deadline(key, deadline_ms)
+            ctx.db.set_expiry(key, deadline_ms)
         if ctx.on_event is not None:
             ctx.on_event(GENERIC, b"expire" if deadline_ms > now_ms else b"del", key)
         return 1
@@ -102,7 +102,7 @@ def deadline_reader(unit: Callable[[int], int], relative: bool) -> Handler:
             ctx.missed(args[1])
             return MISSING
         ctx.hits += 1
-        deadline_ms = ctx.db.deadline_of(args[1])
+        deadline_ms = ctx.db.expiry_of(args[1])
         if deadline_ms is None:
             return PERSISTENT
         return unit(deadline_ms - ctx.clock.now_ms if relative else deadline_ms)
@@ -110,7 +110,7 @@ def deadline_reader(unit: Callable[[int], int], relative: bool) -> Handler:
     return read_deadline
 
 
-_row = Family("generic", "keyspace").row
+_row = Family("generic", "keyspace").spec
 
 _WRITE: Final = "write fast"
 _READ: Final = "readonly fast"

@@ -23,14 +23,14 @@ from kvservice.keyspace.events import GENERIC, WHOLE
 from kvservice.keyspace.pausing import each, pieces
 from kvservice.keyspace.sampling import draw_key
 from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES, Value
 from kvservice.protocol.reply import OK, Reply, Status
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, TWO_KEYS, Args, Command
+from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, TWO_KEYS, Args, CommandSpec
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
-plain: Final = load("kvservice.state_machine.plain")
+plain: Final = load("kvservice.state_machine.fast_path")
 """The compiled loops over a database; None where Python does it."""
 
 NO_SUCH_KEY: Final = "no such key"
@@ -87,14 +87,14 @@ def type_(ctx: Context, args: Args) -> Reply:
         if ctx.on_miss is not None:
             ctx.on_miss(args[1])
         return Status(b"none")
-    return STRING if type(value) in STRING_TYPES else Status(kind_of(value).type_name)
+    return STRING if type(value) in STRING_TYPES else Status(type_of(value).type_name)
 
 
 def random_key(ctx: Context, _args: Args) -> Reply:
     """Answer a random key, or null if there is none."""
     db = ctx.db
     for _ in range(RANDOM_TRIES_MAX):
-        drawn = draw_key(db.values, ctx.read_chance.randrange)
+        drawn = draw_key(db.values, ctx.read_random_source.randrange)
         if drawn is None or db.get(drawn) is not None:
             return drawn
     return next((key for key, _value in db.items()), None)
@@ -161,7 +161,7 @@ def copy(ctx: Context, args: Args) -> Reply:
     ctx.hits += 1
     if target.get(target_key) is not None and not replaces:
         return 0
-    target.replace(target_key, kind_of(value).copied(value), ctx.db.deadline_of(source_key))
+    target.replace(target_key, type_of(value).copied(value), ctx.db.expiry_of(source_key))
     _tell_in(ctx, target, b"copy_to", target_key)
     return 1
 
@@ -191,8 +191,8 @@ def _existing(ctx: Context, key: bytes) -> Value:
 
 
 def _move(source: Database, key: bytes, target: Database, new_key: bytes, value: Value) -> None:
-    deadline_ms = source.deadline_of(key)
-    source.tell(key)
+    deadline_ms = source.expiry_of(key)
+    source.signal_modified(key)
     source.remove(slot_of(key), key)
     if source.waits is not None:
         source.waits.lost(source.index, key)
@@ -255,19 +255,19 @@ def swap_db(ctx: Context, args: Args) -> Reply:
         left.swap(right)
         if left.waits is not None:
             left.waits.swapped(left, right)
-        if left.news is not None:
+        if left.notifications is not None:
             for db in (left, right):
-                left.news.happened(db, WHOLE, b"swapdb", b"")
+                left.notifications.happened(db, WHOLE, b"swapdb", b"")
     return OK
 
 
-_generic = Family("generic", "keyspace").row
-_server = Family("server", "keyspace").row
+_generic = Family("generic", "keyspace").spec
+_server = Family("server", "keyspace").spec
 
 
-def dangerous(row: Command) -> Command:
+def dangerous(spec: CommandSpec) -> CommandSpec:
     """Return a row with the ACL category of commands that administrators may want to forbid."""
-    return replace(row, categories=row.categories | {"dangerous"})
+    return replace(spec, categories=spec.categories | {"dangerous"})
 
 
 ROWS = [

@@ -13,10 +13,10 @@ from typing import Final
 
 from kvservice.commands.base.containers import container, server_row
 from kvservice.errors import RequestError
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, Handler, KeySpec, Plane
+from kvservice.protocol.table import Args, CommandSpec, Handler, KeySpec, Plane
 from kvservice.state_machine.context import Context
 
 SHARED_INTEGERS: Final = 10_000
@@ -33,7 +33,7 @@ IS_LFU: Final = f"An LFU maxmemory policy is selected, idle time not tracked. {A
 def encoding(ctx: Context, args: Args) -> Reply:
     """Answer the name of a value's inner form."""
     value = ctx.db.get(args[2])
-    return None if value is None else kind_of(value).encoding(value)
+    return None if value is None else type_of(value).encoding(value)
 
 
 def reference_count(ctx: Context, args: Args) -> Reply:
@@ -84,7 +84,7 @@ REFCOUNT <key>
 KEY_AT_2: Final = KeySpec(2, 2, 1)
 
 
-def _subcommand(name: str, run: Handler, summary: str, since: str = "2.2.3") -> Command:
+def _subcommand(name: str, run: Handler, summary: str, since: str = "2.2.3") -> CommandSpec:
     return server_row(
         f"object|{name}", run, 3, "readonly", "keyspace", since, summary,
         group="generic", keys=KEY_AT_2, plane=Plane.DATA,

@@ -26,7 +26,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import PIECE, each, each_of, pause
 from kvservice.keyspace.slots import SLOTS
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import NO_KEYS, Args, Walk
 from kvservice.state_machine.context import Context
@@ -50,7 +50,7 @@ def scan(ctx: Context, args: Args) -> Reply:
         keys = [key for key in each(keys) if matches(key)]
     if type_name is not None:
         get = ctx.db.get
-        keys = [key for key in each(keys) if (value := get(key)) is not None and kind_of(value).type_name == type_name]
+        keys = [key for key in each(keys) if (value := get(key)) is not None and type_of(value).type_name == type_name]
     return [b"%d" % next_cursor, list(keys)]
 
 
@@ -228,7 +228,7 @@ def begin_scan(ctx: Context, args: Args) -> Walk | None:
     return None if min(count, ctx.db.key_count) <= AT_ONCE_KEYS else LongScan(ctx, args)
 
 
-_row = Family("generic", "keyspace").row
+_row = Family("generic", "keyspace").spec
 _OF_ALL: Final = "O(N) where N is the number of keys in the database"
 _OF_CALL: Final = "O(N) where N is COUNT"
 

@@ -29,7 +29,7 @@ from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args, Command
+from kvservice.protocol.table import ONE_KEY, Args, CommandSpec
 from kvservice.state_machine.context import Context
 from kvservice.structures import Hash, List, Set, SortedSet
 from replication.feature_level import CORRECTED_LEVEL
@@ -271,7 +271,7 @@ def _settled(ctx: Context, parts: Iterable[list[bytes]], wish: Wish) -> Reply:
 
 def _got(ctx: Context, texts: list[bytes], patterns: list[Pattern]) -> Sequence[bytes | None]:
     columns = [pattern.found(ctx, texts) for pattern in patterns]
-    return [text for row in zip(*columns, strict=True) for text in row] if columns else texts
+    return [text for spec in zip(*columns, strict=True) for text in spec] if columns else texts
 
 
 def _stored(ctx: Context, key: bytes, result: List) -> int:
@@ -311,12 +311,12 @@ def keys_of(args: Args) -> Sequence[bytes]:
     return keys
 
 
-_row = Family("generic", "list", COLLECTIONS_LEVEL).row
+_row = Family("generic", "list", COLLECTIONS_LEVEL).spec
 _OF_SORTED: Final = "O(N+M*log(M)) where N is the number of elements to sort and M the number of elements returned"
 
 
-def _for_all(row: Command) -> Command:
-    return replace(row, categories=row.categories | {"set", "sortedset", "dangerous"})
+def _for_all(spec: CommandSpec) -> CommandSpec:
+    return replace(spec, categories=spec.categories | {"set", "sortedset", "dangerous"})
 
 
 ROWS: Final = [

@@ -99,7 +99,7 @@ def geodist(ctx: Context, args: Args) -> Reply:
     return told_distance(distance_m(*place_of(one), *place_of(other), QUICK) / unit_m)
 
 
-_row = Family("geo", "geo", COLLECTIONS_LEVEL).row
+_row = Family("geo", "geo", COLLECTIONS_LEVEL).spec
 _EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N that of all"
 _OF_NAMED: Final = "O(N) where N is the number of members named"
 

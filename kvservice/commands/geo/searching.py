@@ -328,7 +328,7 @@ def _keys_of(args: Args) -> Sequence[bytes]:
     return [args[1], *stored]
 
 
-_row = Family("geo", "geo", COLLECTIONS_LEVEL).row
+_row = Family("geo", "geo", COLLECTIONS_LEVEL).spec
 _AROUND: Final = "O(N+log(M)) where N is the number of members near the shape and M that of all"
 
 ROWS: Final = [

@@ -10,10 +10,9 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Final
 
-from kvservice.commands.base import long_double
-from kvservice.commands.base import random_members as picks
+from kvservice.commands.base import long_double, random_members
 from kvservice.commands.base.arguments import NOT_A_FLOAT, SYNTAX_ERROR, integer
-from kvservice.commands.base.collections import closed, opened, read, tell
+from kvservice.commands.base.collections import closed, opened, read, signal_modified
 from kvservice.commands.base.declare import Family
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
 from kvservice.commands.base.sliced_reads import LONG_FROM, items_of, later, of_named, sliced
@@ -110,7 +109,7 @@ def hdel(ctx: Context, args: Args) -> Reply:
     removed = summed(fields.remove_all, args, 2)
     if removed:
         closed(ctx, args[1], fields, cost, removed)
-        tell(ctx, HASH, b"hdel", args[1], fields)
+        signal_modified(ctx, HASH, b"hdel", args[1], fields)
     return removed
 
 
@@ -195,20 +194,20 @@ def hrandfield(ctx: Context, args: Args) -> Reply:
     """Answer a random field, or several, with their values if asked."""
     if len(args) == 2:
         fields = read(ctx, args[1], Hash)
-        return None if fields is None else fields.at(ctx.read_chance.randrange(0, len(fields)))[0]
-    count = picks.count_of(args[2])
+        return None if fields is None else fields.at(ctx.read_random_source.randrange(0, len(fields)))[0]
+    count = random_members.count_of(args[2])
     with_values = len(args) > 3
     if len(args) > 4 or (with_values and args[3].upper() != b"WITHVALUES"):
         raise RequestError(SYNTAX_ERROR)
     if with_values and count > VALUES_COUNT_MAX:
-        raise RequestError(picks.OUT_OF_RANGE)
+        raise RequestError(random_members.OUT_OF_RANGE)
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return []
     if are_many(fields, count):
         kind, shown = (PairsReply, _flat) if with_values else (list, _names)
-        return picked_later(kind, ctx.read_chance, fields, count, shown)
-    pairs = picks.picked(ctx.read_chance, fields, count)
+        return picked_later(kind, ctx.read_random_source, fields, count, shown)
+    pairs = random_members.picked(ctx.read_random_source, fields, count)
     return PairsReply(chain.from_iterable(pairs)) if with_values else _names(pairs)
 
 
@@ -217,7 +216,7 @@ def hscan(ctx: Context, args: Args) -> Reply:
     return scan_members(ctx, args, Hash, lambda fields: fields.items() if fields.form == LISTPACK else None, _flat)
 
 
-_row = Family("hash", "hash", COLLECTIONS_LEVEL).row
+_row = Family("hash", "hash", COLLECTIONS_LEVEL).spec
 _OF_NAMED: Final = "O(N) where N is the number of fields named"
 _OF_ALL: Final = "O(N) where N is the number of fields"
 _OF_ANSWERED: Final = "O(N) where N is the number of fields answered"

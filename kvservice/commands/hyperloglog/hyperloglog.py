@@ -179,7 +179,7 @@ def pfselftest(ctx: Context, _args: Args) -> Reply:
     return OK
 
 
-_row = Family("hyperloglog", "hyperloglog", COLLECTIONS_LEVEL).row
+_row = Family("hyperloglog", "hyperloglog", COLLECTIONS_LEVEL).spec
 _OF_ELEMENTS: Final = "O(N) where N is the number of elements"
 _OF_KEYS: Final = "O(N) where N is the number of keys named"
 

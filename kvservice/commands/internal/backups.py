@@ -13,10 +13,10 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, Command, flags
+from kvservice.protocol.table import Args, CommandSpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.backups import BackupTable
-from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.subscriptions import Subscriptions
 from kvservice.state_machine.tables.versions import VersionTable
 from kvservice.state_machine.tables.watched_keys import WatchTable
@@ -39,7 +39,7 @@ def _record(context: Context, args: Args) -> Reply:
 def _restored(context: Context, _args: Args) -> Reply:
     tables = context.tables
     # A BLPOP that waited in the old cluster would take the first element that is pushed in the new one.
-    tables.of(WaitTable).take(WaitTable())
+    tables.of(BlockedClientTable).take(BlockedClientTable())
     tables.of(WatchTable).take(WatchTable())
     tables.of(Subscriptions).take(Subscriptions())
     tables.of(BackupTable).take(BackupTable())
@@ -49,6 +49,6 @@ def _restored(context: Context, _args: Args) -> Reply:
 
 
 ROWS: Final = [
-    Command(name.decode().lower(), run, arity, flags("write"), quick=False, level=2)
+    CommandSpec(name.decode().lower(), run, arity, flags("write"), quick=False, level=2)
     for name, run, arity in ((BEGIN, _begin, 1), (RECORD, _record, 5), (RESTORED, _restored, 1))
 ]

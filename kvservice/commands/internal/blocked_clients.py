@@ -26,13 +26,13 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from kvservice.commands.internal import blocked_request_ids as waiting_once
+from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies
-from kvservice.protocol.table import Args, Command, CommandTable, KeyFinder, flags
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder, flags
 from kvservice.state_machine.context import Context
-from kvservice.state_machine.tables.blocked_clients import NEVER_MS, Wait, WaitTable, is_null
+from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable, Wait, is_null
 
 PREFIX: Final = b"REDAN.WAIT."
 LOOK: Final = b"REDAN.LOOK."
@@ -50,13 +50,13 @@ REASONS: Final[dict[bytes, Reply]] = {b"TIMEOUT": NULL_ARRAY, b"ERROR": ErrorRep
 
 def unwait(context: Context, args: Args) -> Reply:
     """End some waits."""
-    table = context.tables.of(WaitTable)
+    table = context.tables.of(BlockedClientTable)
     return sum([table.end(name, REASONS[args[1]]) for name in args[2:]])
 
 
 def doubt(context: Context, args: Args) -> Reply:
     """Tell how many of some waits there are, and let the others never begin."""
-    table = context.tables.of(WaitTable)
+    table = context.tables.of(BlockedClientTable)
     for name in args[1:]:
         if name not in table:
             table.refuse(name)
@@ -65,7 +65,7 @@ def doubt(context: Context, args: Args) -> Reply:
 
 def expired(context: Context, args: Args) -> Reply:
     """Let those who wait for some keys look whether these are still there."""
-    table = context.tables.of(WaitTable)
+    table = context.tables.of(BlockedClientTable)
     for key in args[1:]:
         table.lost(context.db.index, bytes(key))
     return OK
@@ -73,52 +73,52 @@ def expired(context: Context, args: Args) -> Reply:
 
 def together(context: Context, _args: Args) -> Reply:
     """Let nobody be served before the entry ends."""
-    context.tables.of(WaitTable).are_together = True
+    context.tables.of(BlockedClientTable).are_together = True
     return OK
 
 
 def _keys_behind(position: int, table: CommandTable) -> KeyFinder:
     """Return what finds the keys of a command that stands inside another."""
-    return lambda args: table.row_for(args[position:]).keys_of(args[position:])
+    return lambda args: table.spec_for(args[position:]).keys_of(args[position:])
 
 
-def _looking_rows(table: CommandTable) -> list[Command]:
+def _looking_specs(table: CommandTable) -> list[CommandSpec]:
     """Return a row for each blocking command that runs as a read first."""
 
     def look(context: Context, args: Args) -> Reply:
         command = args[1:]
-        row = table.row_for(command)
-        reply: Reply = row.run(context, command)
+        spec = table.spec_for(command)
+        reply: Reply = spec.run(context, command)
         if not is_null(reply):
             return [1, reply]
-        assert row.blocking is not None
-        assert row.blocking.fixed is not None
-        return [0, [*row.blocking.fixed(context, command)]]
+        assert spec.blocking is not None
+        assert spec.blocking.fixed is not None
+        return [0, [*spec.blocking.fixed(context, command)]]
 
     return [
-        Command(
-            f"redan.look.{row.name}", look, -3, row.flags - {"blocking"},
-            group=row.group, find_keys=_keys_behind(1, table), level=row.level, quick=False, counts_as=row,
+        CommandSpec(
+            f"redan.look.{spec.name}", look, -3, spec.flags - {"blocking"},
+            group=spec.group, find_keys=_keys_behind(1, table), level=spec.level, quick=False, counts_as=spec,
         )
-        for row in table.rows
-        if row.blocking is not None and row.blocking.fixed is not None
+        for spec in table.specs
+        if spec.blocking is not None and spec.blocking.fixed is not None
     ]  # fmt: skip
 
 
-def rows(table: CommandTable) -> list[Command]:
+def specs(table: CommandTable) -> list[CommandSpec]:
     """Return the rows, one for each blocking command of ``table`` among them."""
 
     def run(context: Context, args: Args) -> Reply:
-        waits = context.tables.of(WaitTable)
+        waits = context.tables.of(BlockedClientTable)
         name, command = args[1], args[COMMAND_AT:]
         if waits.is_refused(name):
             return NULL_ARRAY
-        row = table.row_for(command)
-        reply: Reply = row.run(context, command)
-        if not is_null(reply) or waiting_once.is_answered(context, command):
+        spec = table.spec_for(command)
+        reply: Reply = spec.run(context, command)
+        if not is_null(reply) or blocked_request_ids.is_answered(context, command):
             waits.on_end(name, reply)
             return reply
-        blocking = row.blocking
+        blocking = spec.blocking
         assert blocking is not None
         now_ms, timeout_ms = context.clock.now_ms, blocking.timeout_ms(command)
         due_ms = now_ms + max(1, timeout_ms - int(args[2])) if timeout_ms else NEVER_MS
@@ -126,7 +126,7 @@ def rows(table: CommandTable) -> list[Command]:
         return WAITS
 
     def return_to_key(context: Context, command: Args, reply: Reply) -> None:
-        blocking = table.row_for(command).blocking
+        blocking = table.spec_for(command).blocking
         assert blocking is not None
         assert blocking.give_back is not None
         blocking.give_back(context, command, reply)
@@ -137,10 +137,10 @@ def rows(table: CommandTable) -> list[Command]:
         return OK
 
     def unwait_node(context: Context, args: Args) -> Reply:
-        waits = context.tables.of(WaitTable)
+        waits = context.tables.of(BlockedClientTable)
         waits.leave(args[1])
         for given in waits.take_given(args[1], int(args[2])):
-            blocking = table.row_for(given.wait.command).blocking
+            blocking = table.spec_for(given.wait.command).blocking
             if blocking is None or blocking.give_back is None:
                 continue
             waits.on_take_back(given.wait.name)
@@ -150,19 +150,19 @@ def rows(table: CommandTable) -> list[Command]:
                 return_to_key(context, given.wait.command, given.reply)
         return OK
 
-    with_request_id = waiting_once.rows(table)
+    with_request_id = blocked_request_ids.specs(table)
     return [
-        Command(
-            f"redan.wait.{row.name}", run, -(COMMAND_AT + 2), row.flags - {"blocking", "readonly"} | {"write"},
-            group=row.group, find_keys=_keys_behind(COMMAND_AT, table), level=row.level, quick=False, counts_as=row,
+        CommandSpec(
+            f"redan.wait.{spec.name}", run, -(COMMAND_AT + 2), spec.flags - {"blocking", "readonly"} | {"write"},
+            group=spec.group, find_keys=_keys_behind(COMMAND_AT, table), level=spec.level, quick=False, counts_as=spec,
         )
-        for row in (*table.rows, *with_request_id)
-        if row.blocking is not None
-    ] + with_request_id + _looking_rows(table) + [
-        Command("redan.unwait", unwait, -3, flags("write"), level=2),
-        Command("redan.unwait.doubt", doubt, -2, flags("write"), level=2),
-        Command("redan.unwait.expired", expired, -2, flags("write"), level=2),
-        Command("redan.unwait.node", unwait_node, 3, flags("write"), level=2),
-        Command("redan.together", together, 1, flags("write"), level=2),
-        Command("redan.give.back", give_back, -3, flags("write"), level=2),
+        for spec in (*table.specs, *with_request_id)
+        if spec.blocking is not None
+    ] + with_request_id + _looking_specs(table) + [
+        CommandSpec("redan.unwait", unwait, -3, flags("write"), level=2),
+        CommandSpec("redan.unwait.doubt", doubt, -2, flags("write"), level=2),
+        CommandSpec("redan.unwait.expired", expired, -2, flags("write"), level=2),
+        CommandSpec("redan.unwait.node", unwait_node, 3, flags("write"), level=2),
+        CommandSpec("redan.together", together, 1, flags("write"), level=2),
+        CommandSpec("redan.give.back", give_back, -3, flags("write"), level=2),
     ]  # fmt: skip

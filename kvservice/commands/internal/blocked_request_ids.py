@@ -6,22 +6,22 @@ In the log: REDAN.ONCE.WAITING.<NAME> <id> <command …>, inside a wait as any b
 Guarantees: the first reply that ends a wait by itself is remembered: what it got, an error, or that its time was over
 (state_machine/tables/blocked_clients). A wait whose caller has left is not remembered, so its repetition waits. What it
 got is never given back, because a repetition is answered with that.
-Leaves to the caller: that the command is a write that may wait, with the right number of arguments (grpc/once).
+Leaves to the caller: that the command is a write that may wait, with the right number of arguments (grpc/request_ids).
 """
 
 from __future__ import annotations
 
 from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Blocking, Command, CommandTable
+from kvservice.protocol.table import Args, Blocking, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import ONCE, is_null
 from kvservice.state_machine.tables.request_ids import digest_of
 
 
-def wrapped(request_id: bytes, row: Command, command: Args) -> Args:
-    """Return the command that lets ``command``, of the row ``row``, wait once for a request id."""
-    return [ONCE + row.name.upper().encode(), request_id, *command]
+def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
+    """Return the command that lets ``command``, of the row ``spec``, wait once for a request id."""
+    return [ONCE + spec.name.upper().encode(), request_id, *command]
 
 
 def is_answered(context: Context, args: Args) -> bool:
@@ -40,19 +40,19 @@ def _run(context: Context, args: Args) -> Reply:
     return reply
 
 
-def _row_around(row: Command, inner: Blocking) -> Command:
+def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
     blocking = Blocking(
         inner.type_name,
         lambda args: inner.timeout_ms(args[COMMAND_AT:]),
         lambda args: inner.keys(args[COMMAND_AT:]),
         needs_key=inner.needs_key,
     )
-    return Command(
-        ONCE.decode().lower() + row.name, _run, -(COMMAND_AT + 1), row.flags, group=row.group, level=row.level,
-        find_keys=lambda args: row.keys_of(args[COMMAND_AT:]), quick=False, counts_as=row, blocking=blocking,
+    return CommandSpec(
+        ONCE.decode().lower() + spec.name, _run, -(COMMAND_AT + 1), spec.flags, group=spec.group, level=spec.level,
+        find_keys=lambda args: spec.keys_of(args[COMMAND_AT:]), quick=False, counts_as=spec, blocking=blocking,
     )  # fmt: skip
 
 
-def rows(table: CommandTable) -> list[Command]:
+def specs(table: CommandTable) -> list[CommandSpec]:
     """Return a row for each write of ``table`` that may wait."""
-    return [_row_around(row, row.blocking) for row in table.rows if row.blocking is not None and row.is_write]
+    return [_spec_around(spec, spec.blocking) for spec in table.specs if spec.blocking is not None and spec.is_write]

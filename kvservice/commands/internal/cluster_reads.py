@@ -10,7 +10,7 @@ from itertools import islice
 from typing import Final
 
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import NO_KEYS, Args, Command, Handler, flags
+from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, Handler, flags
 from kvservice.state_machine.context import Context
 
 COUNT_IN_SLOT: Final = b"REDAN.COUNTINSLOT"
@@ -32,9 +32,9 @@ def keys_in_slot(ctx: Context, args: Args) -> Reply:
     return list(islice(live, int(args[2])))
 
 
-def _row(name: bytes, run: Handler, arity: int) -> Command:
+def _row(name: bytes, run: Handler, arity: int) -> CommandSpec:
     # Without a summary: statistics do not show what no client can name.
-    return Command(name.decode().lower(), run, arity, flags("readonly"), NO_KEYS, quick=False)
+    return CommandSpec(name.decode().lower(), run, arity, flags("readonly"), NO_KEYS, quick=False)
 
 
 ROWS: Final = [_row(COUNT_IN_SLOT, count_in_slot, 2), _row(KEYS_IN_SLOT, keys_in_slot, 3)]

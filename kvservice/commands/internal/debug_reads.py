@@ -13,12 +13,12 @@ from typing import Final
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumping
 from kvservice.commands.generic.objects import references_of
-from kvservice.keyspace.database import StampNeeded
-from kvservice.keyspace.encoding_limits import Thresholds
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.database import TimestampNeeded
+from kvservice.keyspace.encoding_limits import EncodingLimits
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, Args, Command, Handler, KeySpec, flags
+from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, Args, CommandSpec, Handler, KeySpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.debug_digest import digesting, shown
 
@@ -32,31 +32,31 @@ LRU_CLOCK_MASK: Final = 0xFFFFFF
 def position(ctx: Context, _args: Args) -> Reply:
     """Answer the index of the last entry, once no key is due that the log has not dropped yet."""
     for database in ctx.databases:
-        due_ms = database.expiry.next_deadline_ms()
+        due_ms = database.expiry.next_expiry_ms()
         if due_ms is not None and ctx.clock.stamp_ms < due_ms <= ctx.clock.now_ms:
-            raise StampNeeded
+            raise TimestampNeeded
     return ctx.index
 
 
 def value_digests(ctx: Context, args: Args) -> Reply:
     """Answer the digest of the value at each key, zeros where there is none."""
-    return at_once(_digesting([(ctx.db.get(key), ctx.db.deadline_of(key) is not None) for key in args[1:]]))
+    return at_once(_digesting([(ctx.db.get(key), ctx.db.expiry_of(key) is not None) for key in args[1:]]))
 
 
 def begin_digests(ctx: Context, args: Args) -> LongRead | None:
     """Begin it if one of the values is large."""
-    found = [(ctx.db.get(key), ctx.db.deadline_of(key) is not None) for key in args[1:]]
+    found = [(ctx.db.get(key), ctx.db.expiry_of(key) is not None) for key in args[1:]]
     if not any(is_long(value) for value, _ in found):
         return None
-    copies = [(None if value is None else kind_of(value).copied(value), has_deadline) for value, has_deadline in found]
+    copies = [(None if value is None else type_of(value).copied(value), has_expiry) for value, has_expiry in found]
     return LongRead(_digesting(copies), ())
 
 
 def _digesting(found: list[tuple[Value | None, bool]]) -> Steps[Reply]:
     """Digest values, of which some have a deadline."""
     digests: list[Reply] = []
-    for value, has_deadline in found:
-        digest = 0 if value is None else (yield from digesting(value, has_deadline=has_deadline))
+    for value, has_expiry in found:
+        digest = 0 if value is None else (yield from digesting(value, has_expiry=has_expiry))
         digests.append(shown(digest))
     return digests
 
@@ -80,7 +80,7 @@ def _line_of(ctx: Context, key: bytes, value: Value) -> Callable[[int], bytes]:
     """Return what makes the line of a value, once it is known how long its payload is."""
     now_ms, access = ctx.clock.now_ms, ctx.db.access
     idle_ms = access.idle_ms(key, now_ms) if access is not None and not access.lfu else 0
-    place, references, encoding = id(value), references_of(value), kind_of(value).encoding(value)
+    place, references, encoding = id(value), references_of(value), type_of(value).encoding(value)
     return lambda size: (
         b"Value at:0x%x refcount:%d encoding:%b serializedlength:%d lru:%d lru_seconds_idle:%d"
         % (
@@ -94,7 +94,7 @@ def _line_of(ctx: Context, key: bytes, value: Value) -> Callable[[int], bytes]:
     )
 
 
-def _inspecting(value: Value, line_of: Callable[[int], bytes], limits: Thresholds) -> Steps[Reply]:
+def _inspecting(value: Value, line_of: Callable[[int], bytes], limits: EncodingLimits) -> Steps[Reply]:
     return line_of(len((yield from dumping(value, limits))))
 
 
@@ -104,9 +104,9 @@ def _row(
     arity: int,
     keys: KeySpec = NO_KEYS,
     begin: Callable[[Context, Args], LongRead | None] | None = None,
-) -> Command:
+) -> CommandSpec:
     # Without a summary: statistics do not show what no client can name.
-    return Command(name.decode().lower(), run, arity, flags("readonly"), keys, quick=False, begin=begin)
+    return CommandSpec(name.decode().lower(), run, arity, flags("readonly"), keys, quick=False, begin=begin)
 
 
 ROWS: Final = [

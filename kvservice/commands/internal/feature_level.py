@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, Command, flags
+from kvservice.protocol.table import Args, CommandSpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
@@ -33,6 +33,6 @@ def _raise_level(context: Context, args: Args) -> Reply:
 
 # A single node is asked before it serves, hence "loading".
 ROWS: Final = [
-    Command(raising(level)[0].decode().lower(), _raise_level, 2, flags("write loading"), quick=False)
+    CommandSpec(raising(level)[0].decode().lower(), _raise_level, 2, flags("write loading"), quick=False)
     for level in range(FIRST_RAISED_LEVEL, NEWEST_LEVEL + 1)
 ]

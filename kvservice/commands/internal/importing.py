@@ -25,7 +25,7 @@ from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, flags
+from kvservice.protocol.table import Args, CommandSpec, flags
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
 from kvservice.rdb.file import head_at, keys_in, string_bytes
 from kvservice.rdb.streams import TYPES as STREAMS
@@ -125,7 +125,7 @@ class _Import:
 
     def complete(self, key: bytes, deadline_ms: int | None) -> None:
         if deadline_ms is not None:
-            self._ctx.db.set_deadline(key, held(deadline_ms) if self.flags & HOLD else deadline_ms)
+            self._ctx.db.set_expiry(key, held(deadline_ms) if self.flags & HOLD else deadline_ms)
         if self._ctx.on_event is not None:
             self._ctx.on_event(GENERIC, b"restore", key)
 
@@ -150,7 +150,7 @@ def import_keys(ctx: Context, args: Args) -> Reply:
 def _storing(ctx: Context, run: _Import) -> Any | None:
     """Return the compiled loop over keys; None if it is not there, or if somebody has to be told of each key."""
     db, limits = ctx.db, ctx.thresholds
-    listeners = (ctx.on_event, db.watches, db.waits, db.news, db.order)
+    listeners = (ctx.on_event, db.watches, db.waits, db.notifications, db.order)
     if _compiled is None or type(db) is not Database or any(listener is not None for listener in listeners):
         return None
     return _compiled.Storing(
@@ -223,7 +223,7 @@ def release(ctx: Context, args: Args) -> Reply:
 
 
 ROWS: Final = [
-    Command("redan.import.keys", import_keys, 5, flags("write denyoom"), level=2),
-    Command("redan.import.piece", import_piece, 5, flags("write denyoom"), level=2),
-    Command("redan.import.release", release, 2, flags("write"), level=2),
+    CommandSpec("redan.import.keys", import_keys, 5, flags("write denyoom"), level=2),
+    CommandSpec("redan.import.piece", import_piece, 5, flags("write denyoom"), level=2),
+    CommandSpec("redan.import.release", release, 2, flags("write"), level=2),
 ]

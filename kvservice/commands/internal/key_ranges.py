@@ -25,10 +25,10 @@ from kvservice.commands.generic.keys import delete
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import each_of
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, Command, CommandTable, flags
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, flags
 from kvservice.state_machine.context import Context
 
 RANGE: Final = b"REDAN.RANGE"
@@ -96,7 +96,7 @@ def read_range(context: Context, args: Args) -> Reply:
         if size > PAGE_BYTES_MAX and len(page) > 1:
             page[0] = found[position - 1]
             break
-        page += (kind_of(value).type_name, key, text)
+        page += (type_of(value).type_name, key, text)
     return page
 
 
@@ -147,16 +147,16 @@ def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> lis
     return live[:count]
 
 
-def rows(table: CommandTable) -> list[Command]:
+def specs(table: CommandTable) -> list[CommandSpec]:
     """Return the rows; clients see them counted as the commands of ``table`` that do most the same."""
     return [
-        Command(
+        CommandSpec(
             RANGE.decode().lower(), read_range, 6, flags("readonly"), quick=False, needs_order=True, level=2,
             counts_as=table.by_name[b"SCAN"],
         ),
-        Command(IN_ORDER.decode().lower(), begin_order, 3, flags("write"), quick=False, level=2),
-        Command(ORDERED.decode().lower(), tell_ordered, 3, flags("readonly"), needs_order=True, level=2),
-        Command(
+        CommandSpec(IN_ORDER.decode().lower(), begin_order, 3, flags("write"), quick=False, level=2),
+        CommandSpec(ORDERED.decode().lower(), tell_ordered, 3, flags("readonly"), needs_order=True, level=2),
+        CommandSpec(
             DELETE_RANGE.decode().lower(), delete_range, 4, flags("write"), quick=False, level=2,
             counts_as=table.by_name[b"DEL"],
         ),

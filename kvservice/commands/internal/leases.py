@@ -25,7 +25,7 @@ from typing import Final
 
 from kvservice.keyspace.events import GENERIC
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import NO_KEYS, Args, Command, CommandTable, KeySpec, flags
+from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, CommandTable, KeySpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import Lease, LeaseTable
 
@@ -113,17 +113,17 @@ def list_(context: Context, args: Args) -> Reply:
     return list(islice(live, int(args[2])))
 
 
-def rows(table: CommandTable) -> list[Command]:
+def specs(table: CommandTable) -> list[CommandSpec]:
     """Return the rows; SET of a lease is counted as the SET of ``table``."""
     return [
-        Command(GRANT.decode().lower(), grant, 2, flags("write"), level=LEVEL),
-        Command(KEEP.decode().lower(), keep, 2, flags("write"), level=LEVEL),
-        Command(REVOKE.decode().lower(), revoke, 2, flags("write"), level=LEVEL),
-        Command(
+        CommandSpec(GRANT.decode().lower(), grant, 2, flags("write"), level=LEVEL),
+        CommandSpec(KEEP.decode().lower(), keep, 2, flags("write"), level=LEVEL),
+        CommandSpec(REVOKE.decode().lower(), revoke, 2, flags("write"), level=LEVEL),
+        CommandSpec(
             SET.decode().lower(), set_, -(KEY_AT + 2), flags("write denyoom"), KeySpec(KEY_AT, KEY_AT), "string",
             level=LEVEL, counts_as=table.by_name[b"SET"],
         ),
-        Command(PASSED.decode().lower(), forget_passed, -2, flags("write"), level=LEVEL),
-        Command(GET.decode().lower(), get, 3, flags("readonly"), NO_KEYS, level=LEVEL),
-        Command(LIST.decode().lower(), list_, 3, flags("readonly"), NO_KEYS, level=LEVEL),
+        CommandSpec(PASSED.decode().lower(), forget_passed, -2, flags("write"), level=LEVEL),
+        CommandSpec(GET.decode().lower(), get, 3, flags("readonly"), NO_KEYS, level=LEVEL),
+        CommandSpec(LIST.decode().lower(), list_, 3, flags("readonly"), NO_KEYS, level=LEVEL),
     ]  # fmt: skip

@@ -23,7 +23,7 @@ from typing import Final
 from kvservice.commands.internal.blocked_clients import WAITS
 from kvservice.commands.internal.leases import LEVEL, live
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, flags
+from kvservice.protocol.table import Args, CommandSpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import LeaseTable
 
@@ -65,8 +65,8 @@ def get(context: Context, args: Args) -> Reply:
 
 
 ROWS: Final = [
-    Command(LOCK.decode().lower(), lock, 4, flags("write"), level=LEVEL),
-    Command(LEAVE.decode().lower(), leave, 4, flags("write"), level=LEVEL),
-    Command(UNLOCK.decode().lower(), unlock, 3, flags("write"), level=LEVEL),
-    Command(GET.decode().lower(), get, 2, flags("readonly"), level=LEVEL),
+    CommandSpec(LOCK.decode().lower(), lock, 4, flags("write"), level=LEVEL),
+    CommandSpec(LEAVE.decode().lower(), leave, 4, flags("write"), level=LEVEL),
+    CommandSpec(UNLOCK.decode().lower(), unlock, 3, flags("write"), level=LEVEL),
+    CommandSpec(GET.decode().lower(), get, 2, flags("readonly"), level=LEVEL),
 ]

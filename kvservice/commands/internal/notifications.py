@@ -23,7 +23,7 @@ from typing import Final
 from kvservice.keyspace.events import EVICTED
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args, Command, flags
+from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args, CommandSpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.notifications import ListenTable
@@ -36,15 +36,15 @@ WATCH: Final = b"REDAN.WATCHED"
 UNWATCH: Final = b"REDAN.UNWATCHED"
 KEPT_MS: Final = 3_600_000
 """So long clients may be away and go on where they were."""
-NEWS_LEVEL: Final = 2
+NOTIFICATIONS_LEVEL: Final = 2
 
 
 def _expired(context: Context, args: Args) -> Reply:
     db, stamp_ms = context.db, context.clock.stamp_ms
     for key in args[1:]:
         slot = slot_of(key)
-        if db.news is not None and (db.expires[slot] or {}).get(key, stamp_ms + 1) <= stamp_ms:
-            db.news.lapse(db, slot, key)
+        if db.notifications is not None and (db.expires[slot] or {}).get(key, stamp_ms + 1) <= stamp_ms:
+            db.notifications.remove_expired(db, slot, key)
     return OK
 
 
@@ -60,7 +60,7 @@ def _evicted_if(context: Context, args: Args) -> Reply:
     _, key, among, settings_digest = args
     if int(settings_digest) != context.tables.of(ClusterSettings).digest:
         return 0
-    if among == b"volatile" and context.db.deadline_of(key) is None:
+    if among == b"volatile" and context.db.expiry_of(key) is None:
         return 0
     return _evicted(context, args)
 
@@ -84,9 +84,9 @@ def is_unwatched(table: ListenTable, now_ms: int) -> bool:
 
 
 ROWS: Final = [
-    Command(EXPIRE.decode().lower(), _expired, -2, flags("write"), ALL_KEYS, level=NEWS_LEVEL),
-    Command(EVICT.decode().lower(), _evicted, 2, flags("write"), ONE_KEY, level=NEWS_LEVEL),
-    Command(EVICT_IF.decode().lower(), _evicted_if, 4, flags("write"), ONE_KEY, level=CORRECTED_LEVEL),
-    Command(WATCH.decode().lower(), _watched, 1, flags("write"), quick=False, level=NEWS_LEVEL),
-    Command(UNWATCH.decode().lower(), _unwatched, 1, flags("write"), quick=False, level=NEWS_LEVEL),
+    CommandSpec(EXPIRE.decode().lower(), _expired, -2, flags("write"), ALL_KEYS, level=NOTIFICATIONS_LEVEL),
+    CommandSpec(EVICT.decode().lower(), _evicted, 2, flags("write"), ONE_KEY, level=NOTIFICATIONS_LEVEL),
+    CommandSpec(EVICT_IF.decode().lower(), _evicted_if, 4, flags("write"), ONE_KEY, level=CORRECTED_LEVEL),
+    CommandSpec(WATCH.decode().lower(), _watched, 1, flags("write"), quick=False, level=NOTIFICATIONS_LEVEL),
+    CommandSpec(UNWATCH.decode().lower(), _unwatched, 1, flags("write"), quick=False, level=NOTIFICATIONS_LEVEL),
 ]

@@ -7,7 +7,8 @@ send them (``CommandTable.find`` does not know them): the API makes them of call
 
 Guarantees: whether a node proposed the entry or replays it, the command runs if its id is new, and its reply, an error
 too, is remembered; else the first reply is answered and nothing changes.
-Leaves to the caller: that the command is a write of the data plane with the right number of arguments (grpc/once).
+Leaves to the caller: that the command is a write of the data plane with the right number of arguments
+(grpc/request_ids).
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import Final, cast
 from kvservice.commands.base.nested import Several
 from kvservice.errors import NotAppliedError, ScriptStopped
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, Command, Handler, flags, leaf
+from kvservice.protocol.table import Args, CommandSpec, Handler, flags, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, Answer, digest_of, kept_form
@@ -31,9 +32,9 @@ COMMAND_AT: Final = 2
 """Position of the command's name."""
 
 
-def wrapped(request_id: bytes, row: Command, command: Args) -> Args:
-    """Return the command that runs ``command``, of the row ``row``, once for a request id."""
-    name = SCRIPTED if row.is_script else GROWING if row.deny_oom else ONCE
+def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
+    """Return the command that runs ``command``, of the row ``spec``, once for a request id."""
+    name = SCRIPTED if spec.is_script else GROWING if spec.deny_oom else ONCE
     return [name, request_id, *command]
 
 
@@ -43,33 +44,33 @@ def remember(context: Context, args: Args) -> Reply:
     return OK
 
 
-def rows(find: Callable[[bytes], Command | None]) -> list[Command]:
+def specs(find: Callable[[bytes], CommandSpec | None]) -> list[CommandSpec]:
     """Return the rows; ``find`` gives the rows of the commands inside."""
 
-    def inner(args: Args) -> tuple[Command, Args]:
+    def inner(args: Args) -> tuple[CommandSpec, Args]:
         command = args[COMMAND_AT:]
-        row = find(command[0])
-        assert row is not None, f"the log holds the unknown command {command[0]!r}"
-        return (leaf(row, command) if row.subcommands else row), command
+        spec = find(command[0])
+        assert spec is not None, f"the log holds the unknown command {command[0]!r}"
+        return (leaf(spec, command) if spec.subcommands else spec), command
 
-    def digest(context: Context, row: Command, command: Args) -> bytes:
-        has_reads = row.inside is not None and not row.is_script
+    def digest(context: Context, spec: CommandSpec, command: Args) -> bytes:
+        has_reads = spec.inside is not None and not spec.is_script
         return digest_of(context.db.index, command) + (HAS_READS if has_reads else b"")
 
     def run(context: Context, args: Args) -> Reply:
-        row, command = inner(args)
-        request_id, arguments = args[1], digest(context, row, command)
+        spec, command = inner(args)
+        request_id, arguments = args[1], digest(context, spec, command)
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return first[0]
         # The reply becomes a part of the state, so every node needs it, whether anybody waits for it or not.
         with context.replies.replaced(max(context.replies.bytes_max, MEASURED_BYTES_MAX)):
             reply = context.call(command)
         context.once.remember(request_id, arguments, reply)
-        return reply if row.inside is None or not isinstance(reply, list) else Uncounted(reply)
+        return reply if spec.inside is None or not isinstance(reply, list) else Uncounted(reply)
 
     def run_scripted(context: Context, args: Args) -> Several:
-        row, command = inner(args)
-        request_id, arguments = args[1], digest(context, row, command)
+        spec, command = inner(args)
+        request_id, arguments = args[1], digest(context, spec, command)
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return Several([], [], first[0], [])
         replies: list[Reply] = []
@@ -84,20 +85,20 @@ def rows(find: Callable[[bytes], Command | None]) -> list[Command]:
         return Several([command], replies, None, [], settle)
 
     def keys_of(args: Args) -> Sequence[bytes]:
-        row, command = inner(args)
-        return row.keys_of(command)
+        spec, command = inner(args)
+        return spec.keys_of(command)
 
     def level_of(args: Args) -> int:
-        row, command = inner(args)
-        return row.level if row.find_level is None else max(row.level, row.find_level(command))
+        spec, command = inner(args)
+        return spec.level if spec.find_level is None else max(spec.level, spec.find_level(command))
 
     def check_growth(args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
-        row, command = inner(args)
-        if row.check_growth is not None:
-            row.check_growth(command, length_of, bytes_max)
+        spec, command = inner(args)
+        if spec.check_growth is not None:
+            spec.check_growth(command, length_of, bytes_max)
 
     return [
-        Command(
+        CommandSpec(
             name.decode().lower(), its_run, -(COMMAND_AT + 1), flags(words), group="generic", since="7.2.0",
             summary="Runs a write once for a request id.", find_keys=keys_of, quick=False, check_growth=check_growth,
             find_level=level_of, is_script=name is SCRIPTED, take_apart=run_scripted,
@@ -105,4 +106,4 @@ def rows(find: Callable[[bytes], Command | None]) -> list[Command]:
         for name, its_run, words in (
             (ONCE, run, "write"), (GROWING, run, "write denyoom"), (SCRIPTED, cast(Handler, run_scripted), "")
         )
-    ] + [Command(ANSWER.decode().lower(), remember, 4, flags("write"), level=2)]  # fmt: skip
+    ] + [CommandSpec(ANSWER.decode().lower(), remember, 4, flags("write"), level=2)]  # fmt: skip

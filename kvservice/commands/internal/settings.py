@@ -11,7 +11,7 @@ from typing import Final
 
 from kvservice.keyspace.events import NOTIFY
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, Command, flags
+from kvservice.protocol.table import Args, CommandSpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.notifications import ListenTable
@@ -28,4 +28,4 @@ def _change(context: Context, args: Args) -> Reply:
     return OK
 
 
-ROWS: Final = [Command(CHANGE.decode().lower(), _change, -3, flags("write"), quick=False, level=2)]
+ROWS: Final = [CommandSpec(CHANGE.decode().lower(), _change, -3, flags("write"), quick=False, level=2)]

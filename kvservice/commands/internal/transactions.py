@@ -21,10 +21,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, overload
 
-from kvservice.commands.base.nested import Several, commands_from, rows_of
+from kvservice.commands.base.nested import Several, commands_from, specs_of
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
-from kvservice.protocol.table import Args, Command, CommandTable, KeySpec, flags
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.watched_keys import WatchTable
 from replication.feature_level import CORRECTED_LEVEL
@@ -122,20 +122,20 @@ def unwatch_all(context: Context, args: Args) -> Reply:
     return OK
 
 
-def composed(watch: bytes, rows: Iterable[Command], commands: list[Args]) -> Whole:
-    """Return the one command that runs ``commands``, of ``rows``; hot."""
-    return Whole(name_for(set(rows), is_watching=bool(watch)), watch, commands)
+def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
+    """Return the one command that runs ``commands``, of ``specs``; hot."""
+    return Whole(name_for(set(specs), is_watching=bool(watch)), watch, commands)
 
 
-def name_for(rows: Iterable[Command], *, is_watching: bool) -> bytes:
+def name_for(specs: Iterable[CommandSpec], *, is_watching: bool) -> bytes:
     """Return the name of the one command that runs those of some rows."""
     name = EXEC if is_watching else READING
-    for row in rows:
-        if row.is_script:
+    for spec in specs:
+        if spec.is_script:
             return SCRIPTED
-        if row.deny_oom:
+        if spec.deny_oom:
             name = GROWING
-        elif row.is_write and name == READING:
+        elif spec.is_write and name == READING:
             name = EXEC
     return name
 
@@ -158,13 +158,13 @@ def encoded(args: Whole, raw: bytes) -> bytes:
     return b"*%d\r\n$%d\r\n%b\r\n$0\r\n\r\n%b" % (count, len(args.name), args.name, within)
 
 
-def rows(table: CommandTable) -> list[Command]:
+def specs(table: CommandTable) -> list[CommandSpec]:
     """Return the rows, whose commands inside are those of ``table``."""
     keys, sent = KeySpec(2, -1), table.by_name[b"WATCH"]
     return [
-        *rows_of(table, (EXEC, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, "transactions"),
-        Command("redan.watch", watch, -3, flags("write"), keys, level=2, counts_as=sent),
-        Command("redan.watch.more", watch_more, -3, flags("write"), keys, level=CORRECTED_LEVEL, counts_as=sent),
-        Command("redan.unwatch", unwatch, -2, flags("write"), level=2),
-        Command("redan.unwatch.all", unwatch_all, 3, flags("write"), level=2),
+        *specs_of(table, (EXEC, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, "transactions"),
+        CommandSpec("redan.watch", watch, -3, flags("write"), keys, level=2, counts_as=sent),
+        CommandSpec("redan.watch.more", watch_more, -3, flags("write"), keys, level=CORRECTED_LEVEL, counts_as=sent),
+        CommandSpec("redan.unwatch", unwatch, -2, flags("write"), level=2),
+        CommandSpec("redan.unwatch.all", unwatch_all, 3, flags("write"), level=2),
     ]

@@ -18,11 +18,11 @@ from operator import eq, gt, lt, ne
 from typing import Final, NamedTuple
 
 from kvservice.commands.base.lookup import raw_of
-from kvservice.commands.base.nested import Several, commands_from, rows_of
+from kvservice.commands.base.nested import Several, commands_from, specs_of
 from kvservice.commands.internal.versions import has_version
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import LeaseTable
 
@@ -73,15 +73,15 @@ def _digest_and_read(key: bytes, text: bytes) -> tuple[str, Args]:
 
 
 def composed(
-    comparisons: Sequence[Comparison], rows: Sequence[Command], if_so: Sequence[Args], if_not: Sequence[Args]
+    comparisons: Sequence[Comparison], specs: Sequence[CommandSpec], if_so: Sequence[Args], if_not: Sequence[Args]
 ) -> Args:
-    """Return the one command that runs ``if_so`` or ``if_not``, which are of ``rows``."""
-    different = set(rows)
+    """Return the one command that runs ``if_so`` or ``if_not``, which are of ``specs``."""
+    different = set(specs)
     name = READING
-    if any(row.is_script for row in different):
+    if any(spec.is_script for spec in different):
         name = SCRIPTED
-    elif any(row.is_write for row in different):
-        name = GROWING if any(row.deny_oom for row in different) else TXN
+    elif any(spec.is_write for spec in different):
+        name = GROWING if any(spec.deny_oom for spec in different) else TXN
     args = [name, b"%d" % len(comparisons)]
     for comparison in comparisons:
         args += comparison
@@ -158,6 +158,6 @@ def compared_reads(args: Args) -> list[Args]:
     ]
 
 
-def rows(table: CommandTable) -> list[Command]:
+def specs(table: CommandTable) -> list[CommandSpec]:
     """Return the rows, whose commands inside are those of ``table``."""
-    return rows_of(table, (TXN, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, other_keys=compared_keys)
+    return specs_of(table, (TXN, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, other_keys=compared_keys)

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, flags
+from kvservice.protocol.table import Args, CommandSpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.users import UserTable, fingerprint
 
@@ -35,6 +35,6 @@ def _users(context: Context, args: Args) -> Reply:
 
 
 ROWS: Final = [
-    Command(USER.decode().lower(), _user, 4, flags("write"), quick=False, level=2),
-    Command(USERS.decode().lower(), _users, -2, flags("write"), quick=False, level=2),
+    CommandSpec(USER.decode().lower(), _user, 4, flags("write"), quick=False, level=2),
+    CommandSpec(USERS.decode().lower(), _users, -2, flags("write"), quick=False, level=2),
 ]

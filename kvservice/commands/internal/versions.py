@@ -16,9 +16,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, KeySpec, flags
+from kvservice.protocol.table import Args, CommandSpec, KeySpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.noting_fork import NotingDatabase
 from kvservice.state_machine.tables.versions import RENEWED_MS, Noted, VersionTable
@@ -52,7 +52,7 @@ def look(context: Context, args: Args) -> Reply:
         return [NO_KEY, NO_TYPE]
     noted = _noted(context, args[1])
     is_kept = noted is not None and context.clock.now_ms <= noted.noted_ms + RENEWED_MS
-    return [noted.version if noted is not None and is_kept else None, kind_of(value).type_name]
+    return [noted.version if noted is not None and is_kept else None, type_of(value).type_name]
 
 
 def give(context: Context, args: Args) -> Reply:
@@ -62,10 +62,10 @@ def give(context: Context, args: Args) -> Reply:
     if value is None:
         return [NO_KEY, NO_TYPE]
     version = context.tables.of(VersionTable).give(context.db.index, bytes(args[1]), context.clock.stamp_ms)
-    return [version, kind_of(value).type_name]
+    return [version, type_of(value).type_name]
 
 
 ROWS: Final = [
-    Command(LOOK.decode().lower(), look, 2, flags("readonly"), KeySpec(1, 1), level=LEVEL),
-    Command(GIVE.decode().lower(), give, 2, flags("write"), KeySpec(1, 1), level=LEVEL),
+    CommandSpec(LOOK.decode().lower(), look, 2, flags("readonly"), KeySpec(1, 1), level=LEVEL),
+    CommandSpec(GIVE.decode().lower(), give, 2, flags("write"), KeySpec(1, 1), level=LEVEL),
 ]

@@ -102,7 +102,7 @@ def _last_timeout_ms(args: Args) -> int:
     return timeout_ms_of(args[-1])
 
 
-_row = Family("list", "list", COLLECTIONS_LEVEL).row
+_row = Family("list", "list", COLLECTIONS_LEVEL).spec
 _KEYS: Final = KeySpec(1, -2, 1)
 _POP: Final = "write blocking"
 _MOVE: Final = "write denyoom blocking"

@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
-from kvservice.commands.base.collections import closed, found, opened, read, tell
+from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
 from kvservice.commands.base.declare import Family
 from kvservice.commands.base.list_encodings import after_shrinking, before_growth
 from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later, sliced, texts_of
@@ -79,7 +79,7 @@ def ltrim(ctx: Context, args: Args) -> Reply:
     after_shrinking(ctx, items)
     # Who watches the key is told even if it has all texts still.
     closed(ctx, key, items, cost, length - count)
-    tell(ctx, LIST, b"ltrim", key, items)
+    signal_modified(ctx, LIST, b"ltrim", key, items)
     return OK
 
 
@@ -110,7 +110,7 @@ def lset(ctx: Context, args: Args) -> Reply:
     items.insert(position, args[3])
     after_shrinking(ctx, items)
     closed(ctx, key, items, cost)
-    tell(ctx, LIST, b"lset", key, items)
+    signal_modified(ctx, LIST, b"lset", key, items)
     return OK
 
 
@@ -130,7 +130,7 @@ def linsert(ctx: Context, args: Args) -> Reply:
     before_growth(ctx, items, args[4:])
     items.insert(positions[0] + (word == b"AFTER"), args[4])
     closed(ctx, key, items, cost)
-    tell(ctx, LIST, b"linsert", key, items)
+    signal_modified(ctx, LIST, b"linsert", key, items)
     return len(items)
 
 
@@ -147,7 +147,7 @@ def lrem(ctx: Context, args: Args) -> Reply:
         items.remove_at(positions if count >= 0 else positions[::-1])
         after_shrinking(ctx, items)
         closed(ctx, key, items, cost, len(positions))
-        tell(ctx, LIST, b"lrem", key, items)
+        signal_modified(ctx, LIST, b"lrem", key, items)
     return len(positions)
 
 
@@ -177,7 +177,7 @@ def lpos(ctx: Context, args: Args) -> Reply:
     return cast("Reply", positions)
 
 
-_row = Family("list", "list", COLLECTIONS_LEVEL).row
+_row = Family("list", "list", COLLECTIONS_LEVEL).spec
 _OF_SPAN: Final = "O(S+N) where S is how far the first element is from an end and N the number of elements returned"
 _OF_WAY: Final = "O(N) where N is the number of elements up to the one named"
 _OF_LIST: Final = "O(N) where N is the length of the list"

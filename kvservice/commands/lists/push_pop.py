@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, cast
 
 from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
-from kvservice.commands.base.collections import closed, found, opened, read, tell
+from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
 from kvservice.commands.base.declare import Family, keys_counted_at
 from kvservice.commands.base.list_encodings import after_shrinking, before_growth
 from kvservice.errors import RequestError
@@ -62,7 +62,7 @@ def popped(ctx: Context, key: bytes, left: bool, count: int = 1) -> list[bytes]:
     texts = [text for piece in pieces(range(count)) for text in items.pop(len(piece), left)]
     after_shrinking(ctx, items)
     closed(ctx, key, items, cost, len(texts))
-    tell(ctx, LIST, POPPED[left], key, items)
+    signal_modified(ctx, LIST, POPPED[left], key, items)
     return texts
 
 
@@ -87,7 +87,7 @@ def moved(ctx: Context, source: bytes, target: bytes, from_left: bool, to_left: 
     # Redis tells of the target first.
     if ctx.on_event is not None:
         ctx.on_event(LIST, PUSHED[to_left], target)
-    tell(ctx, LIST, POPPED[from_left], source, items)
+    signal_modified(ctx, LIST, POPPED[from_left], source, items)
     return texts[0]
 
 
@@ -194,7 +194,7 @@ def llen(ctx: Context, args: Args) -> Reply:
     return 0 if items is None else len(items)
 
 
-_row = Family("list", "list", COLLECTIONS_LEVEL).row
+_row = Family("list", "list", COLLECTIONS_LEVEL).spec
 _OF_PUSHED: Final = "O(N) where N is the number of elements pushed"
 _OF_POPPED: Final = "O(N) where N is the number of elements popped"
 _OF_KEYS_AND_POPPED: Final = "O(N+M) where N is the number of keys named and M the number of elements popped"

@@ -23,7 +23,7 @@ from kvservice.commands.scripting.scripts import LEVEL, Job, Work, bounded, kill
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
-from kvservice.protocol.table import Args, Command, Handler, Plane, flags
+from kvservice.protocol.table import Args, CommandSpec, Handler, Plane, flags
 from kvservice.rdb.strings import BadPayload, encoded_string, string_at
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.functions import Library
@@ -237,15 +237,15 @@ STATS
 OF_LIBRARIES: Final = "O(N) where N is the number of libraries"
 
 
-def _row(name: str, run: Any, arity: int, words: str, summary: str, complexity: str = "O(1)") -> Command:
-    row = server_row(
+def _row(name: str, run: Any, arity: int, words: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
+    spec = server_row(
         f"function|{name}", run, arity, f"noscript {words}", "scripting", "7.0.0", summary,
         group="scripting", complexity=complexity, plane=Plane.DATA, level=LEVEL,
     )  # fmt: skip
-    return replace(row, access="" if words else "readonly", is_script=run in (load, restore))
+    return replace(spec, access="" if words else "readonly", is_script=run in (load, restore))
 
 
-def _row_of_node(name: str, run: Any, summary: str) -> Command:
+def _row_of_node(name: str, run: Any, summary: str) -> CommandSpec:
     return server_row(
         f"function|{name}", run, 2, "noscript allow_busy", "scripting", "7.0.0", summary, group="scripting"
     )
@@ -276,4 +276,4 @@ ROWS: Final = [
     script_row("fcall_ro", _call_function(True), -3, "", "7.0.0", "Calls a function that only reads."),
 ]
 
-INTERNAL: Final = [Command("redan.library.keep", keep, -6, flags("write"), level=LEVEL)]
+INTERNAL: Final = [CommandSpec("redan.library.keep", keep, -6, flags("write"), level=LEVEL)]

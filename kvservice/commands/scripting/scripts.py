@@ -23,7 +23,7 @@ from kvservice.commands.base.declare import keys_counted_at
 from kvservice.commands.scripting.shebang import script_flags
 from kvservice.errors import RedanError, RequestError, ScriptMissing
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.table import Args, Command, Handler, Plane, flags
+from kvservice.protocol.table import Args, CommandSpec, Handler, Plane, flags
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.scripts import Scripts, script_digest
 
@@ -179,10 +179,10 @@ def flush(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-def script_row(name: str, run: Handler, arity: int, words: str, since: str, summary: str) -> Command:
+def script_row(name: str, run: Handler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
     """Return a row that runs on the leader, in the process that runs Lua."""
     read_only = " readonly" if name.endswith("_ro") else ""
-    return Command(
+    return CommandSpec(
         name, run, arity, flags(f"noscript stale skip_monitor no_mandatory_keys movablekeys {words}{read_only}"),
         group="scripting", since=since, summary=summary, complexity="O(N) where N is what the script does",
         categories=frozenset({"slow", "scripting"}), find_keys=keys_of, quick=False, level=LEVEL, is_script=True,
@@ -207,13 +207,13 @@ LOAD <script>
 """
 
 
-def _subcommand(name: str, run: Any, arity: int, access: str, summary: str, complexity: str) -> Command:
+def _subcommand(name: str, run: Any, arity: int, access: str, summary: str, complexity: str) -> CommandSpec:
     is_script = name == "load"
-    row = server_row(
+    spec = server_row(
         f"script|{name}", run, arity, "noscript stale" if is_script else "noscript", "scripting", "2.6.0", summary,
         group="scripting", complexity=complexity, plane=Plane.DATA, level=LEVEL,
     )  # fmt: skip
-    return replace(row, access=access, is_script=is_script)
+    return replace(spec, access=access, is_script=is_script)
 
 
 _CONTAINER: Final = container(
@@ -261,4 +261,4 @@ ROWS: Final = [
     replace(_CONTAINER, plane=Plane.DATA),
 ]
 
-INTERNAL: Final = [Command("redan.script.keep", keep, 3, flags("write"), level=LEVEL)]
+INTERNAL: Final = [CommandSpec("redan.script.keep", keep, 3, flags("write"), level=LEVEL)]

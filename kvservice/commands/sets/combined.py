@@ -22,7 +22,7 @@ from kvservice.commands.generic.scan_members import in_their_places
 from kvservice.commands.sets import long_combined
 from kvservice.commands.sets.encodings import HASHTABLE, INTSET, LISTPACK, are_numbers, arranged, is_short, shown
 from kvservice.errors import RequestError
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import SET
 from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
@@ -34,8 +34,8 @@ from kvservice.structures import Set
 
 Combined = tuple[int, list[bytes]]
 """The form in which Redis would store a result, and the members."""
-Combine = Callable[[Thresholds, Sequence[Set | None]], Combined]
-Begin = Callable[[Thresholds, Sequence[Set | None]], LongReply | None]
+Combine = Callable[[EncodingLimits, Sequence[Set | None]], Combined]
+Begin = Callable[[EncodingLimits, Sequence[Set | None]], LongReply | None]
 """The same for large sets (long_combined); None where they are not."""
 TABLE_SHARE: Final = 4
 """A set that has at most so many times the members that are looked up in it is read as a whole: that is faster."""
@@ -63,7 +63,7 @@ def _test_of(members: Set, asked: int) -> Callable[[bytes], bool]:
     return frozenset(members.items()).__contains__ if len(members) <= asked * TABLE_SHARE else members.get
 
 
-def intersection(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
+def intersection(limits: EncodingLimits, sets: Sequence[Set | None]) -> Combined:
     """Return the members that all sets have."""
     names = list(shared(sets))
     if len(names) <= limits.set_max_intset_entries and are_numbers(names):
@@ -71,12 +71,12 @@ def intersection(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
     return LISTPACK if is_short(limits, names) else HASHTABLE, names
 
 
-def union(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
+def union(limits: EncodingLimits, sets: Sequence[Set | None]) -> Combined:
     """Return the members that any set has."""
     return arranged(limits, list(dict.fromkeys(chain.from_iterable(map(shown, filter(None, sets))))))
 
 
-def difference(limits: Thresholds, sets: Sequence[Set | None]) -> Combined:
+def difference(limits: EncodingLimits, sets: Sequence[Set | None]) -> Combined:
     """Return the members of the first set that no other one has."""
     first, *others = sets
     if first is None or first in others:
@@ -137,7 +137,7 @@ def _set_of(form: int, names: list[bytes]) -> Set:
     return members
 
 
-def _gathered(combine: Combine, limits: Thresholds, reply: LongReply) -> Set:
+def _gathered(combine: Combine, limits: EncodingLimits, reply: LongReply) -> Set:
     """Return the members of a long reply as a set, which is made with pauses."""
     members = _set_of(HASHTABLE, [])
     for names in paced(reply.pieces):
@@ -167,7 +167,7 @@ def sintercard(ctx: Context, args: Args) -> Reply:
     return len(list(islice(names, limit) if limit else names))
 
 
-_row = Family("set", "set", COLLECTIONS_LEVEL).row
+_row = Family("set", "set", COLLECTIONS_LEVEL).spec
 _OF_SMALLEST: Final = "O(N*M) where N is the size of the smallest set and M the number of sets"
 _OF_ALL: Final = "O(N) where N is the number of members of all sets"
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from kvservice.commands.base.sliced_reads import items_of
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.pausing import summed
 from kvservice.keyspace.values import compact
 from kvservice.structures import Set
@@ -26,12 +26,12 @@ def are_numbers(names: Iterable[bytes]) -> bool:
     return all(type(compact(name)) is int for name in names)
 
 
-def is_short(limits: Thresholds, names: Sequence[bytes]) -> bool:
+def is_short(limits: EncodingLimits, names: Sequence[bytes]) -> bool:
     """Tell whether members fit into a listpack."""
     return len(names) <= limits.set_max_listpack_entries and max(map(len, names)) <= limits.set_max_listpack_value
 
 
-def arranged(limits: Thresholds, names: list[bytes]) -> tuple[int, list[bytes]]:
+def arranged(limits: EncodingLimits, names: list[bytes]) -> tuple[int, list[bytes]]:
     """Return the form and order of members, all different, that were added one by one to an empty set."""
     if len(names) > max(limits.set_max_intset_entries, limits.set_max_listpack_entries):
         return HASHTABLE, names
@@ -44,7 +44,7 @@ def arranged(limits: Thresholds, names: list[bytes]) -> tuple[int, list[bytes]]:
     return LISTPACK if is_short(limits, names) else HASHTABLE, names
 
 
-def add(limits: Thresholds, members: Set, args: Sequence[bytes], first: int) -> int:
+def add(limits: EncodingLimits, members: Set, args: Sequence[bytes], first: int) -> int:
     """Add the members that a command names from one argument on; return how many are new."""
     if members.form == HASHTABLE:
         return summed(members.put_all, args, first)
@@ -70,7 +70,7 @@ def add(limits: Thresholds, members: Set, args: Sequence[bytes], first: int) -> 
     return added
 
 
-def _stays_short(limits: Thresholds, members: Set, names: Sequence[bytes]) -> bool:
+def _stays_short(limits: EncodingLimits, members: Set, names: Sequence[bytes]) -> bool:
     return len(members) <= limits.set_max_listpack_entries and is_short(limits, names)
 
 

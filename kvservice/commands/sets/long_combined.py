@@ -13,7 +13,7 @@ from itertools import filterfalse
 
 from kvservice.commands.base.sliced_reads import is_long_part, items_of, later_of_all
 from kvservice.commands.sets.encodings import arranged, shown_in_pieces
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import SetReply
 from kvservice.structures import Set
@@ -21,7 +21,7 @@ from kvservice.structures import Set
 Names = Iterator[list[bytes]]
 
 
-def intersection(_limits: Thresholds, sets: Sequence[Set | None]) -> LongReply | None:
+def intersection(_limits: EncodingLimits, sets: Sequence[Set | None]) -> LongReply | None:
     """Return the members that all sets have."""
     sizes = [0 if members is None else len(members) for members in sets]
     if not is_long_part(min(sizes), sum(sizes)):
@@ -39,7 +39,7 @@ def _shared(sets: list[Set]) -> Names:
         yield names
 
 
-def union(limits: Thresholds, sets: Sequence[Set | None]) -> LongReply | None:
+def union(limits: EncodingLimits, sets: Sequence[Set | None]) -> LongReply | None:
     """Return the members that any set has."""
     there = list(filter(None, sets))
     size = sum(map(len, there))
@@ -57,7 +57,7 @@ def _new_to(seen: Set, sets: list[Set]) -> Names:
             yield list(filter(seen.put, names))
 
 
-def difference(limits: Thresholds, sets: Sequence[Set | None]) -> LongReply | None:
+def difference(limits: EncodingLimits, sets: Sequence[Set | None]) -> LongReply | None:
     """Return the members of the first set that no other one has."""
     there = list(filter(None, sets))
     if sets[0] is None or not is_long_part(len(sets[0]), sum(map(len, there))):
@@ -84,7 +84,7 @@ def _left(first: Set, others: list[Set], gone: Set) -> Names:
         yield names
 
 
-def _arranged(limits: Thresholds, pieces: Iterable[list[bytes]]) -> Names:
+def _arranged(limits: EncodingLimits, pieces: Iterable[list[bytes]]) -> Names:
     """Yield members, and a small result in the order in which Redis shows it."""
     small = max(limits.set_max_intset_entries, limits.set_max_listpack_entries)
     kept: list[bytes] | None = []

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.commands.base import random_members as picks
+from kvservice.commands.base import random_members
 from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
-from kvservice.commands.base.collections import closed, found, opened, read, tell
+from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
 from kvservice.commands.base.declare import Family
 from kvservice.commands.base.random_members_sliced import are_many, picked_later, picked_with_pauses
 from kvservice.commands.base.sliced_reads import LONG_FROM, later, of_named, sliced
@@ -21,7 +21,7 @@ from kvservice.keyspace.events import GENERIC, SET
 from kvservice.keyspace.pausing import paced, summed
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply, SetReply
-from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, Command, flags
+from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, CommandSpec, flags
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set
 
@@ -37,7 +37,7 @@ def sadd(ctx: Context, args: Args) -> Reply:
     added = add(ctx.thresholds, members, args, 2)
     if added:
         closed(ctx, args[1], members, cost, added)
-        tell(ctx, SET, b"sadd", args[1], members)
+        signal_modified(ctx, SET, b"sadd", args[1], members)
     return added
 
 
@@ -52,7 +52,7 @@ def _removed(ctx: Context, args: Args, event: bytes) -> int:
     removed = summed(members.remove_all, args, 2)
     if removed:
         closed(ctx, args[1], members, cost, removed)
-        tell(ctx, SET, event, args[1], members)
+        signal_modified(ctx, SET, event, args[1], members)
     return removed
 
 
@@ -99,10 +99,10 @@ def spop(ctx: Context, args: Args) -> Reply:
     if not len(members):
         return None
     cost = members.cost
-    name = members.at(ctx.chance.randrange(0, len(members)))
+    name = members.at(ctx.random_source.randrange(0, len(members)))
     members.remove(name)
     closed(ctx, key, members, cost)
-    tell(ctx, SET, b"spop", key, members)
+    signal_modified(ctx, SET, b"spop", key, members)
     ctx.effect = (POPPED, key, name)
     return name
 
@@ -120,7 +120,7 @@ def _pop_several(ctx: Context, args: Args) -> Reply:
         drain(ctx, (DRAINED, key))
         ctx.effect = (DRAINED, key)
     else:
-        names = picked_with_pauses(ctx.chance, members, count)
+        names = picked_with_pauses(ctx.random_source, members, count)
         ctx.effect = (POPPED, key, *names)
         popped(ctx, ctx.effect)
     return SetReply(names)
@@ -130,16 +130,18 @@ def srandmember(ctx: Context, args: Args) -> Reply:
     """Answer a random member, or several."""
     if len(args) == 2:
         members = read(ctx, args[1], Set)
-        return None if members is None else members.at(ctx.read_chance.randrange(0, len(members)))
+        return None if members is None else members.at(ctx.read_random_source.randrange(0, len(members)))
     if len(args) > 3:
         raise RequestError(SYNTAX_ERROR)
-    count = picks.count_of(args[2])
+    count = random_members.count_of(args[2])
     members = read(ctx, args[1], Set)
     if members is None:
         return []
     if are_many(members, count):
-        return picked_later(list, ctx.read_chance, members, count, list)
-    return list(shown(members)) if count >= len(members) else picks.picked(ctx.read_chance, members, count)
+        return picked_later(list, ctx.read_random_source, members, count, list)
+    return (
+        list(shown(members)) if count >= len(members) else random_members.picked(ctx.read_random_source, members, count)
+    )
 
 
 def scard(ctx: Context, args: Args) -> Reply:
@@ -177,7 +179,7 @@ def sscan(ctx: Context, args: Args) -> Reply:
     return scan_members(ctx, args, Set, lambda members: None if members.form == HASHTABLE else shown(members), list)
 
 
-_row = Family("set", "set", COLLECTIONS_LEVEL).row
+_row = Family("set", "set", COLLECTIONS_LEVEL).spec
 _OF_NAMED: Final = "O(N) where N is the number of members named"
 _OF_ALL: Final = "O(N) where N is the number of members"
 _OF_ANSWERED: Final = "O(N) where N is the number of members answered"
@@ -202,6 +204,6 @@ ROWS: Final = [
 ]
 
 INTERNAL: Final = [
-    Command(POPPED.decode().lower(), popped, -3, flags("write"), ONE_KEY, level=COLLECTIONS_LEVEL),
-    Command(DRAINED.decode().lower(), drain, 2, flags("write"), ONE_KEY, level=COLLECTIONS_LEVEL),
+    CommandSpec(POPPED.decode().lower(), popped, -3, flags("write"), ONE_KEY, level=COLLECTIONS_LEVEL),
+    CommandSpec(DRAINED.decode().lower(), drain, 2, flags("write"), ONE_KEY, level=COLLECTIONS_LEVEL),
 ]

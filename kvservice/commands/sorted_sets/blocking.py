@@ -61,7 +61,7 @@ def _all_unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
     _add_again(ctx, key, pairs)
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
 _KEYS: Final = KeySpec(1, -2, 1)
 _OF_KEYS: Final = "O(log(N)) where N is the number of members of the sorted set"
 

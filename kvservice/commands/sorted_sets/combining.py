@@ -21,7 +21,7 @@ from kvservice.keyspace.pausing import paced
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import PairsReply, Reply
-from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, Command, Handler
+from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, CommandSpec, Handler
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set, SortedSet
 
@@ -263,7 +263,7 @@ def zintercard(ctx: Context, args: Args) -> Reply:
     return sum(map(len, pieces_of(values)))
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
 _JOINING: Final = frozenset({b"WEIGHTS", b"AGGREGATE"})
 _SCORES: Final = frozenset({b"WITHSCORES"})
 _OF_UNION: Final = "O(N+M*log(M)) where N is the number of members of all sources and M that of the result"
@@ -271,11 +271,11 @@ _OF_INTERSECTION: Final = "O(N*K+M*log(M)) where N is the size of the smallest o
 _OF_DIFFERENCE: Final = "O(N*K+M*log(M)) where N is the size of the first of K sources and M that of the result"
 
 
-def _reading(name: str, run: Handler, since: str, summary: str, complexity: str) -> Command:
+def _reading(name: str, run: Handler, since: str, summary: str, complexity: str) -> CommandSpec:
     return sliced(_row(name, run, -3, "readonly", NO_KEYS, since, summary, complexity, find_keys=keys_counted_at(1)))
 
 
-def _writing(name: str, run: Handler, since: str, summary: str, complexity: str) -> Command:
+def _writing(name: str, run: Handler, since: str, summary: str, complexity: str) -> CommandSpec:
     sources = keys_counted_at(2)
     keys = lambda args: [*args[1:2], *sources(args)]  # noqa: E731 - it says all
     return making_collection(_row(name, run, -4, "write denyoom", ONE_KEY, since, summary, complexity, find_keys=keys))

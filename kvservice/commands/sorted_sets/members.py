@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
-from kvservice.commands.base.collections import closed, found, opened, read, tell
+from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
 from kvservice.commands.base.declare import Family
 from kvservice.commands.base.sliced_reads import of_named, sliced
 from kvservice.commands.sorted_sets.encodings import LISTPACK, as_stored, may_grow_large, put
@@ -55,7 +55,7 @@ def zadd(ctx: Context, args: Args) -> Reply:
         added, changed = added + new, changed + others
     if changed:
         closed(ctx, key, members, cost, changed)
-        tell(ctx, SORTED_SET, b"zadd", key, members)
+        signal_modified(ctx, SORTED_SET, b"zadd", key, members)
     return changed if b"CH" in words else added
 
 
@@ -170,7 +170,7 @@ def zrem(ctx: Context, args: Args) -> Reply:
     removed = summed(members.remove_all, args, 2)
     if removed:
         closed(ctx, key, members, cost, removed)
-        tell(ctx, SORTED_SET, b"zrem", key, members)
+        signal_modified(ctx, SORTED_SET, b"zrem", key, members)
     return removed
 
 
@@ -223,7 +223,7 @@ def zrevrank(ctx: Context, args: Args) -> Reply:
     return _ranked(ctx, args, "zrevrank", from_highest=True)
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
 _LOG: Final = "O(log(N)) where N is the number of members"
 _EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N that of all"
 _OF_NAMED: Final = "O(N) where N is the number of members named"

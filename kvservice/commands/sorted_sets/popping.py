@@ -13,7 +13,7 @@ from itertools import chain
 from typing import Final, NamedTuple, cast
 
 from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
-from kvservice.commands.base.collections import closed, found, opened, tell
+from kvservice.commands.base.collections import closed, found, opened, signal_modified
 from kvservice.commands.base.declare import Family, keys_counted_at
 from kvservice.commands.base.sliced_reads import empty
 from kvservice.commands.sorted_sets.encodings import Scored, taken
@@ -43,7 +43,7 @@ def popped(ctx: Context, key: bytes, highest: bool, count: int = 1) -> list[Scor
     ctx.expect(count)
     pairs = [*chain.from_iterable(taken(members, size - count if highest else 0, count))]
     closed(ctx, key, members, cost, count)
-    tell(ctx, SORTED_SET, b"zpopmax" if highest else b"zpopmin", key, members)
+    signal_modified(ctx, SORTED_SET, b"zpopmax" if highest else b"zpopmin", key, members)
     return pairs[::-1] if highest else pairs
 
 
@@ -112,7 +112,7 @@ def zmpop(ctx: Context, args: Args) -> Reply:
     return popped_of_first(ctx, choice_of(args, 1))
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
 _OF_POPPED: Final = "O(M*log(N)) where M is the number of members popped and N that of all"
 
 ROWS: Final = [

@@ -31,7 +31,7 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
     """Answer a member at random, or as many as asked for; with a negative count one may come several times."""
     if len(args) == 2:
         members = read(ctx, args[1], SortedSet)
-        return None if members is None else members.at(ctx.read_chance.randrange(0, len(members)))[0]
+        return None if members is None else members.at(ctx.read_random_source.randrange(0, len(members)))[0]
     count = count_of(args[2])
     with_scores = len(args) > 3
     if with_scores and (len(args) > 4 or args[3].upper() != b"WITHSCORES"):
@@ -47,8 +47,8 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
         return told(members.range(0, len(members))[::-1], with_scores)
     if are_many(members, count):
         kind = PairsReply if with_scores else list
-        return picked_later(kind, ctx.read_chance, members, count, lambda pairs: list(told(pairs, with_scores)))
-    return told(picked(ctx.read_chance, members, count), with_scores)
+        return picked_later(kind, ctx.read_random_source, members, count, lambda pairs: list(told(pairs, with_scores)))
+    return told(picked(ctx.read_random_source, members, count), with_scores)
 
 
 def zscan(ctx: Context, args: Args) -> Reply:
@@ -68,7 +68,7 @@ def zscan(ctx: Context, args: Args) -> Reply:
     return scan_members(ctx, args, SortedSet, whole, texts)
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
 
 ROWS: Final = [
     sliced(

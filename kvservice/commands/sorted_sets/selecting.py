@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from kvservice.commands.base.arguments import integer
-from kvservice.commands.base.collections import closed, found, opened, read, tell
+from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
 from kvservice.commands.base.declare import Family, making_collection
 from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, sliced, spans
 from kvservice.commands.sorted_sets.encodings import gathered, store, taken, told, told_later
@@ -91,7 +91,7 @@ def _removing(span_of: SpanOf, event: bytes) -> Handler:
         for _ in taken(members, begin, end - begin):
             pass
         closed(ctx, key, members, cost, end - begin)
-        tell(ctx, SORTED_SET, event, key, members)
+        signal_modified(ctx, SORTED_SET, event, key, members)
         return end - begin
 
     return run
@@ -106,7 +106,7 @@ def zrangestore(ctx: Context, args: Args) -> Reply:
     return store(ctx, args[1], gathered(members.range(*span) for span in spans(first, count)), b"zrangestore")
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).row
+_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
 _LOG: Final = "O(log(N)) where N is the number of members"
 _PART: Final = "O(log(N)+M) where N is the number of members and M that of the range"
 _COUNTS: Final = "readonly fast"

@@ -22,7 +22,7 @@ cdef Py_ssize_t _entry_bytes = ENTRY_BYTES
 cdef uint64_t _sequence_max = <uint64_t>-1
 
 
-def take_twin(xadd):
+def take_fallback(xadd):
     """Learn which function does all else."""
     global _xadd
     _xadd = xadd

@@ -71,7 +71,7 @@ def _next_id(last_id: int, options: Options, now_ms: int) -> int:
 
 
 if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.adding_compiled")):
-    compiled.take_twin(xadd)
+    compiled.take_fallback(xadd)
     xadd = compiled.xadd
 
 
@@ -160,7 +160,7 @@ def _counters_of(args: Args, last_id: int) -> tuple[int | None, int]:
     return added, deleted_id
 
 
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
 
 ROWS: Final = [
     _row(

@@ -18,7 +18,7 @@ from kvservice.errors import GroupExists, RequestError
 from kvservice.keyspace.events import STREAM
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, Command, Handler, KeySpec, Plane
+from kvservice.protocol.table import Args, CommandSpec, Handler, KeySpec, Plane
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Group
@@ -160,7 +160,7 @@ KEY_AT_2: Final = KeySpec(2, 2, 1)
 
 def _subcommand(
     name: str, run: Handler, arity: int, words: str, summary: str, since: str = "5.0.0", complexity: str = "O(1)"
-) -> Command:
+) -> CommandSpec:
     return server_row(
         f"xgroup|{name}", run, arity, words, "stream", since, summary,
         group="stream", complexity=complexity, keys=KEY_AT_2, plane=Plane.DATA, level=COLLECTIONS_LEVEL,

@@ -24,7 +24,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import pieces
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, Handler, Plane
+from kvservice.protocol.table import Args, CommandSpec, Handler, Plane
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL, Held, IdMap
@@ -156,7 +156,7 @@ STREAM <key> [FULL [COUNT <count>]]
 """
 
 
-def _subcommand(name: str, run: Handler, arity: int, summary: str, complexity: str) -> Command:
+def _subcommand(name: str, run: Handler, arity: int, summary: str, complexity: str) -> CommandSpec:
     return server_row(
         f"xinfo|{name}", run, arity, "readonly", "stream", "5.0.0", summary,
         group="stream", complexity=complexity, keys=KEY_AT_2, plane=Plane.DATA, level=COLLECTIONS_LEVEL,

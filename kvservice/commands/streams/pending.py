@@ -280,7 +280,7 @@ def xautoclaim(ctx: Context, args: Args) -> Reply:
     return [shown(next_id), claim.claimed, claim.deleted]
 
 
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
 _OF_NAMED: Final = "O(N) where N is the number of IDs named"
 
 ROWS: Final = [

@@ -81,7 +81,7 @@ def _pieces(entries: Entries, first: int, last: int, count: int, backwards: bool
         yield answered(found)
 
 
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
 _OF_RETURNED: Final = "O(N) where N is the number of entries returned"
 
 ROWS: Final = [

@@ -198,7 +198,7 @@ def _with_ids(ctx: Context, args: Args) -> Args:
     return [*args[: reading.ids_at], *ids]
 
 
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
 
 ROWS: Final = [
     blocking(

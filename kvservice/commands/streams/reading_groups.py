@@ -114,7 +114,7 @@ def _again(ctx: Context, stream: Stream, group: Group, name: bytes, behind: int,
     ]
 
 
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).row
+_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
 
 ROWS: Final = [
     blocking(

@@ -11,7 +11,7 @@ from typing import Final
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.streams.ids import id_of, number_of
 from kvservice.errors import RequestError
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.protocol.table import Args
 from kvservice.structures import Stream
 from kvservice.structures.streams import SEQUENCE_BITS
@@ -122,7 +122,7 @@ def not_negative(text: bytes, option: str) -> int:
     return number
 
 
-def trimmed(stream: Stream, options: Options, limits: Thresholds) -> int:
+def trimmed(stream: Stream, options: Options, limits: EncodingLimits) -> int:
     """Take away what options say; return how many entries that were."""
     entries, lowest_id = stream.entries, options.lowest_id
     if options.is_approximate:
@@ -135,7 +135,7 @@ def trimmed(stream: Stream, options: Options, limits: Thresholds) -> int:
     return excess
 
 
-def _limit_of(options: Options, limits: Thresholds) -> int:
+def _limit_of(options: Options, limits: EncodingLimits) -> int:
     """Return how many entries may go at once; 0 = all."""
     if options.limit is not None:
         return options.limit

@@ -180,7 +180,7 @@ def _changed(ctx: Context, key: bytes, changes: int, before: int, is_longer: boo
     """Count how many integers were changed, and tell of it. Redis says nothing of a string that only became longer."""
     ctx.db.changes = changes
     if changes > before:
-        ctx.db.tell(key)
+        ctx.db.signal_modified(key)
     if ctx.on_event is not None and (changes > before or is_longer):
         ctx.on_event(STRING if changes > before else UNTOLD, b"setbit", key)
 
@@ -233,7 +233,7 @@ def bitfield_ro(ctx: Context, args: Args) -> Reply:
     return read_only(ctx, args[1], operations)
 
 
-_row = Family("bitmap", "bitmap").row
+_row = Family("bitmap", "bitmap").spec
 _COST: Final = "O(N) where N is the number of integers named"
 
 ROWS: Final = [

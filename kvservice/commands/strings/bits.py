@@ -55,7 +55,7 @@ def setbit(ctx: Context, args: Args) -> Reply:
         ctx.db.changes = changes
         return bit
     ctx.db.changes = changes + 1
-    ctx.db.tell(key)
+    ctx.db.signal_modified(key)
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"setbit", key)
     return 1 if was_set else 0
@@ -224,7 +224,7 @@ def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> b
     return result
 
 
-_row = Family("bitmap", "bitmap").row
+_row = Family("bitmap", "bitmap").spec
 _OF_READ: Final = "O(N) where N is the number of bytes looked at"
 _OF_ALL: Final = "O(N) where N is the number of bytes of all strings"
 

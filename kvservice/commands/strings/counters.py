@@ -85,7 +85,7 @@ def incrbyfloat(ctx: Context, args: Args) -> Reply:
     return text
 
 
-_row = Family("string", "string").row
+_row = Family("string", "string").spec
 _FLAGS: Final = "write denyoom fast"
 
 ROWS: Final = [

@@ -154,7 +154,7 @@ def ranges_reply(runs: list[Run], shortest: int, with_length: bool) -> Reply:
     return {b"matches": matches, b"len": sum(size for _, _, size in runs)}
 
 
-_row = Family("string", "string").row
+_row = Family("string", "string").spec
 _OF_BOTH: Final = "O(N*M) where N and M are the lengths of the strings"
 
 ROWS: Final = [

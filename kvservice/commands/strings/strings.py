@@ -13,7 +13,7 @@ from kvservice.commands.base.arguments import (
     GETEX_WORDS,
     SET_WORDS,
     check_length,
-    deadline_of_option,
+    expiry_of_option,
     integer,
     string_options,
 )
@@ -32,7 +32,7 @@ from kvservice.protocol.table import ALL_KEYS, ONE_KEY, PAIRS, Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
-plain: Final = load("kvservice.state_machine.plain")
+plain: Final = load("kvservice.state_machine.fast_path")
 """The compiled loops over a database; None where Python does it."""
 
 
@@ -174,13 +174,13 @@ def setnx(ctx: Context, args: Args) -> Reply:
 
 def setex(ctx: Context, args: Args) -> Reply:
     """Store a string with a time to live in seconds."""
-    set_until(ctx, args[1], compact(args[3]), deadline_of_option(b"EX", args[2], ctx.clock.now_ms, "setex"))
+    set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"EX", args[2], ctx.clock.now_ms, "setex"))
     return OK
 
 
 def psetex(ctx: Context, args: Args) -> Reply:
     """Store a string with a time to live in ms."""
-    set_until(ctx, args[1], compact(args[3]), deadline_of_option(b"PX", args[2], ctx.clock.now_ms, "psetex"))
+    set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"PX", args[2], ctx.clock.now_ms, "psetex"))
     return OK
 
 
@@ -216,7 +216,7 @@ def getex(ctx: Context, args: Args) -> Reply:
     event = b""
     if deadline_ms is not None:
         if deadline_ms > ctx.clock.now_ms:
-            ctx.db.set_deadline(key, deadline_ms)
+            ctx.db.set_expiry(key, deadline_ms)
             event = b"expire"
         else:
             ctx.db.delete(key)
@@ -353,7 +353,7 @@ def setrange(ctx: Context, args: Args) -> Reply:
     return len(buffer)
 
 
-_row = Family("string", "string").row
+_row = Family("string", "string").spec
 _OF_PART: Final = "O(N) where N is the number of bytes returned"
 _OF_WRITTEN: Final = "O(N) where N is the number of bytes written"
 

@@ -28,7 +28,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from kvservice.commands.internal import request_ids as once
+from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.blocked_clients import (
     DOUBT,
     GIVE_BACK,
@@ -41,15 +41,15 @@ from kvservice.commands.internal.blocked_clients import (
 )
 from kvservice.dispatch.batch import Batch
 from kvservice.dispatch.clients.needed_keys import NeededKeys
-from kvservice.dispatch.leader.dead_nodes import GoneNodes
+from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.errors import LeadershipLost, OutcomeUnknownError
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.blocked_clients import LEFT, NEVER_MS, ONCE, WaitTable, is_null
+from kvservice.state_machine.tables.blocked_clients import LEFT, NEVER_MS, ONCE, BlockedClientTable, is_null
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
@@ -66,11 +66,11 @@ be gone just now, it hears of that by then."""
 class BlockedClient:
     """One of them."""
 
-    __slots__ = ("args", "has_left", "is_in_log", "name", "pending", "row", "session", "since_s", "snapshots")
+    __slots__ = ("args", "has_left", "is_in_log", "name", "pending", "session", "since_s", "snapshots", "spec")
 
-    def __init__(self, session: Session, row: Command, args: Args, since_s: float) -> None:
+    def __init__(self, session: Session, spec: CommandSpec, args: Args, since_s: float) -> None:
         self.session = session
-        self.row = row
+        self.spec = spec
         self.args = args
         self.since_s = since_s
         self.name = b""
@@ -82,7 +82,7 @@ class BlockedClient:
         """How many snapshots this node has loaded since the command was sent under this name."""
 
 
-class Blocked:
+class BlockedClients:
     """Those of one node."""
 
     def __init__(self, service: Service) -> None:
@@ -92,11 +92,11 @@ class Blocked:
         self._by_session: dict[Session, BlockedClient] = {}
         self._late: dict[bytes, Reply] = {}
         """Replies of the log that wait until this node has applied all that it knows to be committed."""
-        self._gone = GoneNodes(service)
+        self._gone = DeadNodes(service)
         self._needed = NeededKeys(service)
         self._armed_ms = NEVER_MS
         """When the timer of the first deadline is due."""
-        self._table = table = service.machine.context.tables.of(WaitTable)
+        self._table = table = service.machine.context.tables.of(BlockedClientTable)
         table.on_end = self._ended
         table.on_take_back = self._taken_back
         table.on_refuse = self._refused
@@ -104,13 +104,13 @@ class Blocked:
         table.on_taken = self._look_again
         service.this_node.rights.on_change.append(self._rights_changed)
 
-    def wait(self, session: Session, row: Command, args: Args) -> Pending:
+    def wait(self, session: Session, spec: CommandSpec, args: Args) -> Pending:
         """Run a blocking command of a client; the reply comes when there is something for it, or its time is over."""
-        client = BlockedClient(session, row, args, self._service.forwarder.now())
+        client = BlockedClient(session, spec, args, self._service.forwarder.now())
         self._by_session[session] = client
-        if row.blocking is not None and row.blocking.needs_key:
-            self._needed.add(session, row.blocking.keys(args))
-        if row.blocking is not None and row.blocking.fixed is not None:
+        if spec.blocking is not None and spec.blocking.needs_key:
+            self._needed.add(session, spec.blocking.keys(args))
+        if spec.blocking is not None and spec.blocking.fixed is not None:
             self._look(client)
         else:
             self._ask(client)
@@ -146,7 +146,7 @@ class Blocked:
         for session, client in [*self._by_session.items()]:
             # The session of a gRPC or HTTP call still has the rights with which it began.
             self._service.this_node.rights.represent(session, session.user)
-            if session.forbids is not None and (error := session.forbids(client.row, client.args)) is not None:
+            if session.forbids is not None and (error := session.forbids(client.spec, client.args)) is not None:
                 self.left(session)
                 client.pending.resolve(ErrorReply(error))
 
@@ -167,7 +167,7 @@ class Blocked:
                 case refusal:
                     self._answer_to(client, refusal)
 
-        command = [LOOK + client.row.name.upper().encode(), *client.args]
+        command = [LOOK + client.spec.name.upper().encode(), *client.args]
         self._service.ask(client.session.db, [command], looked)
 
     def _ask(self, client: BlockedClient) -> None:
@@ -176,7 +176,7 @@ class Blocked:
         client.is_in_log, client.snapshots = False, 0
         self._clients[client.name] = client
         waited_ms = int((service.forwarder.now() - client.since_s) * 1000)
-        command = [PREFIX + client.row.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
+        command = [PREFIX + client.spec.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
         service.ask(client.session.db, [command], partial(self._came, client.name))
 
     def _came(self, name: bytes, replies: list[Reply]) -> None:
@@ -196,7 +196,7 @@ class Blocked:
 
     def _note_waiting(self, client: BlockedClient) -> None:
         client.is_in_log = True
-        blocking = client.row.blocking
+        blocking = client.spec.blocking
         client.pending.is_timed = blocking is not None and blocking.timeout_ms(client.args) > 0
         if client.has_left:
             self._end(client.name, b"TIMEOUT")
@@ -258,7 +258,7 @@ class Blocked:
         if client is None:
             return
         if client.has_left or client.session.is_closed:
-            blocking = client.row.blocking
+            blocking = client.spec.blocking
             is_taken = blocking is not None and blocking.give_back is not None
             if is_taken and not is_null(reply) and not isinstance(reply, (ErrorReply, Status)):
                 self._give_back(client, reply)
@@ -278,14 +278,14 @@ class Blocked:
         """Put back what nobody is there to take; a request id lets it be sent again until it has happened."""
         service = self._service
         command = [GIVE_BACK, encode_replies([reply]), *client.args]
-        row = service.table.find_any(GIVE_BACK)
-        assert row is not None
+        spec = service.table.find_any(GIVE_BACK)
+        assert spec is not None
 
         def answered(replies: list[Reply]) -> None:
             if isinstance(replies[0], ErrorReply):
                 service.after(RETRY_SECONDS, partial(self._give_back, client, reply))
 
-        service.ask(client.session.db, [once.wrapped(client.name, row, command)], answered)
+        service.ask(client.session.db, [request_ids.wrapped(client.name, spec, command)], answered)
 
     def _refused(self, name: bytes) -> None:
         """Ask anew what was lost on its way; not what the log has told of before, which is about to be answered."""
@@ -307,7 +307,7 @@ class Blocked:
         if (given := self._table.given_to(client.name)) is not None:
             return given.reply
         # A command that changes nothing, or has a request id, may run again.
-        blocking = client.row.blocking
+        blocking = client.spec.blocking
         is_repeatable = (blocking is not None and blocking.fixed is not None) or client.args[0].startswith(ONCE)
         return LEFT if is_repeatable else ErrorReply(LeadershipLost())
 
@@ -353,6 +353,6 @@ class Blocked:
 
 def let_wait(machine: Machine, batch: Batch) -> None:
     """Let nobody be served before the end of an entry of scripts: all of it has run, and each has found what it did."""
-    if len(machine.tables.of(WaitTable)):
+    if len(machine.tables.of(BlockedClientTable)):
         batch.payload.insert(0, encode_commands([[TOGETHER]]))
-        batch.written.insert(0, (0, [machine.table.row_for([TOGETHER])], [[TOGETHER]]))
+        batch.written.insert(0, (0, [machine.table.spec_for([TOGETHER])], [[TOGETHER]]))

@@ -18,7 +18,7 @@ from typing import Final
 from kvservice.observability.slowlog import redacted
 from kvservice.protocol.reply import QUEUED, ErrorReply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.protocol.transaction import Transaction
 
 WAITING_BYTES_MAX: Final = 1024 * 1024
@@ -71,13 +71,13 @@ class Monitors:
         db = int(args[1]) if args[0].upper() == b"SELECT" and args[1].isdigit() else session.db
         where = f"[{db} {'unix:' if session.is_unix else ''}{session.address}]"
         for each in [*queued, args]:
-            its_row = self._table.find(each[0])
-            if its_row is not None and not _is_hidden(its_row, each):
+            its_spec = self._table.find(each[0])
+            if its_spec is not None and not _is_hidden(its_spec, each):
                 self._show(where, each)
 
-    def note_of_script(self, db: int, row: Command, args: Args) -> None:
+    def note_of_script(self, db: int, spec: CommandSpec, args: Args) -> None:
         """Show a command that a script has called."""
-        if not _is_hidden(row, args):
+        if not _is_hidden(spec, args):
             self._show(f"[{db} lua]", args)
 
     def _show(self, where: str, args: Args) -> None:
@@ -110,7 +110,7 @@ class Monitors:
             session.reply_failed(error)
 
 
-def _is_hidden(row: Command, args: Args) -> bool:
+def _is_hidden(spec: CommandSpec, args: Args) -> bool:
     """Tell whether a command is not for all eyes, as Redis judges it."""
-    leaf = row.subcommands.get(args[1].upper(), row) if len(args) > 1 else row
-    return not {"admin", "skip_monitor"}.isdisjoint(leaf.flags) and not row.is_script
+    leaf = spec.subcommands.get(args[1].upper(), spec) if len(args) > 1 else spec
+    return not {"admin", "skip_monitor"}.isdisjoint(leaf.flags) and not spec.is_script

@@ -23,13 +23,13 @@ from kvservice.errors import OutcomeUnknownError, RedanError, RequestError, Tran
 from kvservice.protocol.encoding import encode_command, encode_resp2
 from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import NAME_OF, Args, Command
+from kvservice.protocol.table import NAME_OF, Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
 
-Admitted = tuple[Command | None, Args, RedanError | None]
+Admitted = tuple[CommandSpec | None, Args, RedanError | None]
 """Row and arguments to run, or why nothing runs."""
 
 NEVER_QUEUED: Final = frozenset({"quit", "reset"})
@@ -51,7 +51,7 @@ class Shape(NamedTuple):
     """What transactions have in common whose commands have the same names and numbers of arguments."""
 
     name: bytes
-    row: Command
+    spec: CommandSpec
     """Name and row of the one command that they become."""
     level: int
     """The feature level that they need."""
@@ -67,38 +67,38 @@ class Transactions:
         self._watching = service.watching
         self._shapes: dict[tuple[bytes | int, ...], Shape] = {}
 
-    def admit(self, session: Session, row: Command | None, args: Args, error: RedanError | None) -> Admitted:
+    def admit(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
         """Take a command that is sent within a transaction, or is about one; ``error`` is why it may not run."""
         transaction = session.transaction
-        name = row.name if row is not None else ""
+        name = spec.name if spec is not None else ""
         match name:
             case "multi":
-                return self._multi(session, row, args, error)
+                return self._multi(session, spec, args, error)
             case "exec":
-                return self._exec(session, row, args, error)
+                return self._exec(session, spec, args, error)
             case "discard" if error is None:
-                return self._discard(session, row, args)
+                return self._discard(session, spec, args)
             case "watch" if error is None:
-                return self._watch(session, row, args)
+                return self._watch(session, spec, args)
             case "unwatch" if error is None and transaction is None:
                 self._watching.end(session)
-                self._count(row)
+                self._count(spec)
                 return ANSWERED, BEGUN, None
             case "reset":
                 self.end(session)
-                return row, args, error
+                return spec, args, error
         if transaction is None:
             # A whole transaction, of another node's caller or of one that is code of this node.
-            is_whole = row is not None and row.inside is not None
-            return row, args, discarded(error) if error is not None and is_whole else error
+            is_whole = spec is not None and spec.inside is not None
+            return spec, args, discarded(error) if error is not None and is_whole else error
         if name in NEVER_QUEUED:
-            return row, args, error
+            return spec, args, error
         if error is None:
-            assert row is not None
-            error = self._queue(transaction, row, args)
+            assert spec is not None
+            error = self._queue(transaction, spec, args)
         if error is not None:
             transaction.spoil()
-            return row, args, error
+            return spec, args, error
         return ANSWERED, WAITS, None
 
     def take_whole(self, session: Session, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
@@ -106,7 +106,7 @@ class Transactions:
 
         It does at once for all commands what ``admit`` does for each. ``raw`` is their RESP if it is at hand.
         """
-        if commands[0] not in MULTIS or commands[-1] not in EXECS or not session.is_plain or session.watch:
+        if commands[0] not in MULTIS or commands[-1] not in EXECS or not session.takes_fast_path or session.watch:
             return False
         service = self._service
         inside = commands[1:-1]
@@ -119,36 +119,36 @@ class Transactions:
             return False
         service.stats.ran(service.table.by_name[b"MULTI"], 1, 0, 0)
         payload = b""
-        if shape.row.is_write:
+        if shape.spec.is_write:
             payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
         if raw is not None and session.fd >= 0 and session.reply_mode == "on":
             # Nobody counts the replies on their way to a socket, so those that are known already go as one.
-            service.dispatch(session, [ANSWERED, shape.row], [shape.answers, whole], arrived_ns, payload)
+            service.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
         else:
-            rows = [*[ANSWERED] * (len(inside) + 1), shape.row]
-            service.dispatch(session, rows, [BEGUN, *[WAITS] * len(inside), whole], arrived_ns, payload)
+            specs = [*[ANSWERED] * (len(inside) + 1), shape.spec]
+            service.dispatch(session, specs, [BEGUN, *[WAITS] * len(inside), whole], arrived_ns, payload)
         return True
 
     def _shape_of(self, words: tuple[bytes | int, ...], inside: list[Args]) -> Shape | None:
         """Return what follows from the names and lengths of commands; None unless all are plain."""
         table = self._service.table
-        rows: set[Command] = set()
+        specs: set[CommandSpec] = set()
         for name, length in set(zip(words, words[len(inside) :], strict=False)):
-            row = table.by_name.get(cast("bytes", name))
+            spec = table.by_name.get(cast("bytes", name))
             if (
-                row is None
-                or not row.is_plain
-                or row.sizes_after is not None
-                or not row.arity_min <= cast("int", length) <= row.arity_max
+                spec is None
+                or not spec.takes_fast_path
+                or spec.sizes_after is not None
+                or not spec.arity_min <= cast("int", length) <= spec.arity_max
             ):
                 return None
-            rows.add(row)
-        name = name_for(rows, is_watching=False)
-        its_row = table.find_any(name)
-        assert its_row is not None
-        level = max(row.level for row in (its_row, *rows))
+            specs.add(spec)
+        name = name_for(specs, is_watching=False)
+        its_spec = table.find_any(name)
+        assert its_spec is not None
+        level = max(spec.level for spec in (its_spec, *specs))
         answers = Encoded(encode_resp2([OK, *[QUEUED] * len(inside)]))
-        shape = Shape(name, its_row, level, answered(cast("Reply", answers)))
+        shape = Shape(name, its_spec, level, answered(cast("Reply", answers)))
         if len(inside) <= SHAPE_COMMANDS_MAX:
             if len(self._shapes) >= SHAPES_MAX:
                 self._shapes.clear()
@@ -166,71 +166,71 @@ class Transactions:
             and (not session.pending or service.router.may_write(session))
             and service.node.bytes_pending <= QUEUED_BYTES_MAX
             and size_bytes <= config.key_bytes_max
-            and (not service.maxmemory or not shape.row.deny_oom or service.reserve(size_bytes))
+            and (not service.maxmemory or not shape.spec.deny_oom or service.reserve(size_bytes))
         )
 
-    def _queue(self, transaction: Transaction, row: Command, args: Args) -> RedanError | None:
+    def _queue(self, transaction: Transaction, spec: CommandSpec, args: Args) -> RedanError | None:
         """Queue a command unless it may not be part of a transaction, or makes it too long."""
-        if "no_multi" in row.flags:
+        if "no_multi" in spec.flags:
             return RequestError("Command not allowed inside a transaction")
         if not transaction.is_spoilt:
-            transaction.queue(row, args)
+            transaction.queue(spec, args)
         return None
 
-    def _multi(self, session: Session, row: Command | None, args: Args, error: RedanError | None) -> Admitted:
+    def _multi(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
         if error is not None:
-            return row, args, error
+            return spec, args, error
         if session.transaction is not None:
-            return row, args, RequestError("MULTI calls can not be nested")
+            return spec, args, RequestError("MULTI calls can not be nested")
         session.transaction = Transaction()
-        self._count(row)
+        self._count(spec)
         return ANSWERED, BEGUN, None
 
-    def _discard(self, session: Session, row: Command | None, args: Args) -> Admitted:
+    def _discard(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is None:
-            return row, args, RequestError("DISCARD without MULTI")
+            return spec, args, RequestError("DISCARD without MULTI")
         self.end(session)
-        self._count(row)
+        self._count(spec)
         return ANSWERED, BEGUN, None
 
-    def _watch(self, session: Session, row: Command | None, args: Args) -> Admitted:
+    def _watch(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is not None:
-            return row, args, RequestError("WATCH inside MULTI is not allowed")
+            return spec, args, RequestError("WATCH inside MULTI is not allowed")
         args = self._watching.command(session, args[1:])
-        its_row = self._service.table.find_any(args[0])
-        assert its_row is not None
-        return its_row, args, self._service.refusal_of(session, its_row, args)
+        its_spec = self._service.table.find_any(args[0])
+        assert its_spec is not None
+        return its_spec, args, self._service.refusal_of(session, its_spec, args)
 
-    def _exec(self, session: Session, row: Command | None, args: Args, error: RedanError | None) -> Admitted:
+    def _exec(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
         transaction = session.transaction
         if transaction is None:
-            return row, args, error or RequestError("EXEC without MULTI")
+            return spec, args, error or RequestError("EXEC without MULTI")
         if error is None and session.forbids is not None:
             # Rights may have changed since the commands were queued.
-            error = next(filter(None, map(session.forbids, transaction.rows, transaction.commands)), None)
+            error = next(filter(None, map(session.forbids, transaction.specs, transaction.commands)), None)
         if error is not None or transaction.is_spoilt:
             self.end(session)
-            return row, args, TransactionAborted() if error is None else discarded(error)
-        if not all(queued.is_data for queued in set(transaction.rows)):
-            return row, args, None
+            return spec, args, TransactionAborted() if error is None else discarded(error)
+        if not all(queued.is_data for queued in set(transaction.specs)):
+            return spec, args, None
         watch = self._watching.take(session)
         session.transaction = None
-        if not transaction.rows and not watch:
-            self._count(row)
+        if not transaction.specs and not watch:
+            self._count(spec)
             return ANSWERED, answered([]), None
-        whole = composed(watch, transaction.rows, transaction.commands)
-        its_row = self._service.table.find_any(whole[0])
-        assert its_row is not None
-        error = self._service.refusal_of(session, its_row, whole)
+        whole = composed(watch, transaction.specs, transaction.commands)
+        its_spec = self._service.table.find_any(whole[0])
+        assert its_spec is not None
+        error = self._service.refusal_of(session, its_spec, whole)
         if error is None:
-            return its_row, whole, None
+            return its_spec, whole, None
         self._watching.forget(watch)
-        return its_row, whole, discarded(error)
+        return its_spec, whole, discarded(error)
 
-    def _count(self, row: Command | None) -> None:
+    def _count(self, spec: CommandSpec | None) -> None:
         """Count a command that has run already, and taken no time."""
-        assert row is not None
-        self._service.stats.ran(row, 1, 0, 0)
+        assert spec is not None
+        self._service.stats.ran(spec, 1, 0, 0)
 
     def end(self, session: Session) -> None:
         """Forget what a caller has queued, and the keys that it watches."""
@@ -246,7 +246,7 @@ class MixedTransaction:
         assert transaction is not None
         self._service = service
         self._call = call
-        self._queued = iter(zip(transaction.rows, transaction.commands, strict=True))
+        self._queued = iter(zip(transaction.specs, transaction.commands, strict=True))
         self._transaction = transaction
         self._answers: Iterator[Reply] = iter(())
         """Replies of the commands on data, in order."""
@@ -257,25 +257,25 @@ class MixedTransaction:
         """Run the commands on data, as a whole; then the others."""
         session = self._call.session
         watch = self._service.watching.take(session)
-        rows, commands = [], []
-        for row, args in zip(self._transaction.rows, self._transaction.commands, strict=True):
-            if row.is_data or self._is_choice(row, args):
-                rows.append(row)
+        specs, commands = [], []
+        for spec, args in zip(self._transaction.specs, self._transaction.commands, strict=True):
+            if spec.is_data or self._is_choice(spec, args):
+                specs.append(spec)
                 commands.append(args)
-        if watch or any(row.is_data for row in rows):
+        if watch or any(spec.is_data for spec in specs):
             caller = InnerCaller(self._service, session.db, self._came)
             # Scripts are checked as they run, by the rights of their caller.
             caller.user, caller.forbids = session.user, session.forbids
             caller.look_at_state()
-            caller.ask([composed(watch, rows, commands)])
+            caller.ask([composed(watch, specs, commands)])
         else:
-            self._came([[OK] * len(rows)])
+            self._came([[OK] * len(specs)])
         return self._pending
 
-    def _is_choice(self, row: Command, args: Args) -> bool:
+    def _is_choice(self, spec: CommandSpec, args: Args) -> bool:
         """Tell whether a command chooses a database that exists: those behind it run there."""
         databases = len(self._service.machine.databases)
-        return row.name == "select" and args[1].isdigit() and int(args[1]) < databases
+        return spec.name == "select" and args[1].isdigit() and int(args[1]) < databases
 
     def _came(self, replies: list[Reply]) -> None:
         [reply] = replies
@@ -290,15 +290,15 @@ class MixedTransaction:
 
     def _go_on(self, late: Reply | None = None) -> None:
         """Answer one command behind the other; those about the node run now."""
-        for row, args in self._queued:
-            if row.is_data:
+        for spec, args in self._queued:
+            if spec.is_data:
                 answer = next(self._answers)
-                is_confined = self._call.session.is_confined and row.name == "ping"
+                is_confined = self._call.session.is_confined and spec.name == "ping"
                 self._replies.append(ping_of_subscriber(args) if is_confined else answer)
                 continue
-            if self._is_choice(row, args):
+            if self._is_choice(spec, args):
                 next(self._answers)
-            reply = self._service.server_plane.run(self._call, row, args, perf_counter_ns())
+            reply = self._service.server_plane.run(self._call, spec, args, perf_counter_ns())
             if isinstance(reply, Pending):
                 reply.then(self._came_late)
                 return

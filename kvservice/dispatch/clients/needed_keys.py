@@ -18,7 +18,7 @@ from kvservice.commands.internal.blocked_clients import EXPIRED
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
-from kvservice.state_machine.tables.blocked_clients import Place, WaitTable
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable, Place
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
@@ -56,7 +56,7 @@ class NeededKeys:
         machine = self._service.machine
         if self._is_asked or machine.index == self._looked_index:
             return
-        waits = machine.tables.of(WaitTable)
+        waits = machine.tables.of(BlockedClientTable)
         gone = [place for place in self._clients if self._is_gone(*place) and waits.is_awaited(place)]
         if not gone:
             self._looked_index = machine.index

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvservice.commands.base.glob import literal_start, matcher
 from kvservice.commands.pubsub import HEAR, HEAR_NOT
-from kvservice.dispatch.leader.dead_nodes import GoneNodes
+from kvservice.dispatch.leader.dead_nodes import DeadNodes
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import ErrorReply, Pending, PushReply, Reply, Several
 from kvservice.protocol.session import Session
@@ -61,7 +61,7 @@ class Request:
         """Of the command that tells the cluster; 0 before there is one."""
 
 
-class Publications:
+class PubSub:
     """Those of one node."""
 
     def __init__(self, service: Service, call_soon: Callable[[Callable[[], None]], object]) -> None:
@@ -80,13 +80,13 @@ class Publications:
         self._is_asking = False
         self._messages: list[Message] = []
         """What waits for the end of its entry."""
-        self._gone = GoneNodes(service)
+        self._gone = DeadNodes(service)
         self._table = table = service.machine.context.tables.of(Subscriptions)
         table.on_heard = self._heard
         table.on_forgotten = self._forgotten
         table.on_taken = self._look_again
         service.machine.context.publish = self.tell
-        service.machine.news.heard_keys = self._heard_keys
+        service.machine.notifications.heard_keys = self._heard_keys
 
     # -- subscribing --------------------------------------------------------------------------------------------------
 
@@ -96,7 +96,7 @@ class Publications:
 
     def unsubscribe(self, session: Session, kind: bytes, names: Sequence[bytes]) -> Reply | Pending:
         """Let a client hear channels or patterns no more; all of a kind if none is named."""
-        names = names or [name[1:] for name in session.names_heard if name.startswith(kind)]
+        names = names or [name[1:] for name in session.subscribed_names if name.startswith(kind)]
         if not names:
             return PushReply([LEAVING_WORDS[kind], None, _count(session, kind)])
         return self._ask(Request(session, kind, names, joins=False))
@@ -106,15 +106,15 @@ class Publications:
         for request in [request for request in self._requests if request.session is session]:
             self._requests.remove(request)
             self._settle(request)
-        if session.names_heard:
-            for name in [*session.names_heard]:
+        if session.subscribed_names:
+            for name in [*session.subscribed_names]:
                 self._remove(session, name[:1], name[1:])
                 self._change(name, -1)
             session.look_at_state()
             self._tell_cluster()
 
     def _ask(self, request: Request) -> Pending:
-        heard, kind = request.session.names_heard, request.kind
+        heard, kind = request.session.subscribed_names, request.kind
         changed = [name for name in dict.fromkeys(request.names) if (kind + name in heard) != request.joins]
         for name in changed:
             self._change(kind + name, 1 if request.joins else -1)
@@ -152,8 +152,8 @@ class Publications:
         return replies
 
     def _add(self, session: Session, kind: bytes, name: bytes) -> None:
-        if kind + name not in session.names_heard:
-            session.names_heard[kind + name] = None
+        if kind + name not in session.subscribed_names:
+            session.subscribed_names[kind + name] = None
             session.shards_heard += kind == SHARD
             hearers = self._hearers.setdefault(kind + name, {})
             hearers[session] = None
@@ -161,8 +161,8 @@ class Publications:
                 self._patterns[name] = hearers
 
     def _remove(self, session: Session, kind: bytes, name: bytes) -> None:
-        if kind + name in session.names_heard:
-            del session.names_heard[kind + name]
+        if kind + name in session.subscribed_names:
+            del session.subscribed_names[kind + name]
             session.shards_heard -= kind == SHARD
             hearers = self._hearers[kind + name]
             del hearers[session]
@@ -270,7 +270,7 @@ class Publications:
 
 def _count(session: Session, kind: bytes) -> int:
     """Return how many names a client hears, as SUBSCRIBE counts them: those of shards apart from the others."""
-    return session.shards_heard if kind == SHARD else len(session.names_heard) - session.shards_heard
+    return session.shards_heard if kind == SHARD else len(session.subscribed_names) - session.shards_heard
 
 
 def _send(hearers: Iterable[Session], messages: list[list[bytes]]) -> None:

@@ -26,7 +26,7 @@ from kvservice.protocol.reply import PushReply, Reply
 from kvservice.protocol.reply_forms import takes_resp
 from kvservice.protocol.reply_size import size_of
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.protocol.tracking_mode import TrackingMode
 from kvservice.state_machine.tables.subscriptions import CHANNEL
 
@@ -95,10 +95,10 @@ class Tracking:
 
     # -- what clients read --------------------------------------------------------------------------------------------
 
-    def remember(self, session: Session, row: Command, args: Args) -> None:
+    def remember(self, session: Session, spec: CommandSpec, args: Args) -> None:
         """Remember the keys that a command reads which a client sends."""
         mode = session.tracking
-        if mode is None or row.name.startswith("client"):
+        if mode is None or spec.name.startswith("client"):
             return
         is_marked = mode.is_marked
         # CACHING in front of MULTI is about all that is queued.
@@ -106,10 +106,10 @@ class Tracking:
         if mode.is_broadcast or (mode.asks and is_marked != (mode.asks == "optin")):
             return
         table = self._service.table
-        inside = [(row, args)] if row.inside is None else [(table.row_for(each), each) for each in row.inside(args)]
-        for its_row, command in inside:
-            if its_row.needs_leader and (its_row.is_script or not its_row.is_write):
-                for key in its_row.keys_of(command):
+        inside = [(spec, args)] if spec.inside is None else [(table.spec_for(each), each) for each in spec.inside(args)]
+        for its_spec, command in inside:
+            if its_spec.needs_leader and (its_spec.is_script or not its_spec.is_write):
+                for key in its_spec.keys_of(command):
                     self._readers.setdefault(bytes(key), {})[session] = None
         # Those whose answers are on their way stay, so each is looked at once.
         for key in [*islice(self._readers, max(0, len(self._readers) - KEYS_MAX))]:
@@ -126,7 +126,7 @@ class Tracking:
             running = self._service.runner.running
             self._changed.append((key, None if running is None else running.session))
 
-    def lapsed(self, index: int, key: bytes) -> None:
+    def expired_removed(self, index: int, key: bytes) -> None:
         """Learn that a key is gone because its deadline has passed."""
         self.changed(index, key)
 
@@ -232,7 +232,7 @@ class Tracking:
         try:
             if hearer.protocol == 3:
                 hearer.push(encode_resp3([PushReply([b"invalidate", keys])]))
-            elif mode.redirect and CHANNEL + INVALIDATIONS in hearer.names_heard:
+            elif mode.redirect and CHANNEL + INVALIDATIONS in hearer.subscribed_names:
                 hearer.push(encode_resp2([[b"message", INVALIDATIONS, keys]]))
         except Exception as error:
             # A client whose connection ends forgets all that it has cached.

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Final
 from kvservice.dispatch.batch import Call
 from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
@@ -41,7 +41,7 @@ def _is_here(_context: object, _args: Args) -> Reply:
     return HERE
 
 
-ASKED: Final = Command("redan.ask", _is_here, -1, frozenset({"fast"}))
+ASKED: Final = CommandSpec("redan.ask", _is_here, -1, frozenset({"fast"}))
 """Row of a command on its way to the leader."""
 
 Answer = Callable[[int, bool], Reply]
@@ -66,7 +66,7 @@ class Question(Session):
         self.is_closed = True
 
 
-class Wait:
+class ReplicaWait:
     """One caller that waits."""
 
     def __init__(

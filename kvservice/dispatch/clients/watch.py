@@ -26,7 +26,7 @@ AWAY_SECONDS: Final = 10.0
 """A member that the leader misses for so long has lost its callers' patience as well: their EXEC answers null."""
 
 
-class Watching:
+class ClientWatches:
     """The watches of one node's callers."""
 
     def __init__(self, service: Service) -> None:

@@ -228,7 +228,7 @@ class ForwardedStream:
         service = self.service
         node = service.node
         is_refused = service.refusal is not None and not isinstance(service.refusal, Busy)
-        if is_refused or service.is_away or not node.is_leader or node.term != request.term:
+        if is_refused or service.is_forwarding or not node.is_leader or node.term != request.term:
             self.refuse_from_now_on()
         self._term = request.term
         self.origin = request.origin
@@ -252,7 +252,7 @@ class ForwardedStream:
             session.give_back()
 
     def _leader_changed(self) -> None:
-        if self._term and (self.service.is_away or self.service.node.term != self._term):
+        if self._term and (self.service.is_forwarding or self.service.node.term != self._term):
             self.refuse_from_now_on()
 
     def next_response(self) -> raft_pb2.ForwardResponse | None:

@@ -34,7 +34,7 @@ from functools import partial
 from typing import Final
 
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.forwarding.pending_call import OLD_LEADER_SECONDS, Dial, Link, OldLink, Waiting, arrival
+from kvservice.dispatch.forwarding.pending_call import OLD_LEADER_SECONDS, Dial, Link, OldLink, PendingCall, arrival
 from kvservice.errors import DeadlinePassed, LeadershipLost, NoLeader, Overloaded
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Reply
@@ -69,7 +69,7 @@ class Forwarder:
     ) -> None:
         self.dial: Dial | None = None
         """None: there are no other nodes."""
-        self.take_home: Callable[[Call], None] = lambda _call: None
+        self.take_over_locally: Callable[[Call], None] = lambda _call: None
         """Runs a call on this node, which leads; it is still counted as pending."""
         self.leader_wait_s = 2.0
         self.outcome_timeout_s = 2.0
@@ -83,7 +83,7 @@ class Forwarder:
         self.now = now
         self._call_soon = call_soon
         self._call_later = call_later
-        self.waiting: dict[int, Waiting] = {}
+        self.waiting: dict[int, PendingCall] = {}
         """By call id. Invariant: those of one link are in the order in which they were given to it."""
         self._last_id = 0
         self._is_settled = True
@@ -98,7 +98,7 @@ class Forwarder:
         """Links with calls whose fate their leader, or the log, may still tell."""
         self.origin = b""
         """Names this start of this node in the log."""
-        self.is_marking = False
+        self.adds_origin_headers = False
         """Whether the log is to say which calls of this node it has (protocol/origins)."""
         self._outgoing: deque[int] = deque()
         """Ids of the calls that were given to the link in use, and that it has not taken yet."""
@@ -130,7 +130,7 @@ class Forwarder:
             commands = encode_commands(admitted)
         if self.bytes_pending and self.bytes_pending + len(commands) > BYTES_MAX and commands:
             call, commands = call.refused(Overloaded()), b""
-        waiting = Waiting(call, commands, self.now() + (self.leader_wait_s if wait_s is None else wait_s))
+        waiting = PendingCall(call, commands, self.now() + (self.leader_wait_s if wait_s is None else wait_s))
         self._last_id += 1
         call_id = self._last_id
         self.waiting[call_id] = waiting
@@ -147,7 +147,7 @@ class Forwarder:
         else:
             self._tick_later()
 
-    def _send(self, call_id: int, waiting: Waiting, link: Link) -> None:
+    def _send(self, call_id: int, waiting: PendingCall, link: Link) -> None:
         waiting.link = link
         self.calls_sent += 1
         if not self._outgoing:
@@ -173,7 +173,9 @@ class Forwarder:
                 length += len(waiting.commands)
         if not calls:
             return None
-        return raft_pb2.ForwardRequest(term=self._term, calls=calls, origin=self.origin if self.is_marking else b"")
+        return raft_pb2.ForwardRequest(
+            term=self._term, calls=calls, origin=self.origin if self.adds_origin_headers else b""
+        )
 
     # -- links --------------------------------------------------------------------------------------------------------
 
@@ -250,7 +252,7 @@ class Forwarder:
                 waiting.call.session.count_coming(len(answer.replies))
                 waiting.parts = [None] * len(replies) if waiting.call.session.is_closed else replies
                 continue
-            if waiting.call.row is None:
+            if waiting.call.spec is None:
                 replies = waiting.call.with_refusals(replies)
             self._redial_s = REDIAL_SECONDS_MIN
             if self._is_settled:
@@ -289,7 +291,7 @@ class Forwarder:
         for waiting in sent:
             if waiting.is_in_doubt or waiting.call.session not in writers:
                 self._wait_again(waiting)
-        self._old_links[link] = OldLink(self._term, self.is_marking)
+        self._old_links[link] = OldLink(self._term, self.adds_origin_headers)
         self._call_later(self.outcome_timeout_s, partial(self._give_up, link))
 
     def _take_back_outgoing(self) -> None:
@@ -320,7 +322,7 @@ class Forwarder:
                 has_lost.add(call.session)
                 waiting.replace(call.lost(LeadershipLost()))
 
-    def _wait_again(self, waiting: Waiting) -> None:
+    def _wait_again(self, waiting: PendingCall) -> None:
         waiting.link = None
         waiting.parts = []
         waiting.due_s = max(waiting.due_s, self.now() + RETURNED_SECONDS)
@@ -328,10 +330,10 @@ class Forwarder:
 
     # -- what the log tells (dispatch/forwarding/outcomes) -------------------------------------------------------------
 
-    def begin_marking(self) -> None:
+    def begin_origin_headers(self) -> None:
         """Let the log say from now on which calls of this node it has: of those on a link that begins now."""
         self._retire()
-        self.is_marking = True
+        self.adds_origin_headers = True
         self._dial()
 
     def log_begins(self, term: int) -> None:
@@ -352,7 +354,7 @@ class Forwarder:
                 self._call_soon(partial(self._give_up, link))
         self._dial()
 
-    def learnt(self, answered: list[tuple[int, Waiting]]) -> None:
+    def learnt(self, answered: list[tuple[int, PendingCall]]) -> None:
         """Answer calls that have their replies by the log. While a long entry was applied, the leader may have."""
         for call_id, waiting in [item for item in answered if item[0] in self.waiting]:
             assert waiting.replies is not None
@@ -415,7 +417,7 @@ class Forwarder:
                 is_settled = False
             elif self._is_home:
                 self._forget(call_id, waiting)
-                self.take_home(waiting.call)
+                self.take_over_locally(waiting.call)
                 may_follow[session] = True
             elif self._link is not None:
                 self._send(call_id, waiting, self._link)
@@ -439,11 +441,11 @@ class Forwarder:
                 del self._old_links[link]
                 link.close()
 
-    def _answer(self, call_id: int, waiting: Waiting, replies: list[Reply]) -> None:
+    def _answer(self, call_id: int, waiting: PendingCall, replies: list[Reply]) -> None:
         self._forget(call_id, waiting)
         self._answer_caller(waiting.call, replies)
 
-    def _forget(self, call_id: int, waiting: Waiting) -> None:
+    def _forget(self, call_id: int, waiting: PendingCall) -> None:
         del self.waiting[call_id]
         self.bytes_pending -= waiting.bytes
         waiting.call.session.away -= 1

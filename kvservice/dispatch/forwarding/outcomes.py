@@ -16,11 +16,11 @@ from typing import Any, NamedTuple
 
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.forwarding.forwarder import Forwarder
-from kvservice.dispatch.forwarding.pending_call import Waiting, arrival
+from kvservice.dispatch.forwarding.pending_call import PendingCall, arrival
 from kvservice.dispatch.runner import Runner
 from kvservice.errors import LeadershipLost
 from kvservice.protocol.encoding import decode_commands
-from kvservice.protocol.origins import MARK_LEVEL, end_of_mark, places_of
+from kvservice.protocol.origins import ORIGIN_HEADER_LEVEL, end_of_origin_header, places_of
 from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.reply_codec import decode_replies
 from replication.core.messages import Entry, EntryKind
@@ -30,7 +30,7 @@ class Sent(NamedTuple):
     """A call of this node in an entry."""
 
     call_id: int
-    waiting: Waiting
+    waiting: PendingCall
     where: int | bytes | None
     length: int
     """See protocol/origins."""
@@ -55,12 +55,12 @@ class SentCalls:
         if entry.term != self._term:
             self._term = entry.term
             forwarder.log_begins(entry.term)
-        if not forwarder.is_marking:
+        if not forwarder.adds_origin_headers:
             self.look_at_level()
-        is_marked = entry.kind == EntryKind.COMMANDS and forwarder.waiting and end_of_mark(entry.payload)
+        is_marked = entry.kind == EntryKind.COMMANDS and forwarder.waiting and end_of_origin_header(entry.payload)
         sent = self._unanswered(entry.payload) if is_marked else []
         if sent:
-            answered = self._replay_with(sent, entry.payload[end_of_mark(entry.payload) :])
+            answered = self._replay_with(sent, entry.payload[end_of_origin_header(entry.payload) :])
             machine.end_entry()
             forwarder.learnt(answered)
         else:
@@ -68,8 +68,8 @@ class SentCalls:
 
     def look_at_level(self) -> None:
         """Have the log name this node's calls if every member can read that by now."""
-        if self._machine.level >= MARK_LEVEL and not self._forwarder.is_marking:
-            self._forwarder.begin_marking()
+        if self._machine.level >= ORIGIN_HEADER_LEVEL and not self._forwarder.adds_origin_headers:
+            self._forwarder.begin_origin_headers()
 
     def _unanswered(self, payload: bytes) -> list[Sent]:
         """Return the calls of this node in an entry whose replies are not known, in order; hot."""
@@ -81,7 +81,7 @@ class SentCalls:
             if (call := waiting.get(places[at])) is not None and call.link is not None and not call.is_in_doubt
         ]
 
-    def _sent_before(self, waiting: Waiting) -> list[tuple[int, Waiting]]:
+    def _sent_before(self, waiting: PendingCall) -> list[tuple[int, PendingCall]]:
         """Return, with their ids, the calls that a caller sent before one and that have no replies yet, in order."""
         session = waiting.call.session
         if session.away == 1:
@@ -91,10 +91,10 @@ class SentCalls:
             (item for item in items if item[1].replies is None and item[1].since_ns < waiting.since_ns), key=arrival
         )
 
-    def _replay_with(self, sent: list[Sent], payload: bytes) -> list[tuple[int, Waiting]]:
+    def _replay_with(self, sent: list[Sent], payload: bytes) -> list[tuple[int, PendingCall]]:
         """Apply commands with those of calls that wait for their replies; return the calls that have them now."""
         machine = self._machine
-        answered: list[tuple[int, Waiting]] = []
+        answered: list[tuple[int, PendingCall]] = []
         done = db = 0
         for call_id, waiting, where, length in sent:
             if waiting.call.session.away == 1 and length == len(waiting.commands) and _only_sets(waiting.call):
@@ -131,22 +131,22 @@ class SentCalls:
         self._runner.running = call
         self._machine.replies.renew()
         try:
-            return self._machine.execute(call.db, call.rows, call.commands)
+            return self._machine.execute(call.db, call.specs, call.commands)
         finally:
             self._runner.running = None
 
 
 def _only_sets(call: Call) -> bool:
     """Tell whether a call has plain SETs only, whose reply is known."""
-    return call.row is not None and call.row.name == "set" and set(map(len, call.commands)) == {3}
+    return call.spec is not None and call.spec.name == "set" and set(map(len, call.commands)) == {3}
 
 
-def _is_whole(waiting: Waiting, payload: bytes) -> bool:
+def _is_whole(waiting: PendingCall, payload: bytes) -> bool:
     """Tell whether an entry has all writes of a call."""
     return payload == waiting.commands or decode_commands(payload) == [list(args) for args in waiting.call.writes()]
 
 
-def _unknown(waiting: Waiting) -> list[Reply]:
+def _unknown(waiting: PendingCall) -> list[Reply]:
     """Note that the log cannot tell the replies of a call; return those that it gets if the leader tells none."""
     waiting.is_in_doubt = True
     return waiting.call.refused(LeadershipLost()).with_refusals([])

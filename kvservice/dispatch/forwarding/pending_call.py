@@ -51,7 +51,7 @@ Dial = Callable[[str], Link]
 """Opens a link to a named node; ``Forwarder.opened`` or ``broken`` is to be called later, not in this call."""
 
 
-class Waiting:
+class PendingCall:
     """A call and how far it is."""
 
     __slots__ = ("bytes", "call", "commands", "due_s", "is_in_doubt", "link", "parts", "replies", "since_ns")
@@ -92,6 +92,6 @@ class Waiting:
         return message
 
 
-def arrival(item: tuple[int, Waiting]) -> int:
+def arrival(item: tuple[int, PendingCall]) -> int:
     """Return the place of a call, given with its id, among those of its caller."""
     return item[1].since_ns

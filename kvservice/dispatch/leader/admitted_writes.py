@@ -20,14 +20,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvservice.commands.internal import request_ids as once
+from kvservice.commands.internal import request_ids
 from kvservice.dispatch.batch import COMMAND_BYTES, Batch
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import cost_of
 from kvservice.observability.process_memory import process_memory_bytes
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 if TYPE_CHECKING:
     from kvservice.dispatch.service import Service
@@ -67,7 +67,7 @@ class _Reserved:
         self.sizes: dict[Place, int] = {}
 
 
-class ComingWrites:
+class AdmittedWrites:
     """The writes that one node has admitted as the leader."""
 
     def __init__(self, service: Service) -> None:
@@ -119,12 +119,12 @@ class ComingWrites:
 
     # -- what a write will add ----------------------------------------------------------------------------------------
 
-    def growth_of(self, db: int, row: Command, args: Args) -> Growth:
+    def growth_of(self, db: int, spec: CommandSpec, args: Args) -> Growth:
         """Return what a command will do to the sizes of keys, behind the writes that were admitted before it."""
-        if row.sizes_after is None and row.take_apart is None:
+        if spec.sizes_after is None and spec.take_apart is None:
             return NO_GROWTH
-        commands = [*self._commands_in(row, args)]
-        if all(its_row.sizes_after is None for its_row, _command in commands):
+        commands = [*self._commands_in(spec, args)]
+        if all(its_spec.sizes_after is None for its_spec, _command in commands):
             return NO_GROWTH
         sizes: dict[Place, int] = {}
         added = largest = copies = 0
@@ -132,28 +132,28 @@ class ComingWrites:
         def size_of(key: bytes) -> int:
             return sizes[db, key] if (db, key) in sizes else self._size_at((db, key))
 
-        for its_row, command in commands:
-            if its_row.name == "select":
+        for its_spec, command in commands:
+            if its_spec.name == "select":
                 db = int(command[1])
-            elif its_row.sizes_after is not None:
+            elif its_spec.sizes_after is not None:
                 # A command with wrong arguments fails when it runs, and adds nothing.
                 with suppress(RequestError):
-                    after = its_row.sizes_after(command, size_of)
+                    after = its_spec.sizes_after(command, size_of)
                     more = max(0, sum([size - size_of(key) for key, size in after.items()]))
                     sizes.update(((db, key), size) for key, size in after.items())
                     added, largest = added + more, max(largest, more)
-                    copies += its_row.deny_oom and len(its_row.keys_of(command)) > 1
-            elif its_row.deny_oom:
+                    copies += its_spec.deny_oom and len(its_spec.keys_of(command)) > 1
+            elif its_spec.deny_oom:
                 carried = bytes_of([command])
-                sizes.update({(db, key): size_of(key) + carried for key in its_row.keys_of(command)})
+                sizes.update({(db, key): size_of(key) + carried for key in its_spec.keys_of(command)})
         return Growth(sizes, added, largest, copies)
 
-    def _commands_in(self, row: Command, args: Args) -> Iterator[tuple[Command, Args]]:
-        if row.take_apart is None:
-            yield row, args
+    def _commands_in(self, spec: CommandSpec, args: Args) -> Iterator[tuple[CommandSpec, Args]]:
+        if spec.take_apart is None:
+            yield spec, args
             return
-        for command in [args[once.COMMAND_AT :]] if row.inside is None else row.inside(args):
-            yield from self._commands_in(self._service.table.row_for(command), command)
+        for command in [args[request_ids.COMMAND_AT :]] if spec.inside is None else spec.inside(args):
+            yield from self._commands_in(self._service.table.spec_for(command), command)
 
     def _size_at(self, place: Place) -> int:
         for reserved in reversed(self._batches.values()):
@@ -182,9 +182,13 @@ class ComingWrites:
         if growth.sizes:
             reserved.sizes.update(growth.sizes)
 
-    def makes_wait(self, session: Session, row: Command, growth: Growth) -> bool:
+    def makes_wait(self, session: Session, spec: CommandSpec, growth: Growth) -> bool:
         """Tell whether a write has to wait for room; the caller is to be held then, and is released from here."""
-        if not row.deny_oom or not (self._service.maxmemory or growth.added_bytes or growth.copies) or not self.is_full:
+        if (
+            not spec.deny_oom
+            or not (self._service.maxmemory or growth.added_bytes or growth.copies)
+            or not self.is_full
+        ):
             return False
         self._waiting[session] = None
         return True

@@ -27,7 +27,7 @@ class EarlierStart(NamedTuple):
     hard_state: HardState
 
 
-class GoneNodes:
+class DeadNodes:
     """Remembers since when nodes are missed."""
 
     def __init__(self, service: Service) -> None:

@@ -25,7 +25,7 @@ LOOK_NS: Final = 1_000_000
 """So long is searched in one turn of the event loop."""
 
 
-class Lapsing:
+class ActiveExpiry:
     """Expired keys of one node, while it leads."""
 
     def __init__(self, service: Service) -> None:
@@ -33,7 +33,7 @@ class Lapsing:
         self._is_asked = False
         """Whether an entry with keys is on its way."""
         self._missed: list[tuple[int, bytes]] = []
-        service.machine.news.on_miss = self._note_miss
+        service.machine.notifications.on_miss = self._note_miss
 
     def look(self) -> None:
         """Put keys whose deadline has passed into the log."""
@@ -41,7 +41,7 @@ class Lapsing:
         if self._is_asked or not service.node.is_leader or service.refusal is not None:
             return
         now_ms = service.runner.wall_clock_ms()
-        if is_unwatched(service.machine.news.table, now_ms):
+        if is_unwatched(service.machine.notifications.table, now_ms):
             self._is_asked = True
             service.ask(0, [[UNWATCH]], self._answered)
             return
@@ -54,7 +54,7 @@ class Lapsing:
                     service.ask(database.index, [[EXPIRE, *keys]], self._answered)
                     return
             # Their deadlines may still lie where the index has those of a quarter of an hour together.
-            databases = [each for each in databases if (each.expiry.next_deadline_ms() or now_ms + 1) <= now_ms]
+            databases = [each for each in databases if (each.expiry.next_expiry_ms() or now_ms + 1) <= now_ms]
             if perf_counter_ns() > until_ns:
                 service.after(0, self.look)
                 return
@@ -75,7 +75,7 @@ class Lapsing:
 
     def _tell_missed(self) -> None:
         missed, self._missed = self._missed, []
-        messages = self._service.machine.news.messages
+        messages = self._service.machine.notifications.messages
         commands: list[Args] = [
             [b"PUBLISH", channel, message] for db, key in missed for channel, message in messages(db, b"keymiss", key)
         ]

@@ -24,7 +24,7 @@ RETRY_MS: Final = 100
 """The pause after the log did not take what was found."""
 
 
-class LeaseEnds:
+class LeaseExpiry:
     """Those of one node, while it leads."""
 
     def __init__(self, service: Service) -> None:

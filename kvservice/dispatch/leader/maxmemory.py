@@ -153,7 +153,7 @@ class MemoryLimit:
         """
         machine = self._service.machine
         if machine.level < CORRECTED_LEVEL:
-            return [[EVICT if machine.news.table.is_needed else b"UNLINK", key] for key in keys]
+            return [[EVICT if machine.notifications.table.is_needed else b"UNLINK", key] for key in keys]
         among = self._service.config.maxmemory_policy.partition("-")[0].encode()
         settings_digest = b"%d" % machine.tables.of(ClusterSettings).digest
         return [[EVICT_IF, key, among, settings_digest] for key in keys]
@@ -183,9 +183,9 @@ class MemoryLimit:
         if call.session.no_touch:
             return
         now_ms = self._now_ms()
-        for row, args in zip(call.rows, call.commands, strict=True):
-            if row.name.partition("|")[0] in NOT_USE:
+        for spec, args in zip(call.specs, call.commands, strict=True):
+            if spec.name.partition("|")[0] in NOT_USE:
                 continue
-            keys = row.keys_of(args)
+            keys = spec.keys_of(args)
             if keys:
                 self._evictor.touch(call.db, keys, now_ms)

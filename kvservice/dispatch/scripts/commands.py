@@ -1,7 +1,7 @@
 """The commands that scripts call while the other process runs a list of them: whether each may run, and where.
 
 Guarantees: a script runs no command that its caller, or its own flags, would not allow. Texts are those of Redis.
-Leaves to the caller: a bound on what is written (``Trial.written_bytes``).
+Leaves to the caller: a bound on what is written (``WriteSet.written_bytes``).
 Reference: Redis ``script.c``, scriptCall.
 """
 
@@ -16,11 +16,11 @@ from msgspec import Struct
 from kvservice.commands.generic.keys import database_of
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.scripts.write_set import Trial, TrialHost, size_of
+from kvservice.dispatch.scripts.write_set import WriteSet, WriteSetHost, size_of
 from kvservice.errors import RedanError, RequestError
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 
 UNKNOWN: Final = ErrorReply(RequestError("Unknown Redis command called from script"))
@@ -32,7 +32,7 @@ MAY: Final = b"REDAN.MAY"
 """What ``redis.acl_check_cmd`` asks with."""
 
 
-class Host(TrialHost, Protocol):
+class Host(WriteSetHost, Protocol):
     """The node, as its scripts need it (dispatch/scripts/host)."""
 
     @property
@@ -51,13 +51,13 @@ class Host(TrialHost, Protocol):
     def looks_at_each(self) -> bool:
         """Tell whether the node has to see every command of a script before it runs."""
 
-    def refusal(self, row: Command, args: Args, context: Context, allows_oom: bool) -> RedanError | None:
+    def refusal(self, spec: CommandSpec, args: Args, context: Context, allows_oom: bool) -> RedanError | None:
         """Return why a command may not run, for its size or, unless that is allowed, for want of memory."""
 
     def takes_all(self, writes: list[Args], size_bytes: int) -> bool:
         """Tell whether it is certain that ``refusal`` has nothing against any of some plain writes."""
 
-    def show(self, db: int, row: Command, args: Args) -> None:
+    def show(self, db: int, spec: CommandSpec, args: Args) -> None:
         """Show a command that a script has called to those who watch the node."""
 
 
@@ -77,7 +77,7 @@ class Script(Struct):
 class ScriptCommands:
     """Those of one list of scripts; ``step`` is the position of a script in it."""
 
-    def __init__(self, scripts: list[Script], trial: Trial, table: CommandTable, host: Host) -> None:
+    def __init__(self, scripts: list[Script], trial: WriteSet, table: CommandTable, host: Host) -> None:
         self.scripts = scripts
         self._trial = trial
         self._table = table
@@ -90,29 +90,29 @@ class ScriptCommands:
         trial.catch_up()
         if command[0] == MAY:
             return self._may(script.session, command[1:])
-        row = self._table.find(command[0])
-        if row is not None and row.subcommands and len(command) > 1:
-            row = row.subcommands.get(command[1].upper())
-        if row is None:
+        spec = self._table.find(command[0])
+        if spec is not None and spec.subcommands and len(command) > 1:
+            spec = spec.subcommands.get(command[1].upper())
+        if spec is None:
             return UNKNOWN
-        if not row.arity_min <= len(command) <= row.arity_max:
+        if not spec.arity_min <= len(command) <= spec.arity_max:
             return WRONG_COUNT
-        if "noscript" in row.flags:
+        if "noscript" in spec.flags:
             return NOT_ALLOWED
-        if row.is_write and script.work.read_only:
+        if spec.is_write and script.work.read_only:
             return READ_ONLY
         forbids = script.session.forbids
-        if forbids is not None and (forbidden := forbids(row, command, in_script=True)) is not None:
+        if forbids is not None and (forbidden := forbids(spec, command, in_script=True)) is not None:
             return ErrorReply(RequestError(f"ACL failure in script: {forbidden.text}"))
-        if row.name == "select":
+        if spec.name == "select":
             reply = self._select(script, command[1])
-        elif row.is_data and (refused := self._refusal(script, row, command)) is not None:
+        elif spec.is_data and (refused := self._refusal(script, spec, command)) is not None:
             return ErrorReply(refused)
         else:
-            reply = trial.run(script.number, script.db, row, command)
-            if row.is_write and type(reply) is not ErrorReply:
+            reply = trial.run(script.number, script.db, spec, command)
+            if spec.is_write and type(reply) is not ErrorReply:
                 script.has_written = True
-        self._host.show(script.db, row, command)
+        self._host.show(script.db, spec, command)
         return reply
 
     def take_writes(self, first: int, writes: Sequence[list[list[bytes]]]) -> tuple[int, RedanError] | None:
@@ -120,7 +120,7 @@ class ScriptCommands:
         find = self._table.by_name.get
         scripts = self.scripts[first : first + len(writes)]
         noted = [
-            (script.number, script.db, find(args[0]) or self._row_of(args), args)
+            (script.number, script.db, find(args[0]) or self._spec_of(args), args)
             for script, commands in zip(scripts, writes, strict=True)
             for args in commands
         ]
@@ -129,22 +129,22 @@ class ScriptCommands:
         is_taken = self._host.takes_all(commands, size_bytes)
         for step, (script, its_commands) in enumerate(zip(scripts, writes, strict=True), first):
             for args in its_commands:
-                if not is_taken and (refused := self._refusal(script, self._row_of(args), args)) is not None:
+                if not is_taken and (refused := self._refusal(script, self._spec_of(args), args)) is not None:
                     return step, refused
                 script.has_written = True
         self._trial.note(noted, size_bytes)  # type: ignore[arg-type]  # a list is a sequence
         return None
 
-    def _row_of(self, args: Args) -> Command:
-        row = self._table.find(args[0])
-        if row is None:
+    def _spec_of(self, args: Args) -> CommandSpec:
+        spec = self._table.find(args[0])
+        if spec is None:
             raise ValueError("a write is a known command")
-        return row
+        return spec
 
-    def _refusal(self, script: Script, row: Command, args: Args) -> RedanError | None:
+    def _refusal(self, script: Script, spec: CommandSpec, args: Args) -> RedanError | None:
         context = self._trial.context
         context.db = context.databases[script.db]
-        return self._host.refusal(row, args, context, script.has_written or script.work.allows_oom)
+        return self._host.refusal(spec, args, context, script.has_written or script.work.allows_oom)
 
     def _select(self, script: Script, name: bytes) -> Reply:
         try:
@@ -156,7 +156,7 @@ class ScriptCommands:
     def _may(self, session: Session, command: list[bytes]) -> Reply:
         """Answer whether the user of a script may run a command."""
         try:
-            row = self._table.row_for(command)
+            spec = self._table.spec_for(command)
         except RequestError as error:
             return ErrorReply(error)
-        return int(session.forbids is None or session.forbids(row, command, in_script=True, is_noted=False) is None)
+        return int(session.forbids is None or session.forbids(spec, command, in_script=True, is_noted=False) is None)

@@ -23,13 +23,13 @@ from kvservice.dispatch.scripts.scheduler import NotBusy
 from kvservice.dispatch.server_call import ServerCall
 from kvservice.errors import Busy, OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.commands.memory import key_bytes
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, are_alike
+from kvservice.protocol.table import Args, CommandSpec, are_alike
 from kvservice.scripting.process import ScriptProcess
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.libraries import Libraries
@@ -42,7 +42,7 @@ NO_ROOM: Final = "allow-oom flag is not set on the script, can not run it when u
 
 _VISIBLE_THRESHOLDS: Final = attrgetter("stream_node_max_bytes", "stream_node_max_entries", "hll_sparse_max_bytes")
 """These change what a key holds, as with ``XTRIM … ~``, and the process of the scripts knows only their defaults."""
-_DEFAULT_THRESHOLDS: Final = _VISIBLE_THRESHOLDS(Thresholds({}))
+_DEFAULT_THRESHOLDS: Final = _VISIBLE_THRESHOLDS(EncodingLimits({}))
 
 log: Final = Log("scripts")
 
@@ -76,7 +76,9 @@ class ScriptHost:
         scripts.on_busy = self._busy
         service.end_scripts = process.close
 
-    def take(self, session: Session, row: Command, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
+    def take(
+        self, session: Session, spec: CommandSpec, commands: list[Args], raw: bytes | None, arrived_ns: int
+    ) -> bool:
         """Take calls of one script command if admission could find nothing against them; tell whether it did. Hot.
 
         ``raw`` is their RESP if it is at hand.
@@ -84,19 +86,19 @@ class ScriptHost:
         service = self._service
         if (
             session.pending
-            or not session.is_plain
+            or not session.takes_fast_path
             or service.refusal is not None
             or service.holds.is_paused
             or service.monitors.sessions
-            or row.level > service.machine.level
+            or spec.level > service.machine.level
             or (len(commands) > 1 and not are_alike(commands))
-            or not row.arity_min <= len(commands[0]) <= row.plain_max
+            or not spec.arity_min <= len(commands[0]) <= spec.fast_path_args_max
             or (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) > service.short_bytes
             or service.node.bytes_pending > QUEUED_BYTES_MAX
         ):
             return False
-        session.last_command = row.name
-        service.router.enqueue_scripts(Call(session, session.db, [row] * len(commands), commands, arrived_ns, row))
+        session.last_command = spec.name
+        service.router.enqueue_scripts(Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec))
         return True
 
     @property
@@ -108,12 +110,12 @@ class ScriptHost:
     def first_part(self, call: Call, count: int) -> Call:
         """Return the first commands of a call as a call of their own. The others run once these are answered."""
         session = call.session if isinstance(call.session, CallInParts) else CallInParts(self._service, call)
-        return call._replace(session=session, rows=call.rows[:count], commands=call.commands[:count])
+        return call._replace(session=session, specs=call.specs[:count], commands=call.commands[:count])
 
     def kill(self, session: Session, args: Args) -> Reply | Pending:
         """End the script that runs, wherever that is: only a leader has one. Raise NotBusy."""
         service = self._service
-        if not service.is_away:
+        if not service.is_forwarding:
             service.router.scripts.kill(b" ".join(args).decode().upper())
             return OK
         if session.kind == "remote":
@@ -122,7 +124,7 @@ class ScriptHost:
 
     def function_stats(self, session: Session, args: Args) -> Reply | Pending:
         """Answer which script runs, and how many functions there are, as the leader knows it."""
-        if self._service.is_away and session.kind != "remote":
+        if self._service.is_forwarding and session.kind != "remote":
             return self._ask_leader(args, self._function_stats)
         return self._function_stats()
 
@@ -176,10 +178,10 @@ class ScriptHost:
             return False
         return not config.maxmemory or self._service.make_room(writes, 0)
 
-    def show(self, db: int, row: Command, args: Args) -> None:
+    def show(self, db: int, spec: CommandSpec, args: Args) -> None:
         """Show a command that a script has called to those who watch this node."""
         if self._service.monitors.sessions:
-            self._service.monitors.note_of_script(db, row, args)
+            self._service.monitors.note_of_script(db, spec, args)
 
     def check_flags(self, work: Work) -> None:
         """Raise RedanError if a script may not run by what it says of itself."""
@@ -188,25 +190,25 @@ class ScriptHost:
         if work.needs_room and self._is_short_of_memory():
             raise OutOfMemory(NO_ROOM)
 
-    def refusal(self, row: Command, args: Args, context: Context, allows_oom: bool) -> RedanError | None:
+    def refusal(self, spec: CommandSpec, args: Args, context: Context, allows_oom: bool) -> RedanError | None:
         """Return why a command may not run, or None; hot."""
         service = self._service
         config = service.config
         if sum(map(len, args)) > config.key_bytes_max:
-            for key in row.keys_of(args):
+            for key in spec.keys_of(args):
                 if len(key) > config.key_bytes_max:
                     return RequestError(f"key is {len(key)} bytes long, allowed are 0..{config.key_bytes_max}")
-            if row.needs_leader and (error := too_long(row, args, is_alone=False)) is not None:
+            if spec.needs_leader and (error := too_long(spec, args, is_alone=False)) is not None:
                 return error
-        if row.blocking is not None and row.blocking.waits is not None and row.blocking.waits(args):
+        if spec.blocking is not None and spec.blocking.waits is not None and spec.blocking.waits(args):
             name = args[0].decode("utf-8", "surrogateescape")
             return RequestError(f"{name} command is not allowed with BLOCK option from scripts")
-        if row.check_growth is not None:
+        if spec.check_growth is not None:
             try:
-                row.check_growth(args, lambda key: len(raw_of(context.db.get(key))), config.value_bytes_max)
+                spec.check_growth(args, lambda key: len(raw_of(context.db.get(key))), config.value_bytes_max)
             except RequestError as error:
                 return error
-        if row.deny_oom and not allows_oom and config.maxmemory and not service.make_room([args], 0):
+        if spec.deny_oom and not allows_oom and config.maxmemory and not service.make_room([args], 0):
             return OutOfMemory()
         return None
 
@@ -220,13 +222,13 @@ class ScriptHost:
             # It is counted with the open batch, which is proposed right behind that entry.
             self._service.coming.reserve(added_bytes)
 
-    def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
+    def run_server_command(self, database: Database, spec: CommandSpec, args: Args) -> Reply:
         """Run a command of the server plane for a script, which has selected a database of the fork."""
         try:
-            reply = cast("Reply | Pending", row.run(ServerCall(self._service, self._session), args))
+            reply = cast("Reply | Pending", spec.run(ServerCall(self._service, self._session), args))
         except RedanError as error:
             return ErrorReply(error)
-        if row.name == "memory|usage":
+        if spec.name == "memory|usage":
             # The node has checked the arguments, but its own keys lack what the script has written.
             return key_bytes(database, args[2], database.clock.now_ms)
         return NOT_ALLOWED if isinstance(reply, Pending) else reply

@@ -55,8 +55,8 @@ class CallInParts(Session):
             service.runner.answer(call, replies)
             return
         caller.deliver(replies)
-        self._unanswered = call._replace(rows=call.rows[count:], commands=call.commands[count:])
-        if caller.is_closed or service.is_away or service.node.term != self._term:
+        self._unanswered = call._replace(specs=call.specs[count:], commands=call.commands[count:])
+        if caller.is_closed or service.is_forwarding or service.node.term != self._term:
             self._hand_over()
         else:
             service.router.enqueue_scripts(self._unanswered._replace(session=self))

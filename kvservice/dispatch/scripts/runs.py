@@ -32,13 +32,13 @@ from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.scripts.commands import Host, Script, ScriptCommands
 from kvservice.dispatch.scripts.interpreter import Interpreter
-from kvservice.dispatch.scripts.write_set import NoRoom, Trial, size_of
+from kvservice.dispatch.scripts.write_set import NoRoom, WriteSet, size_of
 from kvservice.errors import RedanError, RequestError, ScriptStopped
 from kvservice.observability.stats import Stats
 from kvservice.protocol import reply_size
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.scripting.process import is_stopped
 from kvservice.scripting.task import Task
 from kvservice.state_machine.context import Context
@@ -87,7 +87,7 @@ class Place(Struct):
     """Its position among the commands of all calls, or that of the command it is in and its position in there."""
     session: Session
     db: int
-    row: Command
+    spec: CommandSpec
     args: Args
     replies: list[Reply]
     """Where its reply goes."""
@@ -107,7 +107,7 @@ class ScriptRuns:
         """Calls that the entry had no room for: they are to run again."""
         self._batch: Batch | None = None
         self._ended: Callable[[Batch], None] = lambda _batch: None
-        self._trial: Trial
+        self._trial: WriteSet
         self._places: list[Place] = []
         self._at = 0
         """How many of them have run."""
@@ -156,20 +156,20 @@ class ScriptRuns:
 
     def _begin(self, batch: Batch) -> None:
         """Run the commands from the first on."""
-        self._trial = Trial(self._machine, batch.stamp_ms, self.host)
+        self._trial = WriteSet(self._machine, batch.stamp_ms, self.host)
         self._at = 0
         done: list[list[Reply]] = [[] for _ in batch.calls]
         batch.done = done
         places = self._places = []
-        for (session, db, rows, commands, _arrived_ns, _row), replies in zip(batch.calls, done, strict=True):
-            for position, row in enumerate(rows):
-                places.append(Place((len(places),), session, db, row, commands[position], replies))
-                if row.inside is not None:
+        for (session, db, specs, commands, _arrived_ns, _spec), replies in zip(batch.calls, done, strict=True):
+            for position, spec in enumerate(specs):
+                places.append(Place((len(places),), session, db, spec, commands[position], replies))
+                if spec.inside is not None:
                     # What is written before a transaction may break its watch.
                     self._trial.follow_watches()
         first = places[0]
         # A write that is no script was admitted with its size, so there is room for it at the start of an entry.
-        admitted_bytes = size_of([first.args]) if first.row.is_write and not first.row.is_script else 0
+        admitted_bytes = size_of([first.args]) if first.spec.is_write and not first.spec.is_script else 0
         self._written_bytes_max = WRITTEN_BYTES_MAX + admitted_bytes
         self._replies_bytes_left = self.host.replies_bytes_max
         self._misfit = None
@@ -184,32 +184,32 @@ class ScriptRuns:
                 trial.catch_up()
                 if place.name in self._stopped:
                     self._refuse(place)
-                elif place.row.take_apart is not None:
-                    self._open(place, place.row.take_apart)
-                elif not place.row.is_script:
-                    self._answer(place, trial.run(place.name[0], place.db, place.row, place.args))
+                elif place.spec.take_apart is not None:
+                    self._open(place, place.spec.take_apart)
+                elif not place.spec.is_script:
+                    self._answer(place, trial.run(place.name[0], place.db, place.spec, place.args))
                 else:
                     self._send(batch, self._next_scripts())
                     return
             except RedanError as error:
-                self._stats.failed(place.row, error)
+                self._stats.failed(place.spec, error)
                 place.replies.append(ErrorReply(error))
             except NoRoom as no_room:
                 self._misfit = Misfit(place.name[0], no_room.refusal)
             except Exception as error:
                 # The batch has to end all the same, for every write of the cluster waits behind it.
                 self._kill()
-                self._machine.on_defect(place.row, error)
-                self._misfit = Misfit(place.name[0], InternalError.of(place.row, error))
+                self._machine.on_defect(place.spec, error)
+                self._misfit = Misfit(place.name[0], InternalError.of(place.spec, error))
             self._at += 1
         self._finish(batch)
 
     def _refuse(self, place: Place) -> None:
         """Answer a command that does not run again. Its watch ends all the same, as with any EXEC."""
         place.replies.append(self._stopped[place.name])
-        if place.row.inside is not None and place.row.group == "transactions" and place.args[1]:
+        if place.spec.inside is not None and place.spec.group == "transactions" and place.args[1]:
             unwatch = [UNWATCH, place.args[1]]
-            self._trial.run(place.name[0], place.db, self._machine.table.row_for(unwatch), unwatch)
+            self._trial.run(place.name[0], place.db, self._machine.table.spec_for(unwatch), unwatch)
 
     def _answer(self, place: Place, reply: Reply) -> None:
         """Give a command its reply, and count the size of that; hot."""
@@ -225,27 +225,27 @@ class ScriptRuns:
         several = take_apart(trial.context, place.args)
         whole_at = len(place.replies)
         self._answer(place, several.reply)
-        row_for = self._machine.table.row_for
+        spec_for = self._machine.table.spec_for
         for args in several.writes:
-            trial.log(place.name[0], place.db, row_for(args), args)
+            trial.log(place.name[0], place.db, spec_for(args), args)
         db = place.db
         inside: list[Place] = []
         for position, args in enumerate(several.commands):
-            row = self._machine.table.row_for(args)
-            if row.name == "select":
+            spec = self._machine.table.spec_for(args)
+            if spec.name == "select":
                 db = int(args[1])
-                row, args = ANSWERED, answered(OK)
-            inside.append(Place((*place.name, position), place.session, db, row, args, several.replies))
+                spec, args = ANSWERED, answered(OK)
+            inside.append(Place((*place.name, position), place.session, db, spec, args, several.replies))
         if several.settle is not None:
             settle = several.settle
 
             def settled(_context: Context, _args: Args) -> Reply:
                 place.replies[whole_at], writes = settle()
                 for args in writes:
-                    trial.run(place.name[0], place.db, row_for(args), args)
+                    trial.run(place.name[0], place.db, spec_for(args), args)
                 return OK
 
-            last = Command("redan.settle", settled, -1)
+            last = CommandSpec("redan.settle", settled, -1)
             inside.append(Place((*place.name, len(inside)), place.session, place.db, last, [], []))
         self._places[self._at + 1 : self._at + 1] = inside
 
@@ -253,16 +253,16 @@ class ScriptRuns:
         """Return the next scripts, as far as they may run together; hot. Raise the error of the first."""
         scripts: list[Script] = []
         context, stopped = self._trial.context_of_tables, self._stopped
-        known_row = None
+        known_spec = None
         for place in islice(self._places, self._at, None):
-            row = place.row
-            if row is not known_row and (not row.is_script or row.take_apart is not None):
+            spec = place.spec
+            if spec is not known_spec and (not spec.is_script or spec.take_apart is not None):
                 break
             if stopped and place.name in stopped:
                 break
-            known_row = row
+            known_spec = spec
             try:
-                work: Work = row.run(context, place.args)  # type: ignore[assignment]  # rows with is_script return work
+                work: Work = spec.run(context, place.args)  # type: ignore[assignment]  # rows with is_script return work
                 if work.flags is not None:
                     self.host.check_flags(work)
             except RedanError:
@@ -377,12 +377,12 @@ class ScriptRuns:
             if script.work.settle is not None:
                 reply = self._settle(place, script.work.settle, reply)
             if type(reply) is ErrorReply:
-                self._stats.failed(place.row, reply.cause)
+                self._stats.failed(place.spec, reply.cause)
             self._answer(place, reply)
-        rows = [place.row for place in places]
-        for row in set(rows):
-            count = rows.count(row)
-            self._stats.ran(row, count, spent_ns * count // len(rows), spent_ns // 1000)
+        specs = [place.spec for place in places]
+        for spec in set(specs):
+            count = specs.count(spec)
+            self._stats.ran(spec, count, spent_ns * count // len(specs), spent_ns // 1000)
         self._at += len(scripts)
         self._go_on(batch)
 
@@ -391,7 +391,7 @@ class ScriptRuns:
         reply, writes = settle(answer)
         self._trial.catch_up()
         for args in writes:
-            self._trial.run(place.name[0], place.db, self._machine.table.row_for(args), args)
+            self._trial.run(place.name[0], place.db, self._machine.table.spec_for(args), args)
         return reply
 
     def _finish(self, batch: Batch) -> None:
@@ -414,7 +414,7 @@ class ScriptRuns:
         trial.fill(batch)
         self.host.reserve(trial.added_bytes)
         for _number, db, key in trial.misses:
-            self._machine.news.on_miss(db, key)
+            self._machine.notifications.on_miss(db, key)
         self._batch = None
         self._places = []
         del self._trial

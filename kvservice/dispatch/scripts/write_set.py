@@ -22,13 +22,13 @@ from kvservice.keyspace.values import cost_of
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.protocol.table import Args, Command, SizeOf
+from kvservice.protocol.table import Args, CommandSpec, SizeOf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.fork import ForkedTables, clock_at
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.watched_keys import WatchTable
 
-Write = tuple[int, int, Command, Args]
+Write = tuple[int, int, CommandSpec, Args]
 """Position in the batch of the client's command that it comes from; database, row and command."""
 
 MISSES_MAX: Final = 10_000
@@ -47,20 +47,20 @@ class NoRoom(Exception):  # noqa: N818 - not an error yet: the command may fit i
         self.refusal = refusal
 
 
-class TrialHost(Protocol):
+class WriteSetHost(Protocol):
     """The node, as a trial needs it (dispatch/scripts/host)."""
 
-    def run_server_command(self, database: Database, row: Command, args: Args) -> Reply:
+    def run_server_command(self, database: Database, spec: CommandSpec, args: Args) -> Reply:
         """Run a command of the server plane, for a script that has selected a database of the fork."""
 
     def refusal_of_growth(self, added_bytes: int, largest_bytes: int) -> RedanError | None:
         """Return why the writes of one entry may not add so much memory, of which one adds ``largest_bytes``."""
 
 
-class Trial:
+class WriteSet:
     """One fork, and what has happened on it."""
 
-    def __init__(self, machine: Machine, stamp_ms: int, host: TrialHost) -> None:
+    def __init__(self, machine: Machine, stamp_ms: int, host: WriteSetHost) -> None:
         self._machine = machine
         self._host = host
         self._stamp_ms = stamp_ms
@@ -109,25 +109,25 @@ class Trial:
         """Let writes break the watches of their keys from now on."""
         cast("ForkedTables", self.context.tables).take_copy(WatchTable)
 
-    def run(self, number: int, db: int, row: Command, args: Args) -> Reply:
+    def run(self, number: int, db: int, spec: CommandSpec, args: Args) -> Reply:
         """Run a command for the one at a position of the batch; hot. Requires ``catch_up``. Raise NoRoom."""
-        if not row.is_data:
-            return self._host.run_server_command(self.database(db), row, args)
+        if not spec.is_data:
+            return self._host.run_server_command(self.database(db), spec, args)
         context = self.context
         context.db = context.databases[db]
-        if row.sizes_after is not None and row.deny_oom:
-            self._count_growth(context.db, row.sizes_after, args)
-        self._tables.is_writing = row.is_write
-        reply = self._machine.try_on(context, row, args)
+        if spec.sizes_after is not None and spec.deny_oom:
+            self._count_growth(context.db, spec.sizes_after, args)
+        self._tables.is_writing = spec.is_write
+        reply = self._machine.try_on(context, spec, args)
         self._tables.is_writing = False
         if type(reply) is LongReply:
             # Its size has to be known. Its texts are still those of the keys, so this copies none.
             reply = reply.whole()
-        if row.is_write and type(reply) is not ErrorReply:
+        if spec.is_write and type(reply) is not ErrorReply:
             if context.effect is not None:
                 args, context.effect = context.effect, None
-                row = self._machine.table.row_for(args)
-            self.log(number, db, row, args)
+                spec = self._machine.table.spec_for(args)
+            self.log(number, db, spec, args)
         elif self._missed:
             # What a write does not find is told when its entry is applied.
             self.misses += [(number, db, key) for key in self._missed[: MISSES_MAX - len(self.misses)]]
@@ -153,9 +153,9 @@ class Trial:
             if (refusal := self._host.refusal_of_growth(self.added_bytes, self._largest_bytes)) is not None:
                 raise NoRoom(refusal)
 
-    def log(self, number: int, db: int, row: Command, args: Args) -> None:
+    def log(self, number: int, db: int, spec: CommandSpec, args: Args) -> None:
         """Take a write that has had its effect on the fork. Requires ``catch_up``."""
-        self.writes.append((number, db, row, args))
+        self.writes.append((number, db, spec, args))
         self.written_bytes += sum(map(len, args)) + COMMAND_BYTES * len(args)
         self._tried += 1
 
@@ -170,9 +170,9 @@ class Trial:
             return
         context = self.context
         self._tables.is_writing = True
-        for _number, db, row, args in self.writes[self._tried :]:
+        for _number, db, spec, args in self.writes[self._tried :]:
             context.db = context.databases[db]
-            self._machine.try_on(context, row, args)
+            self._machine.try_on(context, spec, args)
         self._tables.is_writing = False
         context.effect = None
         self._tried = len(self.writes)
@@ -199,6 +199,6 @@ class Trial:
             if db != selected:
                 batch.payload.append(encode_commands([[b"SELECT", b"%d" % db]]))
                 selected = db
-            _numbers, _dbs, rows, commands = map(list, zip(*group, strict=True))
-            batch.written.append((db, rows, commands))
+            _numbers, _dbs, specs, commands = map(list, zip(*group, strict=True))
+            batch.written.append((db, specs, commands))
             batch.payload.append(encode_commands(commands))

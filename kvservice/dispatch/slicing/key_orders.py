@@ -50,7 +50,7 @@ class KeyOrders:
 
     def let_wait(self, call: Call) -> bool:
         """Let a call wait if it needs an order that is not whole; False if it may run."""
-        if call.row is None or not call.row.needs_order or len(call.commands) != 1 or self._is_ready(call):
+        if call.spec is None or not call.spec.needs_order or len(call.commands) != 1 or self._is_ready(call):
             return False
         self._waiting.append(call)
         self._go_on()

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Final
 
-from kvservice.keyspace.database import StampNeeded
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import Sliced
 from kvservice.state_machine.machine import Machine
 
@@ -71,9 +71,9 @@ class LongEntries:
         return self._may_pause and perf_counter_ns() >= self._until_ns
 
     def _check_place(self) -> None:
-        """Raise StampNeeded for a long command that cannot pause here. One that serves a waiting client has to run."""
+        """Raise TimestampNeeded for a long command that cannot pause here, unless it serves a blocked client."""
         if not self._may_pause and not self._machine.serving.is_serving:
-            raise StampNeeded
+            raise TimestampNeeded
         self.is_long = True
 
     def _pause(self) -> None:

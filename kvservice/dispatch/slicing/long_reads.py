@@ -15,7 +15,7 @@ from typing import Final
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.slicing.key_orders import KeyOrders
 from kvservice.errors import RedanError
-from kvservice.keyspace.database import StampNeeded
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Walk
 from kvservice.state_machine.defects import InternalError
@@ -48,15 +48,15 @@ class LongReads:
         """Begin a call if it is one long read, or has to wait for the order of keys; tell whether it was one."""
         if self.orders.let_wait(call):
             return True
-        row = call.row
-        if row is None or row.begin is None or len(call.commands) != 1 or not row.may_be_long(call.commands[0]):
+        spec = call.spec
+        if spec is None or spec.begin is None or len(call.commands) != 1 or not spec.may_be_long(call.commands[0]):
             return False
         machine = self._machine
         machine.begin_read(wall_clock_ms)
         machine.context.db = machine.databases[call.db]
         try:
-            walk = row.begin(machine.context, call.commands[0])
-        except (RedanError, StampNeeded):
+            walk = spec.begin(machine.context, call.commands[0])
+        except (RedanError, TimestampNeeded):
             return False  # running it at once says so
         if walk is None:
             return False
@@ -68,7 +68,7 @@ class LongReads:
         """Run a call at once that has waited."""
         started_ns = perf_counter_ns()
         self._machine.begin_read(0)
-        [reply] = self._machine.execute(call.db, call.rows, call.commands)
+        [reply] = self._machine.execute(call.db, call.specs, call.commands)
         self._answer(call, reply, perf_counter_ns() - started_ns)
 
     def _step(self, call: Call, walk: Walk, spent_ns: int) -> None:
@@ -87,8 +87,8 @@ class LongReads:
                     return
             reply = walk.reply()
         except Exception as error:
-            self._machine.on_defect(call.rows[0], error)
-            reply = ErrorReply(InternalError.of(call.rows[0], error))
+            self._machine.on_defect(call.specs[0], error)
+            reply = ErrorReply(InternalError.of(call.specs[0], error))
         self._machine.remove_reader(walk)
         self._answer(call, reply, spent_ns + perf_counter_ns() - started_ns)
 

@@ -20,14 +20,14 @@ from typing import Final, NamedTuple
 
 from kvservice.commands.base.sliced_reads import FREED_BLOCKS, LONG_FROM, at_once, empty
 from kvservice.errors import RedanError
-from kvservice.keyspace.database import StampNeeded
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import each, pieces
 from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import MapReply, PairsReply, Reply, SetReply
 from kvservice.protocol.reply_forms import Making, made_for, takes_resp
 from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.reply_budget import NOT_RUN, SHORT_TYPES
 
@@ -42,7 +42,7 @@ AHEAD_BYTES_MAX: Final = 64 * 1024 * 1024
 class _Origin(NamedTuple):
     """The command that a long reply answers."""
 
-    row: Command
+    spec: CommandSpec
     args: Args | None
     """None if another node has run the command, and counted it."""
 
@@ -72,7 +72,7 @@ class LongReplies:
         self,
         machine: Machine,
         settle: Callable[[Session], None],
-        count: Callable[[Command, Args, int, Session], None],
+        count: Callable[[CommandSpec, Args, int, Session], None],
         call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         # settle: lets a held caller go on if nothing of it is pending; count: takes the ns that a reply has cost.
@@ -84,12 +84,12 @@ class LongReplies:
         self._turns: deque[tuple[_Line, Iterator[float | None]]] = deque()
         self._is_due = False
 
-    def execute(self, session: Session, db: int, row: Command, commands: list[Args]) -> list[Reply]:
+    def execute(self, session: Session, db: int, spec: CommandSpec, commands: list[Args]) -> list[Reply]:
         """Do what ``Machine.execute_alike`` does for a row that has ``start``; hot."""
         machine = self._machine
         context = machine.context
         context.db = machine.databases[db]
-        start = row.start
+        start = spec.start
         assert start is not None
         replies: list[Reply] = []
         for args in commands:
@@ -99,29 +99,29 @@ class LongReplies:
             try:
                 reply = start(context, args)
             except RedanError as error:
-                reply = machine.failed(row, error)
-            except StampNeeded:
+                reply = machine.failed(spec, error)
+            except TimestampNeeded:
                 break
             except Exception as error:
-                reply = machine.defect(row, error)
+                reply = machine.defect(spec, error)
             if type(reply) is LongReply:
-                self.expect(session, row, args, reply)
+                self.expect(session, spec, args, reply)
             elif type(reply) not in SHORT_TYPES:
                 machine.replies.spend(context.db, args, reply)
             replies.append(reply)
         return replies
 
-    def execute_mixed(self, session: Session, rows: list[Command], commands: list[Args]) -> list[Reply]:
+    def execute_mixed(self, session: Session, specs: list[CommandSpec], commands: list[Args]) -> list[Reply]:
         """Do what ``Machine.execute`` does in database 0 while an entry is applied."""
         replies: list[Reply] = []
-        for row, args in zip(rows, commands, strict=True):
-            if row.start is None:
-                replies += self._machine.execute_alike(0, row, [args])
+        for spec, args in zip(specs, commands, strict=True):
+            if spec.start is None:
+                replies += self._machine.execute_alike(0, spec, [args])
             else:
-                replies += self.execute(session, 0, row, [args])
+                replies += self.execute(session, 0, spec, [args])
         return replies
 
-    def expect(self, session: Session, row: Command, args: Args | None, reply: LongReply) -> None:
+    def expect(self, session: Session, spec: CommandSpec, args: Args | None, reply: LongReply) -> None:
         """Learn that a long reply to a command is about to be delivered to a caller."""
         line = self._lines.get(session)
         if line is None:
@@ -130,7 +130,7 @@ class LongReplies:
             session.deliver = line.take  # type: ignore[method-assign]
             session.held = True
             self._line_up(line, self._emptied(line))
-        line.origins[reply] = _Origin(row, args)
+        line.origins[reply] = _Origin(spec, args)
 
     def _line_up(self, line: _Line, steps: Iterator[float | None]) -> None:
         self._turns.append((line, steps))
@@ -183,7 +183,7 @@ class LongReplies:
 
     def _made(self, line: _Line, reply: LongReply) -> Making:
         """Make a reply, count it, and free its copies."""
-        row, args = line.origins.pop(reply)
+        spec, args = line.origins.pop(reply)
         line.spent_ns = 0
         if reply.kind is not int:
             reply.pieces = _counted(line.session, reply.pieces)
@@ -196,11 +196,11 @@ class LongReplies:
         except StopIteration as end:
             made = end.value
         except RedanError as error:
-            made = self._machine.failed(row, error)
+            made = self._machine.failed(spec, error)
         except Exception as error:
-            made = self._machine.defect(row, error)
+            made = self._machine.defect(spec, error)
         if args is not None:
-            self._count(row, args, line.spent_ns, line.session)
+            self._count(spec, args, line.spent_ns, line.session)
         # Generators that have not ended would keep what is freed below, and then free it all at once.
         making.close()
         reply.pieces = iter(())

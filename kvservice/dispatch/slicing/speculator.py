@@ -17,10 +17,10 @@ from functools import partial
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvservice.commands.internal import request_ids as once
+from kvservice.commands.internal import request_ids
 from kvservice.keyspace.pausing import Sliced
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import MANY_ARGUMENTS, Args, Command
+from kvservice.protocol.table import MANY_ARGUMENTS, Args, CommandSpec
 from kvservice.state_machine.speculation import Speculation
 
 if TYPE_CHECKING:
@@ -51,33 +51,33 @@ class Speculator:
         self._running: deque[_Running] = deque()
         self._until_ns = 0
 
-    def may_take(self, row: Command, args: Args) -> bool:
+    def may_take(self, spec: CommandSpec, args: Args) -> bool:
         """Tell whether a write is one that may run ahead, or has one inside."""
-        return (not row.is_plain or len(args) >= MANY_ARGUMENTS) and any(self._candidates(row, args))
+        return (not spec.takes_fast_path or len(args) >= MANY_ARGUMENTS) and any(self._candidates(spec, args))
 
-    def _candidates(self, row: Command, args: Args) -> Iterator[tuple[Command, Args]]:
-        if row.is_script or not row.is_write:
+    def _candidates(self, spec: CommandSpec, args: Args) -> Iterator[tuple[CommandSpec, Args]]:
+        if spec.is_script or not spec.is_write:
             return
-        if row.inside is None and args[0] not in (once.ONCE, once.GROWING):
-            if row.makes_collection or len(args) >= MANY_ARGUMENTS:
-                yield row, args
+        if spec.inside is None and args[0] not in (request_ids.ONCE, request_ids.GROWING):
+            if spec.makes_collection or len(args) >= MANY_ARGUMENTS:
+                yield spec, args
             return
-        for command in [args[once.COMMAND_AT :]] if row.inside is None else row.inside(args):
-            its_row = self._service.table.row_for(command)
-            if its_row.name == "select":
+        for command in [args[request_ids.COMMAND_AT :]] if spec.inside is None else spec.inside(args):
+            its_spec = self._service.table.spec_for(command)
+            if its_spec.name == "select":
                 return
-            yield from self._candidates(its_row, command)
+            yield from self._candidates(its_spec, command)
 
-    def holds(self, session: Session, row: Command, args: Args) -> bool:
+    def holds(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Begin what may run ahead of a write; tell whether the caller has to be held, to send it again."""
-        if self._service.is_away:
+        if self._service.is_forwarding:
             return False
         tried = [each.args for each in self._machine.speculations if each.caller == session.id]
-        return any(self._begin(session, *found) for found in self._candidates(row, args) if found[1] not in tried)
+        return any(self._begin(session, *found) for found in self._candidates(spec, args) if found[1] not in tried)
 
-    def _begin(self, session: Session, row: Command, args: Args) -> bool:
+    def _begin(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Run the first slice; tell whether the caller has to wait."""
-        speculation = Speculation(self._machine.context, session.db, row, args, session.id)
+        speculation = Speculation(self._machine.context, session.db, spec, args, session.id)
         slices = Sliced(self._is_over)
         self._begin_slice()
         if not slices.begin(speculation.run):
@@ -105,7 +105,7 @@ class Speculator:
             service.after(LOOK_SECONDS, self._slice)
             return
         speculation, slices, session = self._running[0]
-        is_wanted = not session.is_closed and not service.is_away and service.refusal is None
+        is_wanted = not session.is_closed and not service.is_forwarding and service.refusal is None
         machine.begin_read(0)
         self._begin_slice()
         if is_wanted and speculation.is_valid and slices.go_on():

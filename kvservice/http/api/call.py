@@ -9,7 +9,7 @@ from __future__ import annotations
 from kvservice.commands.internal.txn import Comparison, composed
 from kvservice.dispatch.service import Service
 from kvservice.grpc.commands import succeeded
-from kvservice.grpc.once import once
+from kvservice.grpc.request_ids import once
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import InvalidField
 from kvservice.health.monitor import Vitals
@@ -37,12 +37,12 @@ class Call:
     def may(self, *command: bytes) -> bool:
         """Tell whether the user may run a command. Nothing is written to ACL LOG."""
         forbids, args = self.session.forbids, list(command)
-        return forbids is None or forbids(self.service.table.row_for(args), args, is_noted=False) is None
+        return forbids is None or forbids(self.service.table.spec_for(args), args, is_noted=False) is None
 
     def require(self, *command: bytes) -> None:
         """Raise NoPermission unless the user may run a command."""
         forbids, args = self.session.forbids, list(command)
-        if forbids is not None and (error := forbids(self.service.table.row_for(args), args)) is not None:
+        if forbids is not None and (error := forbids(self.service.table.spec_for(args), args)) is not None:
             raise error
 
     async def run(self, *command: bytes) -> Reply:
@@ -54,8 +54,8 @@ class Call:
         self, comparisons: list[Comparison], success: list[Args], failure: list[Args]
     ) -> tuple[bool, list[Reply]]:
         """Compare and run one of two lists of commands, atomically. Return whether all held, and the replies."""
-        rows = [self.service.table.row_for(command) for command in (*success, *failure)]
-        reply = await self.run(*composed(comparisons, rows, success, failure))
+        specs = [self.service.table.spec_for(command) for command in (*success, *failure)]
+        reply = await self.run(*composed(comparisons, specs, success, failure))
         assert isinstance(reply, list)
         has_held, replies = reply
         assert isinstance(replies, list)

@@ -108,7 +108,7 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
 
 def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
     """Return what to tell of a command's error. As in Redis, a script that fails keeps what it has written before."""
-    if call.service.table.row_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
+    if call.service.table.spec_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
         return HttpError(status_of(error), failure_of(error).error.code, error.text, "unknown")
     return error
 
@@ -134,9 +134,9 @@ def _checked(call: Call, command: Command) -> Args:
 def _branch(call: Call, commands: list[Command], field: str) -> list[Args]:
     branch = [_checked(call, command) for command in commands]
     for position, args in enumerate(branch):
-        row = call.service.table.row_for(args)
-        if not row.is_data or "no_multi" in row.flags:
-            raise InvalidField(f"{field}[{position}]", f"'{row.name}' cannot be part of a transaction")
+        spec = call.service.table.spec_for(args)
+        if not spec.is_data or "no_multi" in spec.flags:
+            raise InvalidField(f"{field}[{position}]", f"'{spec.name}' cannot be part of a transaction")
     return branch
 
 

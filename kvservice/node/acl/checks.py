@@ -20,7 +20,7 @@ from kvservice.commands.internal.txn import compared_reads
 from kvservice.errors import NoPermission, RequestError
 from kvservice.node.acl.key_specs import words_of_call
 from kvservice.node.acl.rules import BOTH, READ, WRITE, Selector, User
-from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 
 COMMAND: Final = "command"
 KEY: Final = "key"
@@ -74,31 +74,31 @@ class Denial(NamedTuple):
         return NoPermission(self.text(user, is_open=False))
 
 
-def unwrapped(table: CommandTable, row: Command, args: Args) -> Iterator[tuple[Command, Args]]:
+def unwrapped(table: CommandTable, spec: CommandSpec, args: Args) -> Iterator[tuple[CommandSpec, Args]]:
     """Yield the commands inside a transaction or behind a request id; any other command as it is."""
-    if row.inside is not None:
-        compared = compared_reads(args) if row.name.startswith(TXN) else []
-        for command in (*compared, *row.inside(args)):
-            yield from unwrapped(table, table.row_for(command), command)
-    elif row.name.startswith(ONCE) and len(args) > COMMAND_AT:
+    if spec.inside is not None:
+        compared = compared_reads(args) if spec.name.startswith(TXN) else []
+        for command in (*compared, *spec.inside(args)):
+            yield from unwrapped(table, table.spec_for(command), command)
+    elif spec.name.startswith(ONCE) and len(args) > COMMAND_AT:
         command = args[COMMAND_AT:]
-        yield from unwrapped(table, table.row_for(command), command)
+        yield from unwrapped(table, table.spec_for(command), command)
     else:
-        yield row, args
+        yield spec, args
 
 
-def denial(user: User, table: CommandTable, row: Command, args: Args) -> Denial | None:
+def denial(user: User, table: CommandTable, spec: CommandSpec, args: Args) -> Denial | None:
     """Return what a user may not do of a command that is unwrapped, or None."""
-    if "no_auth" in row.flags:
+    if "no_auth" in spec.flags:
         return None
-    if row.name in VERSIONS:
+    if spec.name in VERSIONS:
         return denial(user, table, table.by_name[b"GET"], [b"GET", args[1]])
-    if table.is_internal(row.name.upper().encode()):
+    if table.is_internal(spec.name.upper().encode()):
         # What does not stand for a typed call comes from commands that were looked at.
-        return _denial_of_call(user, row.name, args) if row.name in STANDS_FOR else None
+        return _denial_of_call(user, spec.name, args) if spec.name in STANDS_FOR else None
     furthest: Denial | None = None
     for selector in user.selectors:
-        found = _denial_of(selector, row, args)
+        found = _denial_of(selector, spec, args)
         if found is None:
             return None
         if furthest is None or FURTHEST.index(found.reason) > FURTHEST.index(furthest.reason):
@@ -142,28 +142,28 @@ def _denial_of_call(user: User, name: str, args: Args) -> Denial | None:
     return None if not place or any(may_access(each, key) for each in allowing) else Denial(KEY, key)
 
 
-def _denial_of(selector: Selector, row: Command, args: Args) -> Denial | None:
+def _denial_of(selector: Selector, spec: CommandSpec, args: Args) -> Denial | None:
     """Return what a selector does not allow of a command, or None."""
-    if row.name not in selector.allowed:
+    if spec.name not in selector.allowed:
         first = args[1].lower() if len(args) > 1 else b""
-        if first not in selector.first_arguments.get(row.name, ()):
-            return Denial(COMMAND, row.name.encode())
+        if first not in selector.first_arguments.get(spec.name, ()):
+            return Denial(COMMAND, spec.name.encode())
     if not selector.has_all_keys:
-        for position, key in enumerate(row.keys_of(args)):
-            if not may_access(selector, key, _access_of(row, args, position)):
+        for position, key in enumerate(spec.keys_of(args)):
+            if not may_access(selector, key, _access_of(spec, args, position)):
                 return Denial(KEY, bytes(key))
-    if row.name in CHANNELS and not selector.has_all_channels:
-        count = CHANNELS[row.name] or len(args)
+    if spec.name in CHANNELS and not selector.has_all_channels:
+        count = CHANNELS[spec.name] or len(args)
         for channel in args[1 : 1 + count]:
-            if not _may_use(selector, channel, is_pattern=row.name == OF_PATTERNS):
+            if not _may_use(selector, channel, is_pattern=spec.name == OF_PATTERNS):
                 return Denial(CHANNEL, bytes(channel))
     return None
 
 
-def _access_of(row: Command, args: Args, position: int) -> int:
+def _access_of(spec: CommandSpec, args: Args, position: int) -> int:
     """Return what a command does to its key at a position."""
     access = 0
-    for word in words_of_call(row, args, position):
+    for word in words_of_call(spec, args, position):
         access |= ACCESS.get(word, 0)
     return access
 
@@ -184,9 +184,9 @@ def _may_use(selector: Selector, channel: bytes, *, is_pattern: bool) -> bool:
     return any(pattern == b"*" or matcher(pattern)(channel) for pattern in selector.channels)
 
 
-def sort_refusal(user: User, row: Command, args: Args) -> RequestError | None:
+def sort_refusal(user: User, spec: CommandSpec, args: Args) -> RequestError | None:
     """Return why a SORT may not look at keys whose names it makes from elements, or None."""
-    if any(row.name in each.allowed and each.reads_all_keys for each in user.selectors):
+    if any(spec.name in each.allowed and each.reads_all_keys for each in user.selectors):
         return None
     words = [word.upper() for word in args[2:]]
     for word, pattern in pairwise([*words, b""]):

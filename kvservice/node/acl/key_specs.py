@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvservice.protocol.reply import Reply, SetReply, Status
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 VARIABLE: Final = "variable_flags"
 
@@ -83,38 +83,38 @@ _ANYWHERE: Final[dict[str, tuple[tuple[str, str], ...]]] = {
 """Words of the keys whose positions no rule tells, and why."""
 
 
-def words_of(row: Command) -> tuple[str, ...]:
+def words_of(spec: CommandSpec) -> tuple[str, ...]:
     """Return the words for the first key and, if they differ, for the others."""
-    return _WORDS.get(row.name) or (("RW access update",) if row.is_write else ("RO access",))
+    return _WORDS.get(spec.name) or (("RW access update",) if spec.is_write else ("RO access",))
 
 
-def keys_min_of(row: Command) -> int:
+def keys_min_of(spec: CommandSpec) -> int:
     """Return how many keys a proper call names at least."""
-    if "no_mandatory_keys" in row.flags:
+    if "no_mandatory_keys" in spec.flags:
         return 0
-    return 2 if row.name in _COUNTED_AT and row.keys.first else 1
+    return 2 if spec.name in _COUNTED_AT and spec.keys.first else 1
 
 
-def words_of_call(row: Command, args: Args, position: int) -> list[str]:
+def words_of_call(spec: CommandSpec, args: Args, position: int) -> list[str]:
     """Return the words that hold for the key at ``position`` of one call, where options decide."""
-    texts = words_of(row)
+    texts = words_of(spec)
     words = texts[min(position, len(texts) - 1)].split()
     if VARIABLE not in words:
         return words
     # SET reads the old value with GET only, and BITFIELD writes with SET and INCRBY only.
     given = {arg.upper() for arg in args[2:]}
-    if row.name == "set":
+    if spec.name == "set":
         return ["RW", "access", "update"] if b"GET" in given else ["OW", "update"]
     return ["RW", "access", "update"] if given & {b"SET", b"INCRBY"} else ["RO", "access"]
 
 
-def key_specifications(row: Command) -> list[Reply]:
+def key_specifications(spec: CommandSpec) -> list[Reply]:
     """Return a row's key specifications as COMMAND INFO answers them."""
-    keys = row.keys
-    texts = words_of(row)
-    counted_at = _COUNTED_AT.get(row.name)
-    anywhere = _ANYWHERE.get(row.name, ())
-    behind = _BEHIND_WORDS.get(row.name, ())
+    keys = spec.keys
+    texts = words_of(spec)
+    counted_at = _COUNTED_AT.get(spec.name)
+    anywhere = _ANYWHERE.get(spec.name, ())
+    behind = _BEHIND_WORDS.get(spec.name, ())
     found: list[Reply] = []
     if keys.first and (len(texts) == 1 or counted_at or anywhere or behind):
         last = keys.last if keys.last < 0 else keys.last - keys.first
@@ -133,8 +133,8 @@ def key_specifications(row: Command) -> list[Reply]:
             }
         )
     if counted_at:
-        spec: Reply = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
-        found.append(_specification(texts[-1], counted_at, b"keynum", spec))
+        key_spec: Reply = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
+        found.append(_specification(texts[-1], counted_at, b"keynum", key_spec))
     unknown: Reply = {b"type": b"unknown", b"spec": {}}
     for words, why in anywhere:
         found.append(
@@ -152,11 +152,11 @@ def _range(words: str, first: int, last: int, step: int) -> Reply:
     return _specification(words, first, b"range", {b"lastkey": last, b"keystep": step, b"limit": 0})
 
 
-def _specification(words: str, first: int, kind: bytes, spec: Reply) -> Reply:
+def _specification(words: str, first: int, kind: bytes, key_spec: Reply) -> Reply:
     return {
         b"flags": statuses(words.split()),
         b"begin_search": {b"type": b"index", b"spec": {b"index": first}},
-        b"find_keys": {b"type": kind, b"spec": spec},
+        b"find_keys": {b"type": kind, b"spec": key_spec},
     }
 
 

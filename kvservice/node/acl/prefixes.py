@@ -17,26 +17,26 @@ from kvservice.commands.base.glob import is_literal
 from kvservice.node.acl.checks import ACCESS, CHANNELS
 from kvservice.node.acl.key_specs import VARIABLE, words_of
 from kvservice.node.acl.rules import BOTH, Selector, User
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 
 Prefixes = tuple[bytes, ...]
 EVERY_KEY: Final[Prefixes] = (b"",)
 NO_KEY: Final[Prefixes] = ()
 
 
-def prefixes_by_row(user: User, rows: Sequence[Command]) -> list[Prefixes]:
+def prefixes_by_spec(user: User, specs: Sequence[CommandSpec]) -> list[Prefixes]:
     """Return the prefixes of each row."""
-    return [_prefixes(user.selectors[0], row) for row in rows]
+    return [_prefixes(user.selectors[0], spec) for spec in specs]
 
 
-def _prefixes(selector: Selector, row: Command) -> Prefixes:
-    if row.name not in selector.allowed or row.name in CHANNELS:
+def _prefixes(selector: Selector, spec: CommandSpec) -> Prefixes:
+    if spec.name not in selector.allowed or spec.name in CHANNELS:
         return NO_KEY
-    if selector.has_all_keys or not row.needs_leader:
+    if selector.has_all_keys or not spec.needs_leader:
         return EVERY_KEY
-    if row.find_keys is not None:
+    if spec.find_keys is not None:
         return NO_KEY
-    access = _most_access(row)
+    access = _most_access(spec)
     return tuple(
         pattern[:-1]
         for pattern, allowed in selector.keys.items()
@@ -44,9 +44,9 @@ def _prefixes(selector: Selector, row: Command) -> Prefixes:
     )
 
 
-def _most_access(row: Command) -> int:
+def _most_access(spec: CommandSpec) -> int:
     """Return all that a command may do to one of its keys, whatever its options are."""
     access = 0
-    for word in " ".join(words_of(row)).split():
+    for word in " ".join(words_of(spec)).split():
         access |= BOTH if word == VARIABLE else ACCESS.get(word, 0)
     return access

@@ -18,7 +18,7 @@ from hashlib import sha256
 from typing import Final
 
 from kvservice.errors import RequestError
-from kvservice.protocol.table import Command, CommandTable
+from kvservice.protocol.table import CommandSpec, CommandTable
 
 READ: Final = 1
 WRITE: Final = 2
@@ -94,11 +94,11 @@ class Selector:
         elif rule[:1] == b"+" and b"|" in rule:
             self._allow_part(word[1:])
         elif rule[:1] in b"+-" and rule:
-            row = self._table.named(rule[1:])
-            if row is None:
+            spec = self._table.named(rule[1:])
+            if spec is None:
                 raise BadRule(UNKNOWN)
-            self._change(row, is_allowed=rule[:1] == b"+")
-            self._note(row.name, is_allowed=rule[:1] == b"+")
+            self._change(spec, is_allowed=rule[:1] == b"+")
+            self._note(spec.name, is_allowed=rule[:1] == b"+")
         else:
             raise BadRule(SYNTAX)
 
@@ -133,7 +133,7 @@ class Selector:
 
     def _let_commands(self, is_all: bool) -> None:
         self.is_open, self.first_arguments, self._commands = is_all, {}, []
-        self.allowed = {row.name for row in self._table.with_subcommands()} if is_all else set()
+        self.allowed = {spec.name for spec in self._table.with_subcommands()} if is_all else set()
 
     def _change_category(self, rule: bytes) -> None:
         category = rule[2:].decode("latin-1")
@@ -141,32 +141,32 @@ class Selector:
             raise BadRule(UNKNOWN)
         is_allowed = rule[:1] == b"+"
         self._note(f"@{category}", is_allowed=is_allowed)
-        for row in self._table.with_subcommands():
-            if category in row.categories:
-                self._change(row, is_allowed=is_allowed, with_parts=False)
+        for spec in self._table.with_subcommands():
+            if category in spec.categories:
+                self._change(spec, is_allowed=is_allowed, with_parts=False)
 
-    def _change(self, row: Command, *, is_allowed: bool, with_parts: bool = True) -> None:
-        names = {row.name, *(part.name for part in row.subcommands.values())} if with_parts else {row.name}
+    def _change(self, spec: CommandSpec, *, is_allowed: bool, with_parts: bool = True) -> None:
+        names = {spec.name, *(part.name for part in spec.subcommands.values())} if with_parts else {spec.name}
         self.allowed = self.allowed | names if is_allowed else self.allowed - names
-        self.first_arguments.pop(row.name, None)
+        self.first_arguments.pop(spec.name, None)
 
     def _allow_part(self, name: bytes) -> None:
         """Allow ``config|get``, or ``select|0``: a command with that first argument."""
         command, _, part = name.rpartition(b"|")
-        row = self._table.named(command)
-        if row is None:
+        spec = self._table.named(command)
+        if spec is None:
             raise BadRule(UNKNOWN)
         if b"|" in command:
             raise BadRule(NO_FIRST_ARGUMENT)
         if not part or _BLANK.search(part):
             raise BadRule(SYNTAX)
-        if row.subcommands:
-            found = row.subcommands.get(part.upper())
+        if spec.subcommands:
+            found = spec.subcommands.get(part.upper())
             if found is None:
                 raise BadRule(UNKNOWN)
             self._change(found, is_allowed=True)
         else:
-            self.first_arguments.setdefault(row.name, set()).add(part)
+            self.first_arguments.setdefault(spec.name, set()).add(part)
         self._note(name.decode("latin-1"), is_allowed=True)
 
     def _note(self, name: str, *, is_allowed: bool) -> None:
@@ -228,8 +228,8 @@ _TAKING_AWAY: Final = (b"off", b"reset", b"resetpass", b"resetkeys", b"resetchan
 def names_first_argument(table: CommandTable, rule: bytes) -> bool:
     """Tell whether a rule is like ``+select|0``: it allows a command that has no subcommands with one argument."""
     command, bar, _argument = rule.partition(b"|")
-    row = table.named(command[1:]) if bar and command[:1] == b"+" else None
-    return row is not None and not row.subcommands
+    spec = table.named(command[1:]) if bar and command[:1] == b"+" else None
+    return spec is not None and not spec.subcommands
 
 
 class User:

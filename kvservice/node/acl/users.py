@@ -24,7 +24,7 @@ from kvservice.node.acl.rules import User, digest_of
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Pending
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command, CommandTable
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.settings.config import Config
 from kvservice.state_machine.tables.subscriptions import PATTERN
 from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
@@ -226,7 +226,7 @@ class Rights:
                 # Who waits for a key would stay for ever; who has removed the own user gets the reply.
                 session.close(after_replies=session.last_command.startswith("acl|"))
                 continue
-            names = [(name[1:], name[:1] == PATTERN) for name in session.names_heard]
+            names = [(name[1:], name[:1] == PATTERN) for name in session.subscribed_names]
             if session.forbids is not None and names and channels_lost(user, names):
                 session.close()
 
@@ -243,17 +243,17 @@ class Rights:
         self,
         session: Session,
         user: User,
-        row: Command,
+        spec: CommandSpec,
         args: Args,
         *,
         in_script: bool = False,
         is_noted: bool = True,
     ) -> RedanError | None:
         """Return why a user may not run a command, or None; what is refused is noted."""
-        for its_row, command in unwrapped(self._table, row, args):
-            if (found := denial(user, self._table, its_row, command)) is not None:
+        for its_spec, command in unwrapped(self._table, spec, args):
+            if (found := denial(user, self._table, its_spec, command)) is not None:
                 break
-            if its_row.name in SORTS and (refusal := sort_refusal(user, its_row, command)) is not None:
+            if its_spec.name in SORTS and (refusal := sort_refusal(user, its_spec, command)) is not None:
                 return refusal
         else:
             return None

@@ -23,7 +23,7 @@ from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joine
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
-from kvservice.protocol.table import Args, Command, leaf
+from kvservice.protocol.table import Args, CommandSpec, leaf
 
 LOOK_SECONDS: Final = 0.005
 LOOKS_MAX: Final = 400
@@ -197,7 +197,7 @@ def cat(call: ServerCall, args: Args) -> Reply:
     category = args[2].decode("utf-8", "surrogateescape").lower()
     if category not in CATEGORIES:
         raise RequestError(f"Unknown category '{args[2].decode('utf-8', 'surrogateescape')[:128]}'")
-    return [row.name.encode() for row in call.node.table.with_subcommands() if category in row.categories]
+    return [spec.name.encode() for spec in call.node.table.with_subcommands() if category in spec.categories]
 
 
 def genpass(_call: ServerCall, args: Args) -> Reply:
@@ -220,11 +220,11 @@ def dryrun(call: ServerCall, args: Args) -> Reply:
     user = call.node.rights.find(name)
     if user is None:
         raise RequestError(f"User '{_shown(name)}' not found")
-    row = call.node.table.named(command[0])
-    if row is None or (row.subcommands and len(command) > 1 and command[1].upper() not in row.subcommands):
+    spec = call.node.table.named(command[0])
+    if spec is None or (spec.subcommands and len(command) > 1 and command[1].upper() not in spec.subcommands):
         raise RequestError(f"Command '{_shown(command[0])}' not found")
-    row = leaf(row, command)
-    found = denial(user, call.node.table, row, command)
+    spec = leaf(spec, command)
+    found = denial(user, call.node.table, spec, command)
     return OK if found is None else found.text(name, is_open=True).encode("utf-8", "surrogateescape")
 
 
@@ -277,11 +277,11 @@ def _wrong_count(args: Args) -> RequestError:
     return RequestError(f"unknown subcommand or wrong number of arguments for '{_shown(args[1])}'. Try ACL HELP.")
 
 
-def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> Command:
+def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
     return server_row(f"acl|{name}", run, arity, f"{words} noscript loading stale", "", since, summary)
 
 
-_ROWS: Final[Sequence[Command]] = [
+_ROWS: Final[Sequence[CommandSpec]] = [
     _row("cat", cat, -2, "", "6.0.0", "Lists the categories of commands, or the commands of one."),
     _row("deluser", deluser, -3, "admin", "6.0.0", "Removes users, and ends their connections."),
     _row("dryrun", dryrun, -4, "admin", "7.0.0", "Tells whether a user might run a command."),

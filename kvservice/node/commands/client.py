@@ -21,7 +21,7 @@ from kvservice.node.commands.tracking import caching, getredir, tracking, tracki
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 HELP: Final = """
 CACHING (YES|NO)
@@ -197,7 +197,7 @@ _OPEN = "noscript loading stale"
 _ADMIN = "admin noscript loading stale"
 
 
-def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> Command:
+def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
     complexity = "O(N) where N is the number of connections" if name in ("list", "kill") else "O(1)"
     return server_row(
         f"client|{name}", run, arity, words, "connection", since, summary, group="connection", complexity=complexity

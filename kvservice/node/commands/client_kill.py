@@ -31,7 +31,7 @@ def client_type(word: bytes) -> str:
 
 def kind_of(session: Session) -> str:
     """Return the kind of a session, as a TYPE option names it."""
-    return "pubsub" if session.names_heard else session.kind
+    return "pubsub" if session.subscribed_names else session.kind
 
 
 class KillFilter:

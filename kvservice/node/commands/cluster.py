@@ -22,7 +22,7 @@ from kvservice.node.cluster_shape import Shape, endpoint_of, is_clustered, node_
 from kvservice.node.ports import MemberView, ServerCall, ServerHandler, Sighting
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 DISABLED: Final = "This instance has cluster support disabled"
 UNCHANGEABLE: Final = "members are changed with `redan ctl`, and slots are not split"
@@ -224,7 +224,7 @@ _OF_MEMBERS: Final = "O(N) where N is the number of members"
 
 def _row(
     name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str, complexity: str = _OF_MEMBERS
-) -> Command:
+) -> CommandSpec:
     return server_row(f"cluster|{name}", run, arity, words, "", since, summary, group="cluster", complexity=complexity)
 
 

@@ -29,7 +29,7 @@ from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.settings.redis_names import (
     NO_NAMES,
     REDIS_SETTINGS,
@@ -273,7 +273,7 @@ _ADMIN = "admin noscript loading stale"
 _OF_SETTINGS: Final = "O(N) where N is the number of settings"
 
 
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> Command:
+def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
     return server_row(f"config|{name}", run, arity, _ADMIN, "", since, summary, complexity=complexity)
 
 

@@ -18,7 +18,7 @@ from kvservice.node.commands.notation import documented
 from kvservice.node.commands.tips import TIPS
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, Command, leaf
+from kvservice.protocol.table import Args, CommandSpec, leaf
 
 # The order in which Redis lists flags and categories; what is not named here comes last, by name.
 FLAG_ORDER: Final = (
@@ -52,72 +52,72 @@ def _ordered(words: frozenset[str], order: tuple[str, ...]) -> list[str]:
     return sorted(words, key=lambda word: (order.index(word) if word in order else len(order), word))
 
 
-def details(row: Command) -> Reply:
+def details(spec: CommandSpec) -> Reply:
     """Return COMMAND INFO's ten fields of a row."""
     # Where a container's keys are depends on the subcommand, and that has a row of its own.
-    moves = row.find_keys is not None and not row.subcommands and words_of(row) != ("not_key",)
-    shown = row.flags | {"movablekeys"} if moves else row.flags
-    categories = [f"@{category}" for category in _ordered(row.categories, CATEGORY_ORDER)]
+    moves = spec.find_keys is not None and not spec.subcommands and words_of(spec) != ("not_key",)
+    shown = spec.flags | {"movablekeys"} if moves else spec.flags
+    categories = [f"@{category}" for category in _ordered(spec.categories, CATEGORY_ORDER)]
     return [
-        row.name.encode(),
-        row.arity,
+        spec.name.encode(),
+        spec.arity,
         statuses(_ordered(shown, FLAG_ORDER)),
-        row.keys.first,
-        row.keys.last,
-        row.keys.step,
+        spec.keys.first,
+        spec.keys.last,
+        spec.keys.step,
         statuses(categories),
-        [*TIPS.get(row.name, ())],
-        key_specifications(row),
-        [details(subcommand) for subcommand in row.subcommands.values()],
+        [*TIPS.get(spec.name, ())],
+        key_specifications(spec),
+        [details(subcommand) for subcommand in spec.subcommands.values()],
     ]
 
 
-def documentation(row: Command) -> Reply:
+def documentation(spec: CommandSpec) -> Reply:
     """Return COMMAND DOCS' fields of a row."""
     fields: dict[Reply, Reply] = {
-        b"summary": row.summary.encode(),
-        b"since": row.since.encode(),
-        b"group": row.group.encode(),
-        b"complexity": row.complexity.encode(),
+        b"summary": spec.summary.encode(),
+        b"since": spec.since.encode(),
+        b"group": spec.group.encode(),
+        b"complexity": spec.complexity.encode(),
     }
-    if arguments := arguments_of(row.name):
+    if arguments := arguments_of(spec.name):
         fields[b"arguments"] = documented(arguments)
-    if row.subcommands:
+    if spec.subcommands:
         fields[b"subcommands"] = {
-            subcommand.name.encode(): documentation(subcommand) for subcommand in row.subcommands.values()
+            subcommand.name.encode(): documentation(subcommand) for subcommand in spec.subcommands.values()
         }
     return fields
 
 
 def all_details(call: ServerCall, _args: Args) -> Reply:
     """Answer the details of every command."""
-    return [details(row) for row in call.node.table.rows]
+    return [details(spec) for spec in call.node.table.specs]
 
 
 def count(call: ServerCall, _args: Args) -> Reply:
     """Answer the number of commands, subcommands not counted."""
-    return len(call.node.table.rows)
+    return len(call.node.table.specs)
 
 
 def info(call: ServerCall, args: Args) -> Reply:
     """Answer the details of the named commands, null for unknown ones."""
     if len(args) == 2:
         return all_details(call, args)
-    rows = [call.node.table.named(name) for name in args[2:]]
-    return [None if row is None else details(row) for row in rows]
+    specs = [call.node.table.named(name) for name in args[2:]]
+    return [None if spec is None else details(spec) for spec in specs]
 
 
 def docs(call: ServerCall, args: Args) -> Reply:
     """Answer the documentation of the named commands, or of all; unknown ones are left out."""
     table = call.node.table
-    rows = [table.named(name) for name in args[2:]] if len(args) > 2 else [*table.rows]
-    return {row.name.encode(): documentation(row) for row in rows if row is not None}
+    specs = [table.named(name) for name in args[2:]] if len(args) > 2 else [*table.specs]
+    return {spec.name.encode(): documentation(spec) for spec in specs if spec is not None}
 
 
 def list_(call: ServerCall, args: Args) -> Reply:
     """Answer the names of commands and subcommands that pass a filter."""
     if len(args) == 2:
-        return [row.name.encode() for row in call.node.table.with_subcommands()]
+        return [spec.name.encode() for spec in call.node.table.with_subcommands()]
     if len(args) != 5 or args[2].upper() != b"FILTERBY":
         raise RequestError(SYNTAX_ERROR)
     wanted = args[4].lower()
@@ -126,32 +126,32 @@ def list_(call: ServerCall, args: Args) -> Reply:
         case b"MODULE":
             return []
         case b"ACLCAT":
-            return [row.name.encode() for row in call.node.table.with_subcommands() if word in row.categories]
+            return [spec.name.encode() for spec in call.node.table.with_subcommands() if word in spec.categories]
         case b"PATTERN":
             matches = matcher(wanted)
-            return [name for row in call.node.table.with_subcommands() if matches(name := row.name.encode())]
+            return [name for spec in call.node.table.with_subcommands() if matches(name := spec.name.encode())]
     raise RequestError(SYNTAX_ERROR)
 
 
-def _keys(call: ServerCall, args: Args) -> tuple[Command, Args, list[bytes]]:
+def _keys(call: ServerCall, args: Args) -> tuple[CommandSpec, Args, list[bytes]]:
     # The arguments are themselves a command: COMMAND GETKEYS SET a 1 answers a.
     inner = args[2:]
-    row = call.node.table.find(inner[0])
-    if row is None:
+    spec = call.node.table.find(inner[0])
+    if spec is None:
         raise RequestError("Invalid command specified")
     try:
-        row = leaf(row, inner)
+        spec = leaf(spec, inner)
     except RedanError as error:
         wrong_subcommand = error.text.startswith("unknown subcommand")
         raise RequestError(
             "Invalid command specified" if wrong_subcommand else "Invalid number of arguments specified for command"
         ) from error
-    if not row.keys.first and row.find_keys is None:
+    if not spec.keys.first and spec.find_keys is None:
         raise RequestError("The command has no key arguments")
-    keys = list(row.keys_of(inner))
-    if len(keys) < keys_min_of(row):
+    keys = list(spec.keys_of(inner))
+    if len(keys) < keys_min_of(spec):
         raise RequestError("Invalid arguments specified for command")
-    return row, inner, keys
+    return spec, inner, keys
 
 
 def getkeys(call: ServerCall, args: Args) -> Reply:
@@ -161,8 +161,8 @@ def getkeys(call: ServerCall, args: Args) -> Reply:
 
 def getkeysandflags(call: ServerCall, args: Args) -> Reply:
     """Answer the keys that a command names, each with what is done to it."""
-    row, inner, keys = _keys(call, args)
-    return [[key, statuses(words_of_call(row, inner, at))] for at, key in enumerate(keys)]
+    spec, inner, keys = _keys(call, args)
+    return [[key, statuses(words_of_call(spec, inner, at))] for at, key in enumerate(keys)]
 
 
 def _help(_call: ServerCall, _args: Args) -> Reply:
@@ -180,7 +180,7 @@ _OF_COMMANDS: Final = "O(N) where N is the number of commands"
 _OF_ARGUMENTS: Final = "O(N) where N is the number of arguments"
 
 
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> Command:
+def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
     return server_row(
         f"command|{name}", run, arity, "loading stale", "connection", since, summary, complexity=complexity
     )
@@ -206,6 +206,6 @@ _COMMAND: Final = server_row(
     "command", command, -1, "loading stale", "connection", "2.8.13", "Describes all commands.",
     complexity=_OF_COMMANDS,
 )  # fmt: skip
-_COMMAND.subcommands.update({row.name.partition("|")[2].upper().encode(): row for row in _SUBCOMMANDS})
+_COMMAND.subcommands.update({spec.name.partition("|")[2].upper().encode(): spec for spec in _SUBCOMMANDS})
 
 ROWS: Final = [_COMMAND]

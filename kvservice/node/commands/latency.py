@@ -19,7 +19,7 @@ from kvservice.observability.latency_buckets import doublings
 from kvservice.observability.latency_monitor import LatencyEvent, LatencyMonitor
 from kvservice.observability.stats import CommandStats
 from kvservice.protocol.reply import Reply, Verbatim
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 GRAPH_COLUMNS: Final = 80
 GRAPH_ROWS: Final = 4
@@ -73,7 +73,7 @@ def reset(call: ServerCall, args: Args) -> Reply:
 def histogram(call: ServerCall, args: Args) -> Reply:
     """Answer, by command, the number of answers and their cumulated times; a container means its subcommands."""
     counted = call.node.stats.commands
-    rows: Iterable[Command] = [row for row, _stats in call.node.stats.told()]
+    rows: Iterable[CommandSpec] = [row for row, _stats in call.node.stats.told()]
     if len(args) > 2:
         chosen = [row for name in args[2:] if (row := call.node.table.named(name)) is not None]
         rows = [leaf for row in chosen for leaf in (row, *row.subcommands.values())]
@@ -158,7 +158,7 @@ def _text(name: bytes) -> str:
     return name.decode("utf-8", "surrogateescape")
 
 
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> Command:
+def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
     return server_row(
         f"latency|{name}", run, arity, "admin noscript loading stale", "", since, summary, complexity=complexity
     )

@@ -11,7 +11,7 @@ from typing import Final, cast
 from kvservice.commands.internal.leases import LEVEL
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import Pending
-from kvservice.protocol.table import Args, Command, Handler, Plane, flags
+from kvservice.protocol.table import Args, CommandSpec, Handler, Plane, flags
 
 WAIT: Final = b"REDAN.LOCK.WAIT"
 
@@ -21,6 +21,6 @@ def wait_for_lock(call: ServerCall, args: Args) -> Pending:
     return call.service.wait_for_lock(call.session, args[1], args[2])
 
 
-ROW: Final = Command(
+ROW: Final = CommandSpec(
     WAIT.decode().lower(), cast(Handler, wait_for_lock), 3, flags("blocking"), plane=Plane.SERVER, level=LEVEL
 )

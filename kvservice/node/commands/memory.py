@@ -16,7 +16,7 @@ from kvservice.commands.base.containers import container, server_row
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import EMPTY_SLOT, Database
 from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.node.info_fields import told
 from kvservice.node.info_sample import Reading, human_size, ratio
 from kvservice.node.ports import ServerCall, ServerHandler
@@ -24,7 +24,7 @@ from kvservice.node.this_node import ThisNode
 from kvservice.observability import allocator
 from kvservice.observability.stats import resident_bytes
 from kvservice.protocol.reply import OK, Reply, Verbatim
-from kvservice.protocol.table import NO_KEYS, Args, Command, KeySpec
+from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, KeySpec
 
 SMALL_BYTES: Final = 5 * 1024 * 1024
 """Below this the interpreter outweighs the data and ratios say nothing; Redis uses the same bound."""
@@ -91,7 +91,7 @@ def key_bytes(database: Database, key: bytes, now_ms: int) -> int | None:
     if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
         return None
     share = sys.getsizeof(values) // len(values)
-    return key_cost(key) + cost_of(value) + share + (DEADLINE_BYTES if deadline_ms is not None else 0)
+    return key_cost(key) + cost_of(value) + share + (EXPIRY_BYTES if deadline_ms is not None else 0)
 
 
 def stats(call: ServerCall, _args: Args) -> Reply:
@@ -160,7 +160,7 @@ def malloc_stats(_call: ServerCall, _args: Args) -> Reply:
     return Verbatim(f"pymalloc: {blocks} blocks allocated, process {human_size(resident_bytes())}\n".encode())
 
 
-def _row(name: str, run: ServerHandler, arity: int, words: str, summary: str, keys: KeySpec = NO_KEYS) -> Command:
+def _row(name: str, run: ServerHandler, arity: int, words: str, summary: str, keys: KeySpec = NO_KEYS) -> CommandSpec:
     return server_row(f"memory|{name}", run, arity, words, "", "4.0.0", summary, keys=keys)
 
 

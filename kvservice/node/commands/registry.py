@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands import pubsub
-from kvservice.commands.fast_cases import with_usual_cases
+from kvservice.commands.fast_cases import with_fast_cases
 from kvservice.commands.generic import dump, expire, keys, objects, scan, sort
 from kvservice.commands.geo import places as geo_places
 from kvservice.commands.geo import searching
@@ -16,25 +16,24 @@ from kvservice.commands.hashes import hashes
 from kvservice.commands.hyperloglog import hyperloglog
 from kvservice.commands.internal import (
     backups,
+    blocked_clients,
     cluster_reads,
     debug_reads,
+    feature_level,
     importing,
     key_ranges,
     leases,
     locks,
+    notifications,
+    request_ids,
     settings,
     transactions,
     txn,
     users,
     versions,
 )
-from kvservice.commands.internal import blocked_clients as waiting
-from kvservice.commands.internal import feature_level as levels
-from kvservice.commands.internal import notifications as news
-from kvservice.commands.internal import request_ids as once
 from kvservice.commands.lists import blocking as waiting_lists
-from kvservice.commands.lists import positions as places
-from kvservice.commands.lists import push_pop as ends
+from kvservice.commands.lists import positions, push_pop
 from kvservice.commands.scripting import functions, scripts
 from kvservice.commands.sets import combined, sets
 from kvservice.commands.sorted_sets import blocking as waiting_sorted_sets
@@ -54,8 +53,8 @@ FAMILIES: Final = (
     hashes,
     sets,
     combined,
-    ends,
-    places,
+    push_pop,
+    positions,
     members,
     selecting,
     popping,
@@ -85,21 +84,21 @@ FAMILIES: Final = (
     server_rows,
 )
 
-TABLE: Final = CommandTable(with_usual_cases(row) for family in FAMILIES for row in family.ROWS)
-for each in TABLE.rows:
+TABLE: Final = CommandTable(with_fast_cases(spec) for family in FAMILIES for spec in family.ROWS)
+for each in TABLE.specs:
     watch(each)
-TABLE.add_internal(once.rows(TABLE.find_any))
-TABLE.add_internal(transactions.rows(TABLE))
-TABLE.add_internal(txn.rows(TABLE) + versions.ROWS)
-TABLE.add_internal(waiting.rows(TABLE))
+TABLE.add_internal(request_ids.specs(TABLE.find_any))
+TABLE.add_internal(transactions.specs(TABLE))
+TABLE.add_internal(txn.specs(TABLE) + versions.ROWS)
+TABLE.add_internal(blocked_clients.specs(TABLE))
 TABLE.add_internal(scripts.INTERNAL + functions.INTERNAL + pubsub.INTERNAL)
-TABLE.add_internal(levels.ROWS)
+TABLE.add_internal(feature_level.ROWS)
 TABLE.add_internal(importing.ROWS)
 TABLE.add_internal(settings.ROWS + users.ROWS + backups.ROWS)
 TABLE.add_internal(debug_reads.ROWS)
 TABLE.add_internal(cluster_reads.ROWS)
-TABLE.add_internal(news.ROWS)
-TABLE.add_internal(leases.rows(TABLE))
+TABLE.add_internal(notifications.ROWS)
+TABLE.add_internal(leases.specs(TABLE))
 TABLE.add_internal([*locks.ROWS, lock_waits.ROW])
 TABLE.add_internal(sets.INTERNAL)
-TABLE.add_internal(key_ranges.rows(TABLE))
+TABLE.add_internal(key_ranges.specs(TABLE))

@@ -15,7 +15,7 @@ from kvservice.errors import RequestError
 from kvservice.node.cluster_shape import followers
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import OK, Pending, Reply, Status
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 SHUTDOWN_WORDS: Final = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
 
@@ -139,7 +139,7 @@ _COPIED: Final = "nodes copy each other through the consensus log"
 _NO_MODULES: Final = "there are no modules; write functions in Lua"
 
 
-def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> Command:
+def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
     return server_row(name, run, arity, words, "", since, summary)
 
 

@@ -24,9 +24,9 @@ from kvservice.node.commands import (
 )
 from kvservice.node.commands import config as config_commands
 from kvservice.node.commands import memory as memory_commands
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 
-ROWS: Final[list[Command]] = [
+ROWS: Final[list[CommandSpec]] = [
     *connection.ROWS,
     *acl.ROWS,
     *client.ROWS,

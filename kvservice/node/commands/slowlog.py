@@ -12,7 +12,7 @@ from kvservice.commands.base.containers import container, server_row
 from kvservice.errors import RequestError
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 COUNT_DEFAULT: Final = 10
 
@@ -54,7 +54,7 @@ def reset(call: ServerCall, _args: Args) -> Reply:
     return OK
 
 
-def _row(name: str, run: ServerHandler, arity: int, summary: str, complexity: str) -> Command:
+def _row(name: str, run: ServerHandler, arity: int, summary: str, complexity: str) -> CommandSpec:
     return server_row(
         f"slowlog|{name}", run, arity, "admin loading stale", "", "2.2.12", summary, complexity=complexity
     )

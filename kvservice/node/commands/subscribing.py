@@ -15,7 +15,7 @@ from kvservice.commands.base.containers import server_row
 from kvservice.errors import RequestError
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import OK, Pending, Reply
-from kvservice.protocol.table import NO_KEYS, Args, Command, KeySpec
+from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, KeySpec
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD
 
 
@@ -51,12 +51,12 @@ def _no_keys(_args: Args) -> Args:
     return ()
 
 
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, keys: KeySpec = NO_KEYS) -> Command:
-    row = server_row(
+def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, keys: KeySpec = NO_KEYS) -> CommandSpec:
+    spec = server_row(
         name, run, arity, "pubsub noscript loading stale", "pubsub", since, summary,
         group="pubsub", complexity="O(N) where N is the number of names",
     )  # fmt: skip
-    return replace(row, keys=keys, find_keys=_no_keys if keys.first else None)
+    return replace(spec, keys=keys, find_keys=_no_keys if keys.first else None)
 
 
 _SHARDS: Final = KeySpec(1, -1, 1)

@@ -11,17 +11,17 @@ from typing import Any
 
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 
 
-def watch(row: Command) -> None:
+def watch(spec: CommandSpec) -> None:
     """Let a row of the server plane note how long its commands take, and those among its subcommands."""
-    for subcommand in row.subcommands.values():
+    for subcommand in spec.subcommands.values():
         watch(subcommand)
-    if row.is_data:
+    if spec.is_data:
         return
-    run: Any = row.run
-    event = "fast-command" if "fast" in row.flags else "command"
+    run: Any = spec.run
+    event = "fast-command" if "fast" in spec.flags else "command"
 
     def watched(call: ServerCall, args: Args) -> Reply | Pending:
         started_ns = perf_counter_ns()
@@ -34,7 +34,7 @@ def watch(row: Command) -> None:
         def answered(reply: Reply) -> None:
             note()
             if isinstance(reply, ErrorReply):
-                call.node.stats.failed(row, reply.cause)
+                call.node.stats.failed(spec, reply.cause)
             late.resolve(reply)
 
         try:
@@ -42,11 +42,11 @@ def watch(row: Command) -> None:
         except BaseException:
             note()
             raise
-        if not isinstance(reply, Pending) or "blocking" in row.flags:
+        if not isinstance(reply, Pending) or "blocking" in spec.flags:
             note()
             return reply
         late = Pending(reply.is_timed)
         reply.then(answered)
         return late
 
-    object.__setattr__(row, "run", watched)
+    object.__setattr__(spec, "run", watched)

@@ -16,7 +16,7 @@ from typing import Final
 from kvservice.commands.base.containers import server_row
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, Args, Command, KeySpec
+from kvservice.protocol.table import ALL_KEYS, NO_KEYS, Args, CommandSpec, KeySpec
 
 _AT_ANY_TIME: Final = "noscript loading stale fast allow_busy"
 
@@ -37,7 +37,7 @@ def _taken_before(_call: ServerCall, _args: Args) -> Reply:
 
 def _row(
     name: str, arity: int, since: str, summary: str, complexity: str = "O(1)", keys: KeySpec = NO_KEYS, level: int = 1
-) -> Command:
+) -> CommandSpec:
     return server_row(
         name, _taken_before, arity, _AT_ANY_TIME, "transaction", since, summary,
         group="transactions", complexity=complexity, keys=keys, level=level,

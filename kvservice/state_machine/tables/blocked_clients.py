@@ -37,16 +37,16 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import google_crc32c
 
 from kvservice.errors import Overloaded
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.state_machine.tables.registry import Form, Record, register
-from kvservice.state_machine.tables.request_ids import OnceTable, digest_of
+from kvservice.state_machine.tables.request_ids import RequestIdTable, digest_of
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
-    from kvservice.protocol.table import Args, Command
+    from kvservice.protocol.table import Args, CommandSpec
     from kvservice.state_machine.context import Context
 
 BYTES_MAX: Final = 64 * 1024 * 1024
@@ -122,7 +122,7 @@ class Given(NamedTuple):
     reply: Reply
 
 
-class WaitTable:
+class BlockedClientTable:
     """Everybody who waits."""
 
     def __init__(self) -> None:
@@ -251,7 +251,7 @@ class WaitTable:
             self.due_ms = due_ms
             self.on_due()
 
-    def time_out(self, stamp_ms: int, once: OnceTable) -> None:
+    def time_out(self, stamp_ms: int, once: RequestIdTable) -> None:
         """End the waits whose deadline is not after a time."""
         while self.due_ms <= stamp_ms:
             wait = self._waits[self._deadlines[0][1]]
@@ -301,7 +301,7 @@ class WaitTable:
             return self._by_place
         return {(wait.db, key): None for wait in self._waits.values() for key in wait.keys}
 
-    def serve(self, context: Context, row_for: Callable[[Args], Command]) -> list[Reply]:
+    def serve(self, context: Context, spec_for: Callable[[Args], CommandSpec]) -> list[Reply]:
         """Run the commands of those who wait for keys that are filled; return what they got.
 
         What is moved on by one may serve the next.
@@ -317,9 +317,9 @@ class WaitTable:
                     value = context.db.get(place[1])
                     if value is None:
                         break
-                    blocking = row_for(wait.command).blocking
+                    blocking = spec_for(wait.command).blocking
                     assert blocking is not None, f"{wait.command[0]!r} waits for nothing"
-                    if kind_of(value).type_name != blocking.type_name or is_null(reply := context.call(wait.command)):
+                    if type_of(value).type_name != blocking.type_name or is_null(reply := context.call(wait.command)):
                         continue
                     replies.append(reply)
                     self._keep(Given(index, stamp_ms, wait, reply))
@@ -330,7 +330,7 @@ class WaitTable:
             self._count(given.popleft().wait, -1)
         return replies
 
-    def end_lost(self, context: Context, row_for: Callable[[Args], Command]) -> list[Reply]:
+    def end_lost(self, context: Context, spec_for: Callable[[Args], CommandSpec]) -> list[Reply]:
         """Run the commands of those who need a key that is lost; return their errors.
 
         A stream that came back in the same entry is as good as the one before.
@@ -340,7 +340,7 @@ class WaitTable:
         lost, self.lost_keys = self.lost_keys, {}
         for place in lost:
             for wait in [*self._by_place.get(place, {}).values()]:
-                blocking = row_for(wait.command).blocking
+                blocking = spec_for(wait.command).blocking
                 if blocking is not None and blocking.needs_key:
                     context.db = context.databases[wait.db]
                     reply = context.call(wait.command)
@@ -412,7 +412,7 @@ class WaitTable:
                     raise ValueError("a wait that is there")
                 self._add(wait)
 
-    def take(self, other: WaitTable) -> None:
+    def take(self, other: BlockedClientTable) -> None:
         """Hold what another table holds."""
         self._waits, self._by_place, self.lives = other._waits, other._by_place, other.lives
         self._given, self._refused, self._by_request = other._given, other._refused, other._by_request
@@ -438,4 +438,4 @@ def _are_texts(words: Iterable[object]) -> bool:
     return set(map(type, words)) == {bytes}
 
 
-register(WaitTable, Form("waiting clients", 6, level=2))
+register(BlockedClientTable, Form("waiting clients", 6, level=2))

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 import google_crc32c
 
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.state_machine.tables.registry import Form, Record, register
 
 
@@ -20,7 +20,7 @@ class ClusterSettings:
 
     def __init__(self) -> None:
         self.values: dict[str, str] = {}
-        self.thresholds = Thresholds(self.values)
+        self.thresholds = EncodingLimits(self.values)
         self.digest = 0
         """A number that differs when the content differs."""
         self.on_change: Callable[[], None] = lambda: None
@@ -36,7 +36,7 @@ class ClusterSettings:
         self._tell()
 
     def _tell(self) -> None:
-        self.thresholds = Thresholds(self.values)
+        self.thresholds = EncodingLimits(self.values)
         self.digest = sum([int(google_crc32c.value(f"{name} {value}".encode())) for name, value in self.values.items()])
         self.on_change()
 

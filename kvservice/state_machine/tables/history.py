@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 from kvservice.keyspace.events import STRING, WHOLE
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.sparse_string import SparseString
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES, Value
 from persistence.compiled import load
 
@@ -90,7 +90,7 @@ def seen(value: Value | None) -> Seen:
     if type(value) in STRING_TYPES:
         assert isinstance(value, (bytes, bytearray, SparseString))
         return bytes(value) if len(value) <= TEXT_BYTES_MAX else Other(b"string")
-    return Other(kind_of(value).type_name)
+    return Other(type_of(value).type_name)
 
 
 class RecorderInPython:

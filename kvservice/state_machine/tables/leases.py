@@ -211,7 +211,7 @@ class LeaseTable:
         return [
             (index, key)
             for index, key in self._attached.get(lease.number, ())
-            if databases[index].deadline_of(key) == lease.deadline_ms
+            if databases[index].expiry_of(key) == lease.deadline_ms
         ]
 
     # -- locks --------------------------------------------------------------------------------------------------------

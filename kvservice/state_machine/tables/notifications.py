@@ -1,7 +1,7 @@
 """What happens to the keys of a machine, told to whoever listens.
 
-Commands and databases tell it here (``Context.on_event``, ``Database.news``), and from here it goes on: to subscribers
-of the channels ``__keyspace@N__`` and ``__keyevent@N__``, and into the history of changes that Watch reads
+Commands and databases tell it here (``Context.on_event``, ``Database.notifications``), and from here it goes on: to
+subscribers of the channels ``__keyspace@N__`` and ``__keyevent@N__``, and into the history of changes that Watch reads
 (state_machine/tables/history). Every node applies the log, so every node hears the same, in the order of the log.
 
 Who listens is replicated state. From the entry on with which the first one begins, keys whose deadline has passed are
@@ -103,7 +103,7 @@ def _ignore(_db: Database, _key: bytes) -> None:
     """Do nothing: nobody listens to this."""
 
 
-class News:
+class Notifications:
     """What happens to the keys of one machine."""
 
     def __init__(self, context: Context) -> None:
@@ -173,13 +173,13 @@ class News:
         messages = [(OF_KEY % (db, key), name)] if self._by_key else []
         return [*messages, (OF_EVENT % (db, name), key)] if self._by_event else messages
 
-    def lapse(self, db: Database, slot: int, key: bytes) -> None:
+    def remove_expired(self, db: Database, slot: int, key: bytes) -> None:
         """Remove a key whose deadline has passed, and say so."""
         deadline_ms = (db.expires[slot] or {})[key]
         self.changing(db, key)
         db.remove(slot, key)
         if db.watches is not None:
-            db.watches.lapsed(db.index, key)
+            db.watches.expired_removed(db.index, key)
         self._expired_keys += 1
         # Nodes remove by themselves what had expired before anybody listened, each at its time.
         if deadline_ms > self.table.since_ms:

@@ -78,7 +78,7 @@ class Answer(NamedTuple):
         return int(google_crc32c.value(self.request_id + self.arguments + reply))
 
 
-class OnceTable:
+class RequestIdTable:
     """Answers by request id, oldest first."""
 
     def __init__(self) -> None:
@@ -87,7 +87,7 @@ class OnceTable:
         self.digest = 0
         """Sum of the digests of all answers."""
 
-    def take(self, other: OnceTable) -> None:
+    def take(self, other: RequestIdTable) -> None:
         """Hold what another table holds, instead of what this one held."""
         self._answers, self.bytes_used, self.digest = other._answers, other.bytes_used, other.digest
 

@@ -174,7 +174,7 @@ class VersionTable:
         if of_database is not None and key in of_database.keys:
             self._drop(of_database.keys[key])
 
-    def lapsed(self, index: int, key: bytes) -> None:
+    def expired_removed(self, index: int, key: bytes) -> None:
         """Do nothing: other nodes remove the key at another time."""
 
     def emptied(self, db: Database) -> None:

@@ -158,7 +158,7 @@ class WatchTable:
         if not self._names:
             self.on_use()
 
-    def lapsed(self, index: int, key: bytes) -> None:
+    def expired_removed(self, index: int, key: bytes) -> None:
         """Do nothing: EXEC looks whether a key is still there."""
 
     def emptied(self, db: Database) -> None:

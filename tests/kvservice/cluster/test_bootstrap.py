@@ -10,7 +10,7 @@ import pytest
 
 from kvservice.cluster import bootstrap as module
 from kvservice.cluster.bootstrap import Answer, BootstrapRefused, Newcomer, bootstrap, decide, join
-from kvservice.cluster.meta import Charter, decode, encode
+from kvservice.cluster.cluster_meta import ClusterMeta, decode, encode
 from redan.raft.v1 import raft_pb2
 from replication.core import membership
 from replication.core.membership import Configuration
@@ -31,7 +31,7 @@ def settled(name: str, founders: dict[str, str] = FOUNDERS, **fields: object) ->
     return answer._replace(**fields)  # type: ignore[arg-type]
 
 
-def decided(*answers: Answer | None, newcomer: Newcomer = ME, waited_seconds: float = 0.0) -> Charter | None:
+def decided(*answers: Answer | None, newcomer: Newcomer = ME, waited_seconds: float = 0.0) -> ClusterMeta | None:
     by_name = dict(zip(("n1", "n3"), answers, strict=True))
     return decide(newcomer, FIRST, by_name, waited_seconds=waited_seconds)
 
@@ -41,7 +41,7 @@ def test_a_all_fresh_members_found_the_same_cluster_each_by_itself() -> None:
     for name in NAMES:
         others = {other: fresh(other) for other in NAMES if other != name}
         charters.append(decide(Newcomer(name, f"id-{name}", ""), FIRST, others, waited_seconds=0))
-    assert charters == [Charter("id-n1", FIRST, 0, FOUNDERS)] * 3
+    assert charters == [ClusterMeta("id-n1", FIRST, 0, FOUNDERS)] * 3
 
 
 def test_a_nobody_founds_while_a_member_has_not_answered() -> None:
@@ -59,16 +59,16 @@ def test_a_what_could_not_be_read_founds_nothing() -> None:
 
 
 def test_b_a_founder_that_comes_late_begins_like_the_others() -> None:
-    assert decided(settled("n1"), settled("n3")) == Charter("id-n1", FIRST, 0, FOUNDERS)
-    assert decided(settled("n1"), fresh("n3")) == Charter("id-n1", FIRST, 0, FOUNDERS)
+    assert decided(settled("n1"), settled("n3")) == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
+    assert decided(settled("n1"), fresh("n3")) == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
 
 
 def test_b_a_founder_that_comes_late_waits_for_all_answers_and_at_last_for_the_leader_alone() -> None:
     assert decided(settled("n1"), None) is None
     assert decided(settled("n1", leader=""), None, waited_seconds=1000) is None
-    charter = decided(settled("n1"), None, waited_seconds=module.LATE_SECONDS)
-    assert charter is not None
-    assert charter.is_quarantined
+    cluster_meta = decided(settled("n1"), None, waited_seconds=module.LATE_SECONDS)
+    assert cluster_meta is not None
+    assert cluster_meta.is_quarantined
 
 
 def test_b_a_founder_among_other_founders_than_its_settings_name_is_refused() -> None:
@@ -82,23 +82,23 @@ def test_c_a_member_with_another_directory_begins_quarantined(others: tuple[Answ
     last = settled("n3", {**FOUNDERS, "n2": "gone"}) if second == "n3-differs" else None
     if last is None:
         assert decided(first, last) is None
-    charter = decided(first, last, waited_seconds=module.LATE_SECONDS)
-    assert charter is not None
-    assert charter.is_quarantined
-    assert (charter.cluster_id, charter.configuration, charter.term) == ("id-n1", FIRST, 4)
+    cluster_meta = decided(first, last, waited_seconds=module.LATE_SECONDS)
+    assert cluster_meta is not None
+    assert cluster_meta.is_quarantined
+    assert (cluster_meta.cluster_id, cluster_meta.configuration, cluster_meta.term) == ("id-n1", FIRST, 4)
 
 
 def test_c_a_directory_that_could_not_be_read_begins_quarantined() -> None:
-    charter = decided(settled("n1"), settled("n3"), newcomer=ME._replace(may_found=False))
-    assert charter is not None
-    assert charter.is_quarantined
+    cluster_meta = decided(settled("n1"), settled("n3"), newcomer=ME._replace(may_found=False))
+    assert cluster_meta is not None
+    assert cluster_meta.is_quarantined
 
 
 def test_c_the_configuration_is_that_of_the_member_who_knows_most() -> None:
     grown = Configuration(("n1", "n2", "n3", "n4"))
-    charter = decided(settled("n1", {}, commit_index=5), settled("n3", {}, commit_index=9, configuration=grown))
-    assert charter is not None
-    assert charter.configuration == grown
+    cluster_meta = decided(settled("n1", {}, commit_index=5), settled("n3", {}, commit_index=9, configuration=grown))
+    assert cluster_meta is not None
+    assert cluster_meta.configuration == grown
 
 
 def test_d_who_was_removed_is_refused_and_told_how_to_come_back() -> None:
@@ -163,7 +163,7 @@ async def test_a_member_asks_until_all_have_answered(nodes: Nodes) -> None:
             await asyncio.sleep(0)
         assert not founding.done()
         nodes.introductions["n3:7401"] = says_fresh("n3")
-        assert await founding == Charter("id-n1", FIRST, 0, FOUNDERS)
+        assert await founding == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
 
 
 def says_settled(name: str, addresses: dict[str, str]) -> Callable[[], raft_pb2.IntroduceResponse]:
@@ -188,13 +188,13 @@ async def test_d_a_second_node_of_a_name_is_refused_while_the_first_answers(node
 async def test_a_node_that_answers_itself_at_its_own_address_is_no_twin(nodes: Nodes) -> None:
     for name in NAMES:
         nodes.introductions[f"{name}:7401"] = says_fresh(name)
-    assert await bootstrap(ME, FIRST, nodes) == Charter("id-n1", FIRST, 0, FOUNDERS)
+    assert await bootstrap(ME, FIRST, nodes) == ClusterMeta("id-n1", FIRST, 0, FOUNDERS)
     assert "n2:7401" in nodes.asked
 
 
 async def test_a_node_alone_founds_its_cluster_without_asking(nodes: Nodes) -> None:
     alone = Configuration(("n2",), addresses={"n2": "n2:7401"})
-    assert await bootstrap(ME, alone, nodes) == Charter("id-n2", alone, 0, {"n2": "id-n2"})
+    assert await bootstrap(ME, alone, nodes) == ClusterMeta("id-n2", alone, 0, {"n2": "id-n2"})
     assert nodes.asked == []
 
 
@@ -205,9 +205,9 @@ async def test_who_joins_follows_to_the_leader_and_begins_quarantined(nodes: Nod
         raft_pb2.JoinResponse(accepted=True, cluster_id="id-n1", configuration=membership.encode(grown))
     ]
     async with asyncio.timeout(60):
-        charter = await join(ME, ["n3:7401"], nodes)
+        cluster_meta = await join(ME, ["n3:7401"], nodes)
     assert nodes.asked == ["n3:7401", "n3:7401", "n1:7401"]
-    assert charter == Charter("id-n1", grown, 0, {}, is_quarantined=True)
+    assert cluster_meta == ClusterMeta("id-n1", grown, 0, {}, is_quarantined=True)
 
 
 async def test_who_is_refused_by_name_does_not_ask_again(nodes: Nodes) -> None:
@@ -221,8 +221,10 @@ async def test_who_is_refused_by_name_does_not_ask_again(nodes: Nodes) -> None:
 
 
 def test_a_charter_comes_back_whole_and_other_bytes_are_refused() -> None:
-    charter = Charter("id-n1", FIRST, 7, FOUNDERS, is_quarantined=True, term=9, latest=Configuration(("n1", "n4")))
-    assert decode(encode(charter)) == charter
-    for wrong in (b"", b"\x00", b"\x98\x09\xa0\xc4\x00\x00\x80\xc2\x00\xc4\x00", encode(charter)[:-1]):
+    cluster_meta = ClusterMeta(
+        "id-n1", FIRST, 7, FOUNDERS, is_quarantined=True, term=9, latest=Configuration(("n1", "n4"))
+    )
+    assert decode(encode(cluster_meta)) == cluster_meta
+    for wrong in (b"", b"\x00", b"\x98\x09\xa0\xc4\x00\x00\x80\xc2\x00\xc4\x00", encode(cluster_meta)[:-1]):
         with pytest.raises(ValueError, match=r"charter"):
             decode(wrong)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvservice.cluster.liveness import SILENT_SECONDS, Hearing
+from kvservice.cluster.liveness import SILENT_SECONDS, PeerLiveness
 
 
 class Ear:
@@ -11,7 +11,7 @@ class Ear:
     def __init__(self) -> None:
         self.streams = {"n2", "n3"}
         self.now_s = 100.0
-        self.hearing = Hearing(lambda peer: peer in self.streams, lambda: self.now_s)
+        self.hearing = PeerLiveness(lambda peer: peer in self.streams, lambda: self.now_s)
 
 
 def test_a_stream_is_enough_until_its_member_has_told_something() -> None:

@@ -10,8 +10,8 @@ import grpc
 import pytest
 
 from kvservice.cluster import peer_plane
+from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.members import Addresses, Members
-from kvservice.cluster.meta import Charter
 from kvservice.cluster.peer_plane import REFUSED_LINES_MAX, REFUSED_SECONDS, PeerPlane
 from kvservice.settings.config import Config
 from persistence.disk import RealDisk
@@ -84,7 +84,7 @@ async def test_what_a_member_told_is_kept_until_it_greets_again_or_leaves(tmp_pa
 async def test_a_node_whose_version_is_too_old_for_the_cluster_is_not_added(tmp_path: Path) -> None:
     plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     plane._node = cast(Node, SimpleNamespace(is_leader=True))
-    plane._charter = Charter("c1", Configuration(("n1",)))
+    plane._cluster_meta = ClusterMeta("c1", Configuration(("n1",)))
     plane.identity.cluster_level = lambda: NEWEST_LEVEL
     with pytest.raises(RpcRefused, match=r"n9 runs a version that is too old.*start n9 with the version") as refused:
         await plane._join(raft_pb2.JoinRequest(name="n9", peer_address="host9:7401"))

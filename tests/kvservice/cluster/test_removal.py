@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 
 from kvservice.cluster.errors import Removed
-from kvservice.cluster.liveness import Hearing
+from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.removal import ASK_TICKS, Removal
 from kvservice.cluster.view import GroupView
@@ -62,7 +62,7 @@ def test_a_removed_node_refuses_stands_for_nothing_and_asks_no_more(setting: Set
     assert isinstance(setting.service.refusal, Removed)
     assert setting.removal.refusal is setting.service.refusal
     setting.service.divergence = SimpleNamespace(agreement=Agreement.EQUAL)
-    assert GroupView(setting.service, setting.members, Hearing(lambda _peer: False)).agreement == "unknown"
+    assert GroupView(setting.service, setting.members, PeerLiveness(lambda _peer: False)).agreement == "unknown"
     assert setting.node.raft.is_removed
     setting.tick(2 * ASK_TICKS)
     assert setting.asked == 0

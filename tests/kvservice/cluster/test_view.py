@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvservice.cluster.liveness import Hearing
+from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.view import GroupView
 from kvservice.node.ports import Sighting
@@ -16,9 +16,9 @@ from tests.harness.cluster import Cluster
 SILENT = Sighting(False, 0)
 
 
-def view_of(node: object, name: str, *streams: str) -> tuple[GroupView, Hearing]:
+def view_of(node: object, name: str, *streams: str) -> tuple[GroupView, PeerLiveness]:
     """Return what a node shows that has streams from or to others."""
-    hearing = Hearing(lambda peer: peer in streams)
+    hearing = PeerLiveness(lambda peer: peer in streams)
     service = SimpleNamespace(node=node)
     return GroupView(cast("Any", service), Members(name, Addresses("")), hearing), hearing
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from kvservice.commands.generic.dump import restored
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.rdb.lzf import compress, no_compression
 from kvservice.structures import Hash, List, Set, SortedSet, Stream
 from kvservice.structures.streams import entries_among
@@ -20,7 +20,7 @@ from tests.kvservice.commands.makers import DATABASES, KEYS
 from tests.kvservice.commands.sorted_set_calls import TEXTS
 from tests.kvservice.commands.stream_replies import told_of_streams
 
-USUAL = Thresholds({})
+USUAL = EncodingLimits({})
 SMALL, LARGE = b"$8\r\nlistpack\r\n", b"$8\r\nskiplist\r\n"
 """What OBJECT ENCODING answers of sorted sets."""
 TOLERANCE = {b"TTL": 5, b"PTTL": 5_000, b"EXPIRETIME": 5, b"PEXPIRETIME": 5_000}

@@ -37,12 +37,12 @@ class Hearing:
     def run(self, args: list[bytes], db: int = 0) -> Reply:
         """Run a command as an entry of its own; return its reply."""
         try:
-            row = TABLE.row_for(args)
+            spec = TABLE.spec_for(args)
         except RequestError as error:
             return ErrorReply(error)
         machine = self.machine
         machine.begin_entry(machine.index + 1, 1, self.now_ms, b"")
-        [reply] = machine.execute(db, [row], [args])
+        [reply] = machine.execute(db, [spec], [args])
         machine.end_entry()
         return reply
 
@@ -68,7 +68,7 @@ def conversation(seed: int, length: int) -> list[list[bytes]]:
     """Return calls of all commands in which something changes now and then."""
     chance = random.Random(seed)
     stored = [call for kind in STORES for call in stores(kind)]
-    names = [name for name in ARGUMENTS if (row := TABLE.find(name.encode())) is not None and row.is_write]
+    names = [name for name in ARGUMENTS if (spec := TABLE.find(name.encode())) is not None and spec.is_write]
     calls = [chance.choice(stored if chance.random() < 0.3 else pool_of(chance.choice(names))) for _ in range(length)]
     # What is long past expires at once, whoever asks.
     return [call for call in calls if call[0].upper() != b"SELECT"]
@@ -88,8 +88,8 @@ def main() -> None:
 
 def _is_whole(call: list[bytes]) -> bool:
     """Tell whether a call has as many arguments as it may: no other one comes into the log."""
-    row = TABLE.find(call[0])
-    return row is not None and row.arity_min <= len(call) <= row.arity_max
+    spec = TABLE.find(call[0])
+    return spec is not None and spec.arity_min <= len(call) <= spec.arity_max
 
 
 if __name__ == "__main__":

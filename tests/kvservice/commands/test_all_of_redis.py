@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.commands.base.containers import REFUSED
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from tests.harness.server_plane import Caller
 
 COMMANDS = """
@@ -62,17 +62,17 @@ def test_every_command_is_there() -> None:
 
 @pytest.mark.parametrize("name", sorted(SUBCOMMANDS))
 def test_every_subcommand_is_there(name: str) -> None:
-    row = TABLE.by_name[name.encode()]
-    assert set(SUBCOMMANDS[name].split()) <= {each.decode().lower() for each in row.subcommands}
+    spec = TABLE.by_name[name.encode()]
+    assert set(SUBCOMMANDS[name].split()) <= {each.decode().lower() for each in spec.subcommands}
 
 
-def refused(rows: list[Command]) -> list[Command]:
-    leaves = [leaf for row in rows for leaf in (row, *row.subcommands.values())]
+def refused(specs: list[CommandSpec]) -> list[CommandSpec]:
+    leaves = [leaf for spec in specs for leaf in (spec, *spec.subcommands.values())]
     return [leaf for leaf in leaves if leaf.summary.startswith(REFUSED)]
 
 
-@pytest.mark.parametrize("row", refused(TABLE.rows), ids=lambda row: row.name)
-def test_what_is_refused_says_why(row: Command) -> None:
-    name = row.name.replace("|", " ").upper()
-    words = [*name.split(" "), *["1"] * (row.arity_min - len(name.split(" ")))]
+@pytest.mark.parametrize("spec", refused(TABLE.specs), ids=lambda spec: spec.name)
+def test_what_is_refused_says_why(spec: CommandSpec) -> None:
+    name = spec.name.replace("|", " ").upper()
+    words = [*name.split(" "), *["1"] * (spec.arity_min - len(name.split(" ")))]
     assert Caller().text(" ".join(words)).startswith(f"-ERR {name} is not supported: ")

@@ -62,10 +62,10 @@ def test_every_command_counts_as_many_changes_as_a_real_server(oracle: Oracle) -
     differing = []
     for line in STORY.replace("\n", " | ").strip(" |").split(" | "):
         args = [word.encode() for word in shlex.split(line)]
-        row = TABLE.find(args[0])
-        assert row is not None
+        spec = TABLE.find(args[0])
+        assert spec is not None
         counted = machine.key_changes
-        machine.execute(0, [row], [args])
+        machine.execute(0, [spec], [args])
         counted = machine.key_changes - counted
         before = changes_of(oracle)
         oracle.send([args])
@@ -83,8 +83,8 @@ def changes_of(oracle: Oracle) -> int:
 @pytest.mark.parametrize("count", [1, 3])
 def test_strings_that_are_stored_together_are_counted_one_by_one(count: int) -> None:
     machine = Machine(TABLE, 1, random.Random)
-    row = TABLE.find(b"set")
-    assert row is not None
-    machine.execute_alike(0, row, [[b"SET", b"key:%d" % number, b"x" * 30] for number in range(count)])
-    machine.execute_alike(0, row, [[b"SET", b"key:%d" % number, b"y" * 30] for number in range(count)])
+    spec = TABLE.find(b"set")
+    assert spec is not None
+    machine.execute_alike(0, spec, [[b"SET", b"key:%d" % number, b"x" * 30] for number in range(count)])
+    machine.execute_alike(0, spec, [[b"SET", b"key:%d" % number, b"y" * 30] for number in range(count)])
     assert machine.key_changes == 2 * count

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.list_calls import LISTS
 from tests.kvservice.commands.strategies import pool_of, stores
@@ -28,4 +28,4 @@ def test_a_database_knows_what_its_collections_take(ours: InProcess, kind: str, 
         keys = list(db.items())
         assert db.key_count == len(keys)
         stored = sum(key_cost(key) + cost_of(value) for key, value in keys)
-        assert db.bytes_used == stored + DEADLINE_BYTES * db.expiry_count, f"step {step}"
+        assert db.bytes_used == stored + EXPIRY_BYTES * db.expiry_count, f"step {step}"

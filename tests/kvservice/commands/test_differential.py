@@ -104,8 +104,8 @@ SLOW = {"pfselftest"}
 
 
 def test_every_data_command_has_a_strategy() -> None:
-    rows = [row for row in TABLE.rows if row.plane is Plane.DATA and row.group not in ELSEWHERE]
-    named = {row.name for row in rows if "blocking" not in row.flags or row.name in ARGUMENTS}
+    specs = [spec for spec in TABLE.specs if spec.plane is Plane.DATA and spec.group not in ELSEWHERE]
+    named = {spec.name for spec in specs if "blocking" not in spec.flags or spec.name in ARGUMENTS}
     assert named == set(ARGUMENTS) | SLOW
 
 

@@ -15,7 +15,7 @@ import pytest
 from kvservice.commands.generic.dump import dumped
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.keyspace import events
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import letters_of
 from kvservice.node.commands.registry import TABLE
 from tests.harness.oracle import Connection, Oracle
@@ -28,7 +28,7 @@ from tests.kvservice.commands.sorted_set_calls import TEXTS
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
 from tests.kvservice.commands.test_changes import STORY
 
-USUAL = Thresholds({})
+USUAL = EncodingLimits({})
 CALLS = 4000
 CHANGES_MIN = 5
 
@@ -101,7 +101,7 @@ def state_of(hearing: Hearing) -> dict[tuple[int, bytes], int]:
     """Return a number for each key that differs when its value or deadline does."""
     databases = [hearing.machine.databases[index] for index in DATABASES]
     return {
-        (db.index, key): crc32(repr((dumped(value, USUAL), db.deadline_of(key))).encode())
+        (db.index, key): crc32(repr((dumped(value, USUAL), db.expiry_of(key))).encode())
         for db in databases
         for key in (*KEYS, TEXTS)
         if (value := db.get(key)) is not None
@@ -118,8 +118,8 @@ def test_no_write_command_changes_a_key_in_silence() -> None:
     machine = hearing.machine
     silent = []
     for name in ARGUMENTS:
-        row = TABLE.find(name.encode())
-        if row is None or not row.is_write or name in ABOUT_DELIVERIES:
+        spec = TABLE.find(name.encode())
+        if spec is None or not spec.is_write or name in ABOUT_DELIVERIES:
             continue
         changed = 0
         for call in chance.sample(pool_of(name), len(pool_of(name))):
@@ -129,7 +129,7 @@ def test_no_write_command_changes_a_key_in_silence() -> None:
             before = state_of(hearing)
             hearing.run(call)
             after = state_of(hearing)
-            changes = machine.news.history.since((machine.index, 0), CALLS)
+            changes = machine.notifications.history.since((machine.index, 0), CALLS)
             for place in before.keys() | after.keys():
                 if before.get(place) != after.get(place):
                     changed += 1

@@ -18,7 +18,7 @@ from tests.harness.inprocess import InProcess
 usual = load("kvservice.commands.fast_cases_compiled")
 pytestmark = pytest.mark.skipif(usual is None, reason="the compiled modules are not built or not wanted here")
 
-TWINS = CommandTable(row for family in FAMILIES for row in family.ROWS)
+TWINS = CommandTable(spec for family in FAMILIES for spec in family.ROWS)
 ODD = b"0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".split()
 FORMS = {
     "string": [
@@ -83,7 +83,7 @@ def state_of(world: InProcess, key: bytes) -> tuple[object, ...]:
 
 def deadlines_of(world: InProcess) -> list[tuple[int, bytes]]:
     index, due = world.databases[0].expiry, []
-    while index.next_deadline_ms() is not None:
+    while index.next_expiry_ms() is not None:
         due += index.due(1 << 63, 10**6)
     return sorted(due)
 

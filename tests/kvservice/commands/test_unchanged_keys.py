@@ -15,7 +15,7 @@ from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.commands.hearing import START_MS, Hearing
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
 
-WRITES = sorted(name for name in ARGUMENTS if (row := TABLE.named(name.encode())).is_write or name == "xgroup")
+WRITES = sorted(name for name in ARGUMENTS if (spec := TABLE.named(name.encode())).is_write or name == "xgroup")
 STORES_BY_GROUP = {
     "string": ["strings"], "bitmap": ["strings"], "list": ["lists"], "hash": ["hashes"], "set": ["sets"],
     "sorted-set": ["sorted_sets"], "stream": ["groups", "streams"], "geo": ["places"], "hyperloglog": ["hyperloglogs"],
@@ -46,7 +46,7 @@ def test_a_write_breaks_a_watch_as_on_a_real_server(oracle, name):
 def outcome(oracle, ours, call, chance):
     """Compare whether a call breaks the watch of one of its keys; None if the servers answer it differently."""
     try:
-        key = chance.choice(TABLE.row_for(call).keys_of(call) or [b"a"])
+        key = chance.choice(TABLE.spec_for(call).keys_of(call) or [b"a"])
     except RequestError:
         return False
     existed = ours.run([b"EXISTS", key])

@@ -17,11 +17,11 @@ KEY_BYTES_MAX = 8
 def refused(line: str, *, authenticated: bool = True, node: RedanError | None = None) -> str:
     """Return the error line of a command, or an empty one."""
     args = line.encode().split()
-    row = TABLE.find(args[0])
-    assert row is not None
+    spec = TABLE.find(args[0])
+    assert spec is not None
     peer = Peer(1)
     peer.authenticated = authenticated
-    error = refusal(row, args, peer, node, KEY_BYTES_MAX, NEWEST_LEVEL)
+    error = refusal(spec, args, peer, node, KEY_BYTES_MAX, NEWEST_LEVEL)
     return "" if error is None else error.line
 
 

@@ -59,8 +59,8 @@ class InScripts:
 
 def is_queued(call: Call) -> bool:
     """Tell whether both servers take a command into a transaction. Redis 7.0 has no ZRANK with WITHSCORE."""
-    row = TABLE.by_name[call[0].upper()]
-    return row.arity_min <= len(call) <= (3 if row.name in ("zrank", "zrevrank") else row.arity_max)
+    spec = TABLE.by_name[call[0].upper()]
+    return spec.arity_min <= len(call) <= (3 if spec.name in ("zrank", "zrevrank") else spec.arity_max)
 
 
 @pytest.mark.parametrize("inside", [InTransactions, InScripts])

@@ -30,9 +30,9 @@ def test_who_hears_of_a_set(letters: str, subscription: str, heard: list[str], t
     writer, subscriber = bench.peer(), bench.peer()
     bench.run(writer, f"CONFIG SET notify-keyspace-events {letters}", "SET {t}first v")
     bench.run(subscriber, subscription)
-    news, happened = bench.machine.news, []
-    tell = news.happened
-    news.happened = lambda *event: (happened.append(event[-1].decode()), tell(*event))
+    notifications, happened = bench.machine.notifications, []
+    tell = notifications.happened
+    notifications.happened = lambda *event: (happened.append(event[-1].decode()), tell(*event))
     bench.run(writer, *[f"SET {key} v" for key in KEYS])
     messages = b"".join(subscriber.taken())
     assert [key for key in KEYS if key.encode() + b"\r\n" in messages] == heard

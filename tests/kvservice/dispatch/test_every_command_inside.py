@@ -12,7 +12,7 @@ import pytest
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import QUEUED, Reply
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from tests.kvservice.commands.strategies import ARGUMENTS, pool_of, stores
 from tests.kvservice.fake_node import START_MS, Bench, Peer
 
@@ -33,17 +33,17 @@ TELLS_WHAT_PASSES = {
     "acl",
 }
 """Of these the kind of the reply is compared: they tell of time, memory and the calls before."""
-LEAVES = [leaf for row in TABLE.rows if row.blocking is None for leaf in (row.subcommands.values() or [row])]
+LEAVES = [leaf for spec in TABLE.specs if spec.blocking is None for leaf in (spec.subcommands.values() or [spec])]
 """Without those that wait outside, and never inside: scripts/several has them."""
 
 
-def calls_of(row: Command) -> list[list[bytes]]:
+def calls_of(spec: CommandSpec) -> list[list[bytes]]:
     """Return calls of a row: some of its pool, or as few words as it takes, all of them numbers."""
-    words = row.name.upper().encode().split(b"|")
-    if row.name in ARGUMENTS:
-        return Random(row.name).sample(pool_of(row.name), CALLS)
-    filled = [*words, *[b"1"] * (row.arity_min - len(words))]
-    return [filled] if row.arity_max == row.arity_min else [filled, [*filled, b"1"]]
+    words = spec.name.upper().encode().split(b"|")
+    if spec.name in ARGUMENTS:
+        return Random(spec.name).sample(pool_of(spec.name), CALLS)
+    filled = [*words, *[b"1"] * (spec.arity_min - len(words))]
+    return [filled] if spec.arity_max == spec.arity_min else [filled, [*filled, b"1"]]
 
 
 def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
@@ -61,9 +61,9 @@ def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
     return peer.taken()[-1]
 
 
-@pytest.mark.parametrize("row", LEAVES, ids=lambda row: row.name)
-def test_a_command_answers_inside_as_outside(row: Command) -> None:
-    name = row.name.partition("|")[0]
+@pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
+def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
+    name = spec.name.partition("|")[0]
     if name in ABOUT_THE_TRANSACTION:
         return
     outside, inside = Bench(), Bench()
@@ -71,18 +71,18 @@ def test_a_command_answers_inside_as_outside(row: Command) -> None:
         bench.service.runner.wall_clock_ms = lambda: START_MS
     there, here = outside.peer(), inside.peer()
     # In RESP2 a subscriber may not ask for anything else.
-    there.protocol = here.protocol = 3 if row.group == "pubsub" else 2
+    there.protocol = here.protocol = 3 if spec.group == "pubsub" else 2
     for store in Random(1).sample(stores(), STORES):
         answer(outside, there, store)
         answer(inside, here, store)
-    for call in calls_of(row):
-        if "no_multi" in row.flags:
+    for call in calls_of(spec):
+        if "no_multi" in spec.flags:
             assert b"not allowed inside a transaction" in encode_resp2([answer(inside, here, [b"MULTI"], call)])
             answer(inside, here, [b"DISCARD"])
             continue
         expected = answer(outside, there, call)
         queued = answer(inside, here, [b"MULTI"], call)
-        if not row.arity_min <= len(call) <= row.arity_max:
+        if not spec.arity_min <= len(call) <= spec.arity_max:
             assert queued == expected, call
             answer(inside, here, [b"DISCARD"])
             continue
@@ -94,6 +94,6 @@ def test_a_command_answers_inside_as_outside(row: Command) -> None:
             assert type(reply[0]) is type(expected), call
         else:
             assert encode_resp2(reply) == encode_resp2([expected]), call
-    if row.group != "pubsub" and row.name != "acl|setuser":
+    if spec.group != "pubsub" and spec.name != "acl|setuser":
         # The cluster knows who subscribes, and its users.
         assert inside.machine.tables.digest == 0

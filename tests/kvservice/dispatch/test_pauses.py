@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvservice.dispatch.pauses import Holds
+from kvservice.dispatch.pauses import Pauses
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.session import Session
 from tests.kvservice.fake_node import START_MS, Peer
@@ -20,7 +20,7 @@ class Clockwork:
         self.timers: list[tuple[int, Callable[[], None]]] = []
         self.released: list[int] = []
         monkeypatch.setattr("kvservice.dispatch.pauses.time_ns", lambda: self.now_ms * 1_000_000)
-        self.holds = Holds(self._release, lambda _session, _row: True, self._call_later)
+        self.holds = Pauses(self._release, lambda _session, _row: True, self._call_later)
 
     def _release(self, session: Session) -> None:
         self.released.append(session.id)
@@ -47,10 +47,10 @@ def clockwork(monkeypatch: pytest.MonkeyPatch) -> Clockwork:
     return Clockwork(monkeypatch)
 
 
-def held(holds: Holds) -> set[str]:
+def held(holds: Pauses) -> set[str]:
     """Return which of three typical commands are held."""
-    rows = [TABLE.by_name[name] for name in (b"GET", b"SET", b"CLIENT")]
-    return {row.name for row in rows if holds.holds(Peer(1), row)}
+    specs = [TABLE.by_name[name] for name in (b"GET", b"SET", b"CLIENT")]
+    return {spec.name for spec in specs if holds.holds(Peer(1), spec)}
 
 
 def test_a_pause_ends_by_itself_and_releases_in_order(clockwork: Clockwork) -> None:

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from kvservice.commands.internal import request_ids as once
+from kvservice.commands.internal import request_ids
 from kvservice.commands.internal.transactions import composed
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply
@@ -95,9 +95,9 @@ def test_a_value_that_one_command_names_many_times_is_copied_once(bench, line):
 
 def test_a_replay_keeps_the_answer_of_a_request_with_its_reads(bench):
     inside = [[b"INCR", b"n"], [b"STRLEN", b"big"]]
-    whole = composed(b"", map(TABLE.row_for, inside), inside)
+    whole = composed(b"", map(TABLE.spec_for, inside), inside)
     replies = []
-    bench.service.ask(0, [once.wrapped(b"id", TABLE.row_for(whole), whole)], replies.extend)
+    bench.service.ask(0, [request_ids.wrapped(b"id", TABLE.spec_for(whole), whole)], replies.extend)
     bench.run(bench.peer(), "PING")
     assert replies == [[1, MB]]
     assert replayed(bench)[0].once.answers() == bench.machine.once.answers()

@@ -105,9 +105,9 @@ def test_what_is_timed_as_a_group_does_not_depend_on_the_size_of_what_it_meets(n
 
 
 def test_no_command_whose_cost_grows_is_timed_as_a_group() -> None:
-    rows = [row for row in TABLE.rows if row.is_data and row.is_quick]
-    assert len(rows) > 20
-    assert {row.name for row in rows if row.complexity != "O(1)"} == set()
+    specs = [spec for spec in TABLE.specs if spec.is_data and spec.is_quick]
+    assert len(specs) > 20
+    assert {spec.name for spec in specs if spec.complexity != "O(1)"} == set()
 
 
 def test_a_long_command_within_a_group_of_quick_ones_is_named_in_the_slow_log() -> None:
@@ -131,14 +131,14 @@ def test_a_slow_log_that_is_off_notes_nothing() -> None:
 def test_a_defect_in_a_command_is_one_error_among_the_replies(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     seen: list[str] = []
-    bench.machine.on_defect = lambda row, error: seen.append(f"{row.name}: {error!r}")
+    bench.machine.on_defect = lambda spec, error: seen.append(f"{spec.name}: {error!r}")
     peer = bench.peer()
 
     def broken(*_arguments: object) -> None:
         raise ZeroDivisionError
 
     with monkeypatch.context() as patch:
-        patch.setattr("kvservice.keyspace.database.Database.deadline_of", broken)
+        patch.setattr("kvservice.keyspace.database.Database.expiry_of", broken)
         replies = bench.run(peer, "SET k 1", "PEXPIRETIME k", "GET k")
     assert replies[0] == OK
     assert isinstance(replies[1], ErrorReply)

@@ -62,8 +62,8 @@ def test_reads_that_can_run_as_one_run_while_their_round_is_under_way_and_are_an
     assert [reader.taken() for reader in readers] == [[]] * 3
     bench.end_round()
     assert [reader.taken() for reader in readers] == [[b"1", b"2", None]] * 3
-    row = TABLE.by_name[b"GET"]
-    assert bench.stats.of(row).calls == 9
+    spec = TABLE.by_name[b"GET"]
+    assert bench.stats.of(spec).calls == 9
     assert (bench.machine.context.hits, bench.machine.context.misses) == (6, 3)
     for reader in readers:
         bench.send(reader, "GET k")
@@ -242,9 +242,9 @@ def test_reads_of_one_round_are_run_together_up_to_one_that_waits_for_time(wall_
     peers = [bench.peer() for _ in range(4)]
     bench.run(peers[0], "SET k v PX 500", "SET j w")
     wall_clock[0] = bench.node.now_ms = START_MS + 1000
-    row = TABLE.find(b"get")
-    assert row is not None
-    calls = bench.stats.of(row).calls
+    spec = TABLE.find(b"get")
+    assert spec is not None
+    calls = bench.stats.of(spec).calls
     for peer, key in zip(peers, "jjkj", strict=True):
         bench.send(peer, f"GET {key}")
     bench.turn()
@@ -253,7 +253,7 @@ def test_reads_of_one_round_are_run_together_up_to_one_that_waits_for_time(wall_
     bench.turn()
     bench.commit()
     assert peers[2].taken() == [None]
-    assert bench.stats.of(row).calls == calls + 4
+    assert bench.stats.of(spec).calls == calls + 4
 
 
 def test_stale_reads_are_answered_at_once_by_any_node_as_of_its_last_entry(wall_clock: list[int]) -> None:

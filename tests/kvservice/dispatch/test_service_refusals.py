@@ -8,7 +8,7 @@ from kvservice.commands.base.arguments import BAD_BIT_OFFSET, TOO_LONG
 from kvservice.errors import Loading
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Pending
-from kvservice.protocol.table import Command, flags
+from kvservice.protocol.table import CommandSpec, flags
 from kvservice.state_machine.machine import Machine
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from tests.kvservice.fake_node import Bench, Peer, resp, texts
@@ -147,7 +147,7 @@ def test_a_held_caller_that_left_leaves_nothing_behind() -> None:
 def test_a_defect_of_a_server_command_is_answered_and_not_fatal(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     seen: list[str] = []
-    bench.machine.on_defect = lambda row, error: seen.append(f"{row.name}: {error}")
+    bench.machine.on_defect = lambda spec, error: seen.append(f"{spec.name}: {error}")
 
     def broken() -> Pending:
         raise ZeroDivisionError("oops")
@@ -219,8 +219,8 @@ def test_a_command_that_cannot_travel_is_refused_for_good(monkeypatch: pytest.Mo
 
 
 def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monkeypatch: pytest.MonkeyPatch) -> None:
-    row = Command("newer", lambda _context, _args: OK, 1, flags("write"), level=NEWEST_LEVEL)
-    monkeypatch.setitem(TABLE.by_name, b"NEWER", row)
+    spec = CommandSpec("newer", lambda _context, _args: OK, 1, flags("write"), level=NEWEST_LEVEL)
+    monkeypatch.setitem(TABLE.by_name, b"NEWER", spec)
     bench = Bench()
     bench.machine.level_told = OLDEST_LEVEL
     peer = bench.peer()

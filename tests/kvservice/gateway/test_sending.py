@@ -5,8 +5,7 @@ import json
 import msgspec
 import pytest
 
-from kvservice.dispatch.clients import pubsub as publications
-from kvservice.dispatch.clients import tracking
+from kvservice.dispatch.clients import pubsub, tracking
 from kvservice.dispatch.forwarding import forwarded
 from kvservice.dispatch.forwarding.forwarded import ForwardedStream, RemoteSession
 from kvservice.errors import RequestError
@@ -121,7 +120,7 @@ def test_a_reply_that_fails_closes_its_connection_and_the_entry_is_applied(monke
 @pytest.mark.parametrize(
     ("request_bytes", "module", "encoder"),
     [
-        (b"SUBSCRIBE k\r\n", publications, "encode_command"),
+        (b"SUBSCRIBE k\r\n", pubsub, "encode_command"),
         (b"HELLO 3\r\nCLIENT TRACKING ON BCAST\r\n", tracking, "encode_resp3"),
     ],
 )

@@ -101,7 +101,7 @@ async def test_a_ttl_ends_up_as_a_deadline_and_keep_ttl_keeps_it(node: Node) -> 
 async def test_a_ttl_is_rounded_up_to_whole_milliseconds(node: Node) -> None:
     running, client = node
     await set_key(client, b"k", b"1", ttl=Duration(seconds=7, nanos=1))
-    deadline = running.machine.databases[0].deadline_of(b"k")
+    deadline = running.machine.databases[0].expiry_of(b"k")
     assert deadline == running.machine.clock.stamp_ms + 7001
 
 
@@ -129,11 +129,11 @@ async def test_expire_sets_moves_and_removes_deadlines(node: Node) -> None:
     assert not await expire(persist=True)
     assert not await expire(expire_at=Timestamp(seconds=at), condition=kv_pb2.EXPIRE_CONDITION_IF_SOME)
     assert await expire(expire_at=Timestamp(seconds=at), condition=kv_pb2.EXPIRE_CONDITION_IF_NONE)
-    assert running.machine.databases[0].deadline_of(b"k") == at * 1000
+    assert running.machine.databases[0].expiry_of(b"k") == at * 1000
     assert not await expire(ttl=Duration(seconds=9), condition=kv_pb2.EXPIRE_CONDITION_IF_LATER)
     assert await expire(ttl=Duration(seconds=9), condition=kv_pb2.EXPIRE_CONDITION_IF_SOONER)
     assert await expire(persist=True)
-    assert running.machine.databases[0].deadline_of(b"k") is None
+    assert running.machine.databases[0].expiry_of(b"k") is None
 
 
 async def test_delete_and_exists_count_keys(node: Node) -> None:

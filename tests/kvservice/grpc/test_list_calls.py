@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 
-from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from redan.kv.v1 import kv_pb2
 from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
 
@@ -35,7 +35,7 @@ def client(running: tuple[LocalNode, Client]) -> Client:
 
 async def waits(node: LocalNode, count: int) -> None:
     """Wait until so many callers wait for a key."""
-    await until(lambda: len(node.machine.tables.of(WaitTable)) == count)
+    await until(lambda: len(node.machine.tables.of(BlockedClientTable)) == count)
 
 
 async def push(client: Client, key: bytes, *values: bytes, **more: object) -> int:

@@ -190,7 +190,7 @@ async def test_nothing_is_kept_before_the_first_watch(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", b"1")
     assert running.machine.context.on_event is None
-    assert len(running.machine.news.history) == 0
+    assert len(running.machine.notifications.history) == 0
     stream = await watch(client, key=b"k")
     await client.execute(b"SET", b"k", b"2")
     assert [change.value for change in await stream.take(1)] == [b"2"]
@@ -286,7 +286,7 @@ async def test_those_who_go_on_at_one_place_together_share_responses_if_they_wat
     monkeypatch.setattr(watching, "CHANGES_TOGETHER", 10)
     encoding = Mock(wraps=encoded)
     monkeypatch.setattr(feeds, "encoded", encoding)
-    watchers = running.machine.news.history.on_restart.__self__  # type: ignore[attr-defined]
+    watchers = running.machine.notifications.history.on_restart.__self__  # type: ignore[attr-defined]
     async with watchers._reading:
         streams = [await watch(client, prefix=prefix, start=first.next) for prefix in (b"k", b"k:9", b"k", b"k")]
         await until(lambda: watchers._readers == 4)

@@ -51,20 +51,20 @@ def with_deadline(db: Database, number: int) -> None:
     """SET … EX: the key and its deadline come together."""
     key = b"session:%012d" % number
     db.set(key, b"%064d" % number)
-    db.set_deadline(key, 1_700_000_000_000 + number * 7919 % DAY_MS)
+    db.set_expiry(key, 1_700_000_000_000 + number * 7919 % DAY_MS)
 
 
 def expired_later(db: Database, number: int) -> None:
     """SET, then EXPIRE as a command of its own, with its own copy of the key."""
     db.set(b"session:%012d" % number, b"%064d" % number)
-    db.set_deadline(b"session:%012d" % number, 1_700_000_000_000 + number * 7919 % DAY_MS)
+    db.set_expiry(b"session:%012d" % number, 1_700_000_000_000 + number * 7919 % DAY_MS)
 
 
 def soon(db: Database, number: int) -> None:
     """Deadlines that are near, and all alike."""
     key = b"soon:%012d" % number
     db.set(key, b"x")
-    db.set_deadline(key, 1_700_000_000_000 + number % 1000)
+    db.set_expiry(key, 1_700_000_000_000 + number % 1000)
 
 
 def overwritten(db: Database, number: int) -> None:

@@ -8,13 +8,13 @@ from binascii import crc32
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.keyspace.database import NO_DEADLINES, NO_VALUES, Database
+from kvservice.keyspace.database import NO_EXPIRY_TIMES, NO_VALUES, Database
 from kvservice.keyspace.large_slots import CROWDED_MIN, SPARSE_MAX
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
-from kvservice.state_machine.snapshot import ImageLoader, SnapshotWalk
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
+from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.registry import StateTables
-from kvservice.state_machine.tables.request_ids import OnceTable
+from kvservice.state_machine.tables.request_ids import RequestIdTable
 from tests.harness.inprocess import InProcess
 
 
@@ -26,14 +26,14 @@ def check(db: Database) -> None:
     assert db.expiry_count == len(deadlines)
     assert deadlines.keys() <= values.keys()
     key_bytes = sum(map(key_cost, values))
-    assert db.bytes_used == key_bytes + sum(map(cost_of, values.values())) + DEADLINE_BYTES * len(deadlines)
+    assert db.bytes_used == key_bytes + sum(map(cost_of, values.values())) + EXPIRY_BYTES * len(deadlines)
     assert all(slot_of(key) == number for number, slot in enumerate(db.values) for key in slot)
     for slot, crowded in db.crowded.items():
         held = [key for keys in crowded.lists.values() for key in keys]
         assert sorted(held) == sorted(db.values[slot])
         assert all(crc32(key) >> 16 == number for number, keys in crowded.lists.items() for key in keys)
     assert NO_VALUES == [{}] * SLOTS
-    assert NO_DEADLINES == [None] * SLOTS
+    assert NO_EXPIRY_TIMES == [None] * SLOTS
 
 
 LINES = (
@@ -93,7 +93,7 @@ def test_a_loaded_slot_of_very_many_keys_is_crowded_too(ours: InProcess) -> None
     for number in range(3 * CROWDED_MIN):
         ours.databases[0].set(b"{tag}%d" % number, 1)
     walk, node = SnapshotWalk(ours.databases), InProcess()
-    loader = ImageLoader(node.databases, OnceTable(), StateTables())
+    loader = SnapshotLoader(node.databases, RequestIdTable(), StateTables())
     while (chunk := walk.next_slice(1_000)) is not None:
         loader.load(chunk)
     assert node.databases[0].crowded

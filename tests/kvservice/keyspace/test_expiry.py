@@ -23,7 +23,7 @@ def drain(index: ExpiryIndex, now_ms: int, limit: int = 1000) -> list[tuple[int,
         due = index.due(now_ms, limit)
         assert len(due) <= limit
         taken += due
-        next_ms = index.next_deadline_ms()
+        next_ms = index.next_expiry_ms()
         if next_ms is None or next_ms > now_ms:
             return taken
     raise AssertionError("something stays due for ever")
@@ -45,7 +45,7 @@ def test_a_key_is_due_within_a_bucket_of_its_deadline_and_never_before() -> None
         index.add(b"key", deadline_ms)
         assert drain(index, deadline_ms - 1) == []
         assert drain(index, deadline_ms + NEAR_MS) == [(deadline_ms, b"key")]
-        assert index.next_deadline_ms() is None
+        assert index.next_expiry_ms() is None
 
 
 def test_what_is_due_is_counted_until_it_is_taken() -> None:
@@ -68,10 +68,10 @@ def test_what_is_due_is_counted_until_it_is_taken() -> None:
 
 def test_next_deadline_is_when_due_has_something_to_name() -> None:
     index = ExpiryIndex()
-    assert index.next_deadline_ms() is None
+    assert index.next_expiry_ms() is None
     index.add(b"key", START_MS)
     drain(index, START_MS - NEAR_MS)
-    next_ms = index.next_deadline_ms()
+    next_ms = index.next_expiry_ms()
     assert next_ms is not None
     assert START_MS <= next_ms < START_MS + NEAR_MS
     assert index.due(next_ms - 1, 10) == []
@@ -124,7 +124,7 @@ def test_discarding_every_key_of_a_large_bucket_leaves_nothing(order: int) -> No
     assert stored(index) == 0
     assert not index.far.buckets
     assert not index.far.crowded
-    assert index.next_deadline_ms() is None
+    assert index.next_expiry_ms() is None
 
 
 @pytest.mark.parametrize("count", [10_000, 50_000])

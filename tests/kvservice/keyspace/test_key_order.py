@@ -11,7 +11,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.key_order import HEAP_KEYS, KeyOrder, OrderInMaking
-from kvservice.keyspace.lazy_free import has_waste, reap_slice
+from kvservice.keyspace.lazy_free import free_slice, has_waste
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
@@ -45,10 +45,10 @@ def some_commands(chance: Random) -> list[Args]:
     known: list[Args] = []
     for command in [*chance.sample(stores(), 5), *chance.sample(pool_of(name), 20)]:
         try:
-            row = TABLE.row_for(command)
+            spec = TABLE.spec_for(command)
         except RequestError:
             continue
-        if row.is_write and row.is_data and not row.is_script and row.blocking is None:
+        if spec.is_write and spec.is_data and not spec.is_script and spec.blocking is None:
             known.append(command)
     return known
 
@@ -74,7 +74,7 @@ def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
             for db in machine.databases[:2]:
                 db.in_order(1_000_000)
                 check(db)
-    while reap_slice(machine.databases, 1_000):
+    while free_slice(machine.databases, 1_000):
         pass
     assert not any(map(has_waste, machine.databases))
 
@@ -136,7 +136,7 @@ def test_nodes_with_and_without_it_find_the_same_live_keys(seed: int, monkeypatc
         for db in (one, other):
             db.set(key, 1)
             if due_ms is not None:
-                db.set_deadline(key, due_ms)
+                db.set_expiry(key, due_ms)
     for db in (one, other):
         db.clock.now_ms = db.clock.stamp_ms = START_MS + 25
     expire_slice([one], START_MS + 25, 10_000)

@@ -9,19 +9,19 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvservice.keyspace import lazy_free as reaper
+from kvservice.keyspace import lazy_free
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.eviction import Evictor
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.lazy_free import reap_slice, waiting_keys
+from kvservice.keyspace.lazy_free import free_slice, waiting_keys
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.keyspace.value_types import content_of, kind_of
+from kvservice.keyspace.value_types import content_of, type_of
 from kvservice.node.commands.memory import key_bytes
 from kvservice.state_machine.same_slots import have_same
-from kvservice.state_machine.snapshot import ImageDamaged, ImageLoader, SnapshotWalk
+from kvservice.state_machine.snapshot import SnapshotDataDamaged, SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES
 from kvservice.state_machine.tables.registry import StateTables
-from kvservice.state_machine.tables.request_ids import OnceTable
+from kvservice.state_machine.tables.request_ids import RequestIdTable
 from kvservice.structures import LARGE_BYTES, Collection, Hash, List, Set, SortedSet, Stream
 from tests.harness.inprocess import InProcess
 
@@ -66,7 +66,7 @@ def fill(db: Database) -> None:
         name = value_class.__name__.encode()
         db.set(b"{t}small" + name, made(value_class, 3))
         db.set(b"{t}large" + name, made(value_class, COUNT))
-        db.set_deadline(b"{t}large" + name, 1 << 50)
+        db.set_expiry(b"{t}large" + name, 1 << 50)
     db.set(b"{t}last", b"x")
 
 
@@ -80,7 +80,7 @@ def chunks_of(walk: SnapshotWalk, budget: int = 500, between: Callable[[], None]
 
 def loaded(chunks: list[bytes]) -> Database:
     db = Database(0, Clock())
-    loader = ImageLoader([db], OnceTable(), StateTables())
+    loader = SnapshotLoader([db], RequestIdTable(), StateTables())
     assert [loader.load(chunk) for chunk in chunks][-1]
     return db
 
@@ -88,7 +88,7 @@ def loaded(chunks: list[bytes]) -> Database:
 def test_a_snapshot_has_large_collections_in_pieces_as_they_were_when_it_began(ours: InProcess) -> None:
     db = ours.databases[0]
     fill(db)
-    expected = {key: (content_of(value), db.deadline_of(key)) for key, value in db.items()}
+    expected = {key: (content_of(value), db.expiry_of(key)) for key, value in db.items()}
     bytes_used = db.bytes_used
     walk = SnapshotWalk(ours.databases[:1])
     db.saver = walk
@@ -107,7 +107,7 @@ def test_a_snapshot_has_large_collections_in_pieces_as_they_were_when_it_began(o
     assert max(len(other[2][1]) for part in parts for other in part[4] or ()) <= 500
     assert walk.items == len(expected)
     fresh = loaded(chunks)
-    assert {key: (content_of(value), fresh.deadline_of(key)) for key, value in fresh.items()} == expected
+    assert {key: (content_of(value), fresh.expiry_of(key)) for key, value in fresh.items()} == expected
     assert list(fresh.values[slot_of(b"{t}")]) == list(expected)
     assert abs(fresh.bytes_used - bytes_used) < bytes_used // 20
 
@@ -122,7 +122,7 @@ def test_a_piece_is_bounded_by_bytes(ours: InProcess) -> None:
 
 
 def test_a_piece_behind_another_type_and_a_piece_that_is_none_are_damage() -> None:
-    code = kind_of(List()).code
+    code = type_of(List()).code
     for others in (
         [[b"a", code, [0, [b"x"]]]],
         [[b"b", code, b"no pieces"]],
@@ -130,7 +130,7 @@ def test_a_piece_behind_another_type_and_a_piece_that_is_none_are_damage() -> No
         [[b"b", code, [-1, []]]],
     ):
         parts = [[0, 7, {b"a": b"text"}, None, None], [0, 7, {others[0][0]: None}, None, others]]
-        with pytest.raises(ImageDamaged):
+        with pytest.raises(SnapshotDataDamaged):
             loaded([msgspec.msgpack.encode([parts, [], [{0: 1}, None]])])
 
 
@@ -138,12 +138,12 @@ def test_a_piece_behind_another_type_and_a_piece_that_is_none_are_damage() -> No
 def test_what_is_removed_overwritten_expired_or_flushed_is_freed_in_slices(
     value_class: type[Collection], ours: InProcess, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reaper, "BLOCKS_A_SLICE", 30)
+    monkeypatch.setattr(lazy_free, "BLOCKS_A_SLICE", 30)
     db = ours.databases[0]
     whole = made(value_class, COUNT).cost
 
     def expire() -> None:
-        db.set_deadline(b"key", ours.clock.now_ms + 1)
+        db.set_expiry(b"key", ours.clock.now_ms + 1)
         ours.pass_ms(1_000)
         expire_slice(ours.databases, ours.clock.stamp_ms, 10)
 
@@ -160,13 +160,13 @@ def test_what_is_removed_overwritten_expired_or_flushed_is_freed_in_slices(
         drop()
         if db.retired:
             while not db.dropped:
-                reap_slice(ours.databases, 100)
+                free_slice(ours.databases, 100)
         [dropped] = db.dropped
         assert waiting_keys(ours.databases) >= 1
         assert dropped.cost == whole
         del dropped
         slices = 1
-        while reap_slice(ours.databases, 10):
+        while free_slice(ours.databases, 10):
             slices += 1
         assert slices > 1
         assert not db.dropped
@@ -175,7 +175,7 @@ def test_what_is_removed_overwritten_expired_or_flushed_is_freed_in_slices(
 def test_a_collection_that_lives_on_under_another_name_is_not_freed(ours: InProcess) -> None:
     ours.databases[0].set(b"key", made(Hash, COUNT))
     ours.say("RENAME key other")
-    while reap_slice(ours.databases, 1_000):
+    while free_slice(ours.databases, 1_000):
         pass
     assert ours.databases[0].get(b"other").items() == made(Hash, COUNT).items()  # type: ignore[union-attr]
 
@@ -186,7 +186,7 @@ def test_the_copies_of_a_snapshot_are_freed_in_slices(ours: InProcess) -> None:
     walk = SnapshotWalk(ours.databases)
     chunks_of(walk)
     assert len(db.dropped) == 1
-    while reap_slice(ours.databases, 10):
+    while free_slice(ours.databases, 10):
         pass
     assert len(db.get(b"key").items()) == COUNT  # type: ignore[union-attr]
 

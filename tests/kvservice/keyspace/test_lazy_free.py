@@ -11,11 +11,11 @@ import pytest
 
 from kvservice.keyspace.database import RETIRED_MAX, Database
 from kvservice.keyspace.expiry import CHUNK_KEYS_MAX
-from kvservice.keyspace.lazy_free import REGION_BITS, SLOTS_PER_KEY, LongValues, reap_slice
+from kvservice.keyspace.lazy_free import REGION_BITS, SLOTS_PER_KEY, LongValues, free_slice
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.state_machine.snapshot import ImageLoader, SnapshotWalk
+from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.tables.registry import StateTables
-from kvservice.state_machine.tables.request_ids import OnceTable
+from kvservice.state_machine.tables.request_ids import RequestIdTable
 from tests.harness.inprocess import InProcess
 from tests.harness.work import steps_of
 
@@ -37,13 +37,13 @@ def held_regions(values: list[bytes]) -> set[int]:
 
 def reap_all(databases: list[Database], budget_keys: int) -> int:
     for slices in range(1, SLICES_MAX):
-        if not reap_slice(databases, budget_keys):
+        if not free_slice(databases, budget_keys):
             return slices
     raise AssertionError("the reaper does not finish")
 
 
 def test_nothing_to_do_is_said(ours: InProcess) -> None:
-    assert not reap_slice(ours.databases, 100)
+    assert not free_slice(ours.databases, 100)
 
 
 def test_flushed_values_are_freed_and_the_new_ones_stay(ours: InProcess) -> None:
@@ -78,7 +78,7 @@ def test_a_slot_of_very_many_keys_is_freed_in_slices(ours: InProcess) -> None:
     values = ours.databases[0].retired[0][0]
     sizes = []
     for _ in range(SLICES_MAX):
-        more = reap_slice(ours.databases, 1_000)
+        more = free_slice(ours.databases, 1_000)
         if slot < len(values):
             sizes.append(len(values[slot]))
         if not more:
@@ -94,7 +94,7 @@ def test_a_running_snapshot_keeps_what_it_has_not_saved(ours: InProcess) -> None
     ours.say("FLUSHALL")
     reap_all(ours.databases, 100)
     node = InProcess()
-    loader = ImageLoader(node.databases, OnceTable(), StateTables())
+    loader = SnapshotLoader(node.databases, RequestIdTable(), StateTables())
     while (chunk := walk.next_slice(500)) is not None:
         loader.load(chunk)
     assert node.say("DBSIZE") == 6_000
@@ -131,14 +131,14 @@ def test_flushing_frees_nothing_at_once_and_a_bounded_number_in_each_slice(count
     for number in range(count):
         key = Key(b"key:%d" % number)
         db.set(key, Held(b"value"))
-        db.set_deadline(key, ours.clock.now_ms + 100_000 + number)
+        db.set_expiry(key, ours.clock.now_ms + 100_000 + number)
     del key
     assert steps_of(lambda: ours.say("FLUSHALL")) < 5_000, "the databases, whatever they hold"
     assert (Key.freed, Held.freed) == (0, 0)
     more = True
     for _ in range(SLICES_MAX):
         keys, values = Key.freed, Held.freed
-        more = reap_slice(ours.databases, budget_keys)
+        more = free_slice(ours.databases, budget_keys)
         assert Held.freed - values <= budget_keys
         # A bucket of the index goes as a whole.
         assert Key.freed - keys <= budget_keys + CHUNK_KEYS_MAX
@@ -155,7 +155,7 @@ def test_long_values_are_freed_in_the_order_of_their_addresses(ours: InProcess) 
     ours.databases[0].set(b"short", b"short")
     ours.say("FLUSHALL")
     kept = LongValues()
-    while reap_slice(ours.databases, 100, kept):
+    while free_slice(ours.databases, 100, kept):
         pass
     assert len(kept) == len(values)
     regions = held_regions(values)

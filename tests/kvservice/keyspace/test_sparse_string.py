@@ -51,7 +51,7 @@ def test_commands_answer_and_change_the_same(is_watched):
     for name in sorted(set(ARGUMENTS) - {"object", "time"}):
         for call in chance.sample(pool_of(name), 6):
             try:
-                keys = TABLE.row_for(call).keys_of(call)
+                keys = TABLE.spec_for(call).keys_of(call)
             except RequestError:
                 continue
             fill = [[b"SETRANGE", key, b"%d" % LENGTH, b"end"] for key in keys]

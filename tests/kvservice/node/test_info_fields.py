@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from kvservice.node import info_sample as reading
+from kvservice.node import info_sample
 from kvservice.node.info_fields import FIGURES, Figure, metrics, told
 from kvservice.node.metrics import add_log_metrics, node_registry
 from kvservice.observability.loop_lag import LoopLag
@@ -34,7 +34,7 @@ def test_a_figure_that_both_print_has_one_value() -> None:
     scraped = {
         sample.name: sample.value for family in text_string_to_metric_families(text) for sample in family.samples
     }
-    now = reading.Reading(node)
+    now = info_sample.Reading(node)
     both = [
         (row.metric, value)
         for section, rows in FIGURES.items()
@@ -53,16 +53,16 @@ def test_a_figure_that_both_print_has_one_value() -> None:
 def test_fragmentation_is_measured_by_what_the_process_needs(
     monkeypatch: pytest.MonkeyPatch, resident: int, used: int, ratio: str
 ) -> None:
-    monkeypatch.setattr(reading, "resident_bytes", lambda: resident)
+    monkeypatch.setattr(info_sample, "resident_bytes", lambda: resident)
     node = FakeNode()
     node.stats.startup_bytes, node.machine.memory.used_bytes = 70 * MB, used
-    fields = dict(told("Memory", reading.Reading(node)))
+    fields = dict(told("Memory", info_sample.Reading(node)))
     assert f"{fields['mem_fragmentation_ratio']:.2f}" == f"{fields['allocator_frag_ratio']:.2f}" == ratio
     assert fields["mem_fragmentation_bytes"] == resident - used - 70 * MB
 
 
 def test_figures_can_be_told_in_other_forms_too() -> None:
-    now = reading.Reading(FakeNode())
+    now = info_sample.Reading(FakeNode())
     sections = json.loads(json.dumps({section: dict(told(section, now)) for section in FIGURES}))
     assert sections["Raft"]["raft_term"] == 3
     assert sections["Persistence"]["rdb_bgsave_in_progress"] is False

@@ -14,7 +14,7 @@ from kvservice.node.metrics import add_log_metrics, node_registry
 from kvservice.node.ports import MemberView, PeerView
 from kvservice.observability.latency_buckets import bucket_of
 from kvservice.observability.loop_lag import LoopLag
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from tests.harness.server_plane import FakeNode
 
 
@@ -40,7 +40,7 @@ class Scraped:
         }
 
 
-def row(name: bytes) -> Command:
+def spec(name: bytes) -> CommandSpec:
     found = TABLE.find(name)
     assert found is not None
     return found
@@ -53,11 +53,11 @@ def scraped() -> Scraped:
 
 def test_commands_are_counted_by_name_and_outcome(scraped: Scraped) -> None:
     stats = scraped.node.stats
-    stats.executed(row(b"GET"), 5, 2_000_000)
-    stats.answered(row(b"GET"), 5, 100)
-    stats.failed(row(b"GET"), WrongType())
-    stats.rejected(row(b"SET"), WrongType())
-    stats.of(row(b"SET"))
+    stats.executed(spec(b"GET"), 5, 2_000_000)
+    stats.answered(spec(b"GET"), 5, 100)
+    stats.failed(spec(b"GET"), WrongType())
+    stats.rejected(spec(b"SET"), WrongType())
+    stats.of(spec(b"SET"))
     samples = scraped.samples()
     assert samples["redan_commands_total", "get"] == 5
     assert samples["redan_commands_failed_total", "get"] == 1
@@ -100,7 +100,7 @@ def test_syncs_of_the_log_become_a_histogram(scraped: Scraped) -> None:
 def test_keyspace_memory_and_consensus_are_told(scraped: Scraped) -> None:
     node = scraped.node
     node.machine.databases[3].set(b"a", b"1")
-    node.machine.databases[3].set_deadline(b"a", 99)
+    node.machine.databases[3].set_expiry(b"a", 99)
     node.machine.context.hits, node.machine.context.misses = 4, 5
     node.machine.memory.used_bytes = 123
     node.stats.evicted_keys = 6
@@ -127,7 +127,7 @@ def test_a_scrape_works_before_log_and_consensus_exist() -> None:
 
 
 def test_names_follow_the_rules_of_promtool(scraped: Scraped) -> None:
-    scraped.node.stats.answered(row(b"GET"), 1, 100)
+    scraped.node.stats.answered(spec(b"GET"), 1, 100)
     families = [family for name, family in scraped.families().items() if name.startswith("redan_")]
     assert len(families) > 40
     for family in families:
@@ -146,7 +146,7 @@ def test_names_follow_the_rules_of_promtool(scraped: Scraped) -> None:
 
 def test_percentiles_can_be_derived_within_one_doubling(scraped: Scraped) -> None:
     for latency in range(1, 10_001):
-        scraped.node.stats.answered(row(b"GET"), 1, latency)
+        scraped.node.stats.answered(spec(b"GET"), 1, latency)
     family = scraped.families()["redan_command_duration_seconds"]
     buckets = [(float(s.labels["le"]), s.value) for s in family.samples if "le" in s.labels]
     for percentile in (0.5, 0.95, 0.99):
@@ -155,7 +155,7 @@ def test_percentiles_can_be_derived_within_one_doubling(scraped: Scraped) -> Non
 
 
 def test_a_command_costs_thirty_lines_of_a_scrape(scraped: Scraped) -> None:
-    for command in TABLE.rows[:60]:
+    for command in TABLE.specs[:60]:
         scraped.node.stats.executed(command, 10, 1000)
         scraped.node.stats.answered(command, 10, 1000)
     text = generate_latest(scraped.registry)

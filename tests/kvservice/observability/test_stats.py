@@ -4,11 +4,11 @@ from kvservice.dispatch.admission import ANSWERED
 from kvservice.errors import NoAuthentication, OutOfMemory, RedanError, RequestError, WrongType
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import ERRORS_MAX, RATE_SAMPLES, PeerTraffic, Rate, Stats
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from kvservice.settings.config import Config
 
 
-def row(name: bytes) -> Command:
+def spec(name: bytes) -> CommandSpec:
     found = TABLE.find(name)
     assert found is not None
     return found
@@ -16,32 +16,32 @@ def row(name: bytes) -> Command:
 
 def test_a_group_of_commands_counts_as_many_executions() -> None:
     stats = Stats(Config())
-    stats.executed(row(b"get"), 16, 32_000)
-    stats.executed(row(b"get"), 4, 8_000)
-    stats.executed(row(b"set"), 1, 5_000)
-    assert (stats.of(row(b"get")).calls, stats.of(row(b"get")).nanoseconds) == (20, 40_000)
+    stats.executed(spec(b"get"), 16, 32_000)
+    stats.executed(spec(b"get"), 4, 8_000)
+    stats.executed(spec(b"set"), 1, 5_000)
+    assert (stats.of(spec(b"get")).calls, stats.of(spec(b"get")).nanoseconds) == (20, 40_000)
     assert stats.commands_processed == 21
 
 
 def test_answers_count_in_the_bucket_of_their_latency_while_tracking_is_on() -> None:
     config = Config()
     stats = Stats(config)
-    stats.answered(row(b"get"), 3, 100)
+    stats.answered(spec(b"get"), 3, 100)
     config.change({"latency_tracking": False})
-    stats.answered(row(b"get"), 5, 100)
-    assert sum(stats.of(row(b"get")).buckets) == 3
+    stats.answered(spec(b"get"), 5, 100)
+    assert sum(stats.of(spec(b"get")).buckets) == 3
 
 
 def test_errors_are_counted_by_prefix_and_by_command() -> None:
     stats = Stats(Config())
-    stats.failed(row(b"get"), WrongType())
-    stats.failed(row(b"get"), RequestError("syntax error"))
-    stats.rejected(row(b"set"), OutOfMemory())
+    stats.failed(spec(b"get"), WrongType())
+    stats.failed(spec(b"get"), RequestError("syntax error"))
+    stats.rejected(spec(b"set"), OutOfMemory())
     stats.rejected(None, RequestError("unknown command"))
-    stats.rejected(row(b"set"), NoAuthentication())
+    stats.rejected(spec(b"set"), NoAuthentication())
     assert stats.errors == {"WRONGTYPE": 1, "ERR": 2, "OOM": 1, "NOAUTH": 1}
     assert stats.error_replies == 5
-    assert (stats.of(row(b"get")).failed, stats.of(row(b"set")).rejected) == (2, 2)
+    assert (stats.of(spec(b"get")).failed, stats.of(spec(b"set")).rejected) == (2, 2)
 
 
 def test_kinds_of_errors_are_bounded() -> None:
@@ -79,7 +79,7 @@ def test_a_clock_that_stands_still_makes_no_rate() -> None:
 
 def test_reset_forgets_counts_but_not_the_peak_of_memory() -> None:
     stats = Stats(Config(slowlog_log_slower_than=0))
-    stats.executed(row(b"get"), 1, 1)
+    stats.executed(spec(b"get"), 1, 1)
     stats.net_input_bytes = 5
     stats.slowlog.note([b"GET", b"k"], 1, None)
     stats.sample(0.0, 1234)
@@ -109,12 +109,12 @@ def test_what_others_count_is_told_since_the_last_reset_and_as_a_rate() -> None:
     assert (stats.loop_totals, stats.peers) == ((1, 100), PeerTraffic(1, 2, 1, 2, 0))
 
 
-def test_rows_that_stand_for_no_command_are_not_told() -> None:
+def test_specs_that_stand_for_no_command_are_not_told() -> None:
     stats = Stats(Config())
     stats.executed(ANSWERED, 1, 10)
-    stats.executed(row(b"get"), 1, 10)
+    stats.executed(spec(b"get"), 1, 10)
     assert [told.name for told, _counts in stats.told()] == ["get"]
 
 
 def test_every_command_can_be_told() -> None:
-    assert [told.name for top in TABLE.rows for told in (top, *top.subcommands.values()) if not told.summary] == []
+    assert [told.name for top in TABLE.specs for told in (top, *top.subcommands.values()) if not told.summary] == []

@@ -116,7 +116,7 @@ def test_a_defect_that_would_leave_callers_waiting_ends_the_node(place):
         bench.lead(None, 2)
         bench.send(peer, "SET a 1")
         bench.lead("n1", 3, is_leader=True)
-        service.forwarder.take_home = fail
+        service.forwarder.take_over_locally = fail
 
     def run_the_loop():
         for _ in range(1_000):

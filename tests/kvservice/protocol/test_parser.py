@@ -11,7 +11,7 @@ from kvservice.protocol import parser as parser_module
 from kvservice.protocol.encoding import decode_commands, encode_command, encode_commands
 from kvservice.protocol.limits import Limits
 from kvservice.protocol.parser import Parser
-from kvservice.protocol.strict_parser import Walker
+from kvservice.protocol.strict_parser import StrictParser
 from kvservice.protocol.table import are_alike
 from kvservice.protocol.uniform import read_uniform
 from tests.harness.hostile import COMMANDS, FRAGMENTS, STREAMS, cut
@@ -238,8 +238,8 @@ def test_a_full_read_of_anything_takes_little_work_and_memory(stream: bytes, mon
     """256 KiB is what one read brings; the bounds are about twice what the dearest of these streams needs."""
     buffers: list[CountedBuffer] = []
 
-    def counted_walker(limits: Limits) -> Walker:
-        walker = Walker(limits)
+    def counted_walker(limits: Limits) -> StrictParser:
+        walker = StrictParser(limits)
         buffers.append(CountedBuffer())
         walker._buffer = buffers[-1]
         return walker

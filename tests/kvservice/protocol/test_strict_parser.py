@@ -9,7 +9,7 @@ from hypothesis import given, strategies
 
 from kvservice.protocol.encoding import encode_command, encode_commands
 from kvservice.protocol.limits import INLINE_BYTES_MAX, MULTIBULK_LENGTH_MAX, Limits
-from kvservice.protocol.strict_parser import ProtocolError, Walker, parse_integer, split_inline
+from kvservice.protocol.strict_parser import ProtocolError, StrictParser, parse_integer, split_inline
 from tests.harness.hostile import COMMANDS, FRAGMENTS, STREAMS, TLS_CLIENT_HELLO, cut
 from tests.harness.work import CountedBuffer, steps_of
 
@@ -20,7 +20,7 @@ def walked(
     pieces: list[bytes], limits: Limits = LIMITS, *, authenticated: bool = True
 ) -> tuple[list[list[bytes]], str | None]:
     """Return the commands that the walker reads, and the fault that stopped it."""
-    walker = Walker(limits)
+    walker = StrictParser(limits)
     commands: list[list[bytes]] = []
     try:
         for piece in pieces:
@@ -163,7 +163,7 @@ def test_any_other_spelling_of_an_integer_is_not(text: bytes) -> None:
 def test_lengths_that_lie_take_no_memory() -> None:
     tracemalloc.start()
     try:
-        walkers = [Walker(Limits()) for _ in range(100)]
+        walkers = [StrictParser(Limits()) for _ in range(100)]
         for walker in walkers:
             walker.feed(b"*1048576\r\n$16777216\r\nabc")
             assert walker.next_command() is None
@@ -185,7 +185,7 @@ def test_lengths_that_lie_take_no_memory() -> None:
 )
 def test_bytes_that_trickle_in_cost_the_same_each(stream: bytes) -> None:
     """A walker that searched again what it has searched would touch each byte thousands of times."""
-    walker, buffer = Walker(Limits()), CountedBuffer()
+    walker, buffer = StrictParser(Limits()), CountedBuffer()
     walker._buffer = buffer
     commands: list[list[bytes]] = []
 
@@ -203,7 +203,7 @@ def test_bytes_that_trickle_in_cost_the_same_each(stream: bytes) -> None:
 
 
 def test_the_length_under_way_says_what_is_missing() -> None:
-    walker = Walker(Limits())
+    walker = StrictParser(Limits())
     for piece, missing in ((b"*2\r\n", 0), (b"$3\r\nGET\r\n$10", 0), (b"\r\n", 12), (b"0123456789", 2), (b"\r", 1)):
         walker.feed(piece)
         assert walker.next_command() is None

@@ -9,24 +9,24 @@ from kvservice.protocol import uniform as module
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.uniform import GROUP_BYTES_MAX, GROUP_COMMANDS_MAX, read_uniform, resp_shape_of, uniform_groups
 
-Row = tuple[bytes, ...]
+Spec = tuple[bytes, ...]
 
-SETS: list[Row] = [(b"SET", b"key:%03d" % number, b"\r\n=%03d*\r\n" % number) for number in range(11)]
+SETS: list[Spec] = [(b"SET", b"key:%03d" % number, b"\r\n=%03d*\r\n" % number) for number in range(11)]
 
 
 @strategies.composite
-def alike(draw: strategies.DrawFn) -> list[Row]:
+def alike(draw: strategies.DrawFn) -> list[Spec]:
     """Return commands of one name and one length for each argument."""
     name = draw(strategies.binary(max_size=6))
     lengths = draw(strategies.lists(strategies.integers(0, 40), min_size=1, max_size=module.ARGUMENTS_MAX - 1))
     count = draw(strategies.integers(24, 60))
-    row = strategies.tuples(*[strategies.binary(min_size=length, max_size=length) for length in lengths])
-    return [(name, *arguments) for arguments in draw(strategies.lists(row, min_size=count, max_size=count))]
+    spec = strategies.tuples(*[strategies.binary(min_size=length, max_size=length) for length in lengths])
+    return [(name, *arguments) for arguments in draw(strategies.lists(spec, min_size=count, max_size=count))]
 
 
 @settings(max_examples=200)
 @given(alike(), strategies.integers(0, 200))
-def test_commands_of_one_shape_are_read_up_to_one_that_is_cut(commands: list[Row], cut: int) -> None:
+def test_commands_of_one_shape_are_read_up_to_one_that_is_cut(commands: list[Spec], cut: int) -> None:
     encoded = encode_commands(commands)
     assert read_uniform(encoded) == (commands, len(encoded))
     stride = len(encoded) // len(commands)
@@ -50,7 +50,7 @@ def test_every_byte_that_is_read_is_what_the_commands_encode_as() -> None:
 
 @pytest.mark.parametrize("place", [0, 1, 5, 10])
 @pytest.mark.parametrize("other", [(b"SET", b"k", b"v"), (b"GET", b"key:001"), (b"SEt", b"key:001", b"\r\n=001*\r\n")])
-def test_one_that_is_unlike_ends_the_groups(place: int, other: Row) -> None:
+def test_one_that_is_unlike_ends_the_groups(place: int, other: Spec) -> None:
     commands = [*SETS[:place], other, *SETS[place:]]
     encoded = encode_commands(commands)
     assert read_uniform(encoded) == ([], 0)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumped, restored
 from kvservice.errors import RequestError
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.node.commands.registry import TABLE
 from kvservice.rdb.lzf import compress, decompress, decompress_in_python, no_compression
 from kvservice.rdb.strings import LZF
@@ -21,7 +21,7 @@ from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of
 
 Decompress = Callable[[bytes, int], bytes]
-USUAL: Final = Thresholds({})
+USUAL: Final = EncodingLimits({})
 TWINS: Final = pytest.mark.parametrize("twin", [decompress_in_python, decompress], ids=["python", "installed"])
 NAMES: Final = random.Random(5).choices(["ash", "birch", "chestnut", "dogwood", "elm"], k=20_000)
 TEXTS: Final = {
@@ -108,10 +108,10 @@ def test_without_the_compiled_module_strings_are_dumped_as_they_are() -> None:
 def test_a_payload_cannot_make_a_value_that_is_longer_than_allowed(oracle: Oracle) -> None:
     text = TEXTS["documents"]
     *_, payload = oracle.send([[b"SET", b"key", text], [b"DUMP", b"key"]])
-    row = TABLE.find(b"RESTORE")
-    assert row is not None
-    assert row.check_growth is not None
+    spec = TABLE.find(b"RESTORE")
+    assert spec is not None
+    assert spec.check_growth is not None
     args = [b"RESTORE", b"key", b"0", bulk_of(payload)]
-    row.check_growth(args, lambda _key: 0, len(text))
+    spec.check_growth(args, lambda _key: 0, len(text))
     with pytest.raises(RequestError, match="exceeds maximum allowed size"):
-        row.check_growth(args, lambda _key: 0, len(text) - 1)
+        spec.check_growth(args, lambda _key: 0, len(text) - 1)

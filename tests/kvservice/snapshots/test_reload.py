@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvservice.errors import RequestError
-from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.keyspace.lazy_free import free_slice
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.snapshots import reload
@@ -86,7 +86,7 @@ async def test_the_keys_come_from_the_disk_and_nothing_written_meanwhile_is_miss
     assert content(bench.machine) == content(other)
     assert bench.machine.is_equal(other)
     assert all(bench.machine.has_same_slot(other, slot) for slot in range(16384))
-    while reap_slice(bench.machine.databases, 1000):
+    while free_slice(bench.machine.databases, 1000):
         pass
 
 

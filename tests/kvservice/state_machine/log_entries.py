@@ -24,9 +24,9 @@ from kvservice.state_machine.tables.versions import VersionTable
 from tests.kvservice.commands.strategies import ARGUMENTS, STORES, pool_of, stores
 
 LOGGED = {
-    row.name: row
-    for row in (*TABLE.with_subcommands(), *TABLE.internal_rows)
-    if row.is_data and row.is_write and not row.is_script
+    spec.name: spec
+    for spec in (*TABLE.with_subcommands(), *TABLE.internal_specs)
+    if spec.is_data and spec.is_write and not spec.is_script
 }
 """Every command that can be in the log. Of a script the log has the writes."""
 OF_CLIENTS = sorted({name.partition("|")[0] for name in LOGGED} & set(ARGUMENTS))
@@ -80,9 +80,9 @@ class Entries:
         machine = self.machine
         for call in self.chance.sample(pool_of(name), TRIES):
             with suppress(RequestError):
-                row = TABLE.row_for(call)
+                spec = TABLE.spec_for(call)
                 fork = machine.fork(machine.clock.stamp_ms)
-                if row.name in LOGGED and not isinstance(machine.try_on(fork, row, call), ErrorReply):
+                if spec.name in LOGGED and not isinstance(machine.try_on(fork, spec, call), ErrorReply):
                     return call
         return self._meeting_others()
 
@@ -101,7 +101,7 @@ class Entries:
             else:
                 call = self.pick(pool_of(self.pick(OF_CLIENTS)))
             try:
-                if TABLE.row_for(call).name in LOGGED:
+                if TABLE.spec_for(call).name in LOGGED:
                     return call
             except RequestError:
                 continue

@@ -8,7 +8,7 @@ import pytest
 
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, Command, CommandTable, flags
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, flags
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.machine import Machine
 
@@ -64,19 +64,19 @@ def test_an_error_is_its_reply(machine: Machine, line: str, error: str) -> None:
 
 def test_a_failure_is_counted_once_and_for_the_command_that_failed(machine: Machine) -> None:
     said(machine, "SET text v")
-    [incr, once] = TABLE.row_for([b"INCR", b"text"]), TABLE.row_for([b"REDAN.ONCE", b"id", b"INCR"])
+    [incr, once] = TABLE.spec_for([b"INCR", b"text"]), TABLE.spec_for([b"REDAN.ONCE", b"id", b"INCR"])
     machine.execute(0, [once], [[b"REDAN.ONCE", b"id", b"INCR", b"text"]])
-    assert [row for row, _error in machine.failures] == [incr]
+    assert [spec for spec, _error in machine.failures] == [incr]
     assert machine.digests.failures == 1
 
 
 def test_a_defect_is_told_and_answered() -> None:
-    told: list[tuple[Command, BaseException]] = []
-    row = Command("broken", _fail, 1, flags("write"))
-    machine = Machine(CommandTable([row]), 1, random.Random)
-    machine.on_defect = lambda row, error: told.append((row, error))
+    told: list[tuple[CommandSpec, BaseException]] = []
+    spec = CommandSpec("broken", _fail, 1, flags("write"))
+    machine = Machine(CommandTable([spec]), 1, random.Random)
+    machine.on_defect = lambda spec, error: told.append((spec, error))
     reply = machine.context.call([b"BROKEN"])
     assert isinstance(reply, ErrorReply)
     assert isinstance(reply.cause, InternalError)
-    assert [(row.name, type(error)) for row, error in told] == [("broken", ZeroDivisionError)]
+    assert [(spec.name, type(error)) for spec, error in told] == [("broken", ZeroDivisionError)]
     assert [type(error) for _row, error in machine.failures] == [InternalError]

@@ -27,11 +27,11 @@ def outcome(name: str, make: type) -> tuple[bytes, int]:
     replies = []
     for index, command in enumerate(commands, 1):
         try:
-            row = TABLE.row_for(command)
+            spec = TABLE.spec_for(command)
         except RequestError:
             continue  # the log has none of these
         machine.begin_entry(index, 1, START_MS, b"")
-        replies += machine.execute_alike(0, row, [make(command)])
+        replies += machine.execute_alike(0, spec, [make(command)])
         machine.end_entry()
     return encode_resp3(replies), machine.digests.value
 

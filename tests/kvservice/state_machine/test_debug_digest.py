@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from kvservice.keyspace.database import Clock, Database
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.state_machine.debug_digest import DatasetDigest
 from kvservice.state_machine.snapshot import SnapshotWalk
 from kvservice.structures import Collection, Hash, List, Set, SortedSet
@@ -25,7 +25,7 @@ ITEMS: list[tuple[type[Collection], list[Any]]] = [
 
 def part(key: bytes, value_class: type[Collection], items: list[Any], due_ms: int | None = None, db: int = 0) -> object:
     """Return a part of a walk that has one collection, or a piece of one."""
-    return db, 7, {key: None}, None if due_ms is None else [due_ms], [(key, kind_of(value_class()).code, [1, items])]
+    return db, 7, {key: None}, None if due_ms is None else [due_ms], [(key, type_of(value_class()).code, [1, items])]
 
 
 def digest_of(*chunks: list[object]) -> int:
@@ -65,7 +65,7 @@ def test_a_walk_in_small_steps_finds_what_one_in_large_steps_finds(
             value.extend([other_item(item, copy) for item in items])
         db.set(b"{tag}%d" % number, value)
         db.set(b"{tag}text%d" % number, b"x")
-    db.set_deadline(b"{tag}1", NOW_MS + 1)
+    db.set_expiry(b"{tag}1", NOW_MS + 1)
     found = []
     for budget in (7, 1000, 1_000_000):
         walk, digest, chunks = SnapshotWalk([db]), DatasetDigest(NOW_MS), 0

@@ -7,8 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvservice.keyspace import database
-from kvservice.keyspace import large_slots as crowded
+from kvservice.keyspace import database, large_slots
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.slots import SLOTS, slot_of
@@ -51,9 +50,9 @@ class Replica:
                 db = int(args[1])
                 continue
             for line in (args, [b"GETRANGE", args[1], b"no", b"number"]):
-                row = TABLE.find(line[0])
-                assert row is not None
-                machine.execute_alike(db, row, [line])
+                spec = TABLE.find(line[0])
+                assert spec is not None
+                machine.execute_alike(db, spec, [line])
         machine.failures.clear()
         machine.end_entry()
 
@@ -92,7 +91,7 @@ def some_commands(chance: random.Random) -> list[list[bytes]]:
 @pytest.fixture
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a slot of a few dozen keys be a crowded one, and a reading end within slots."""
-    monkeypatch.setattr(crowded, "CROWDED_MIN", 30)
+    monkeypatch.setattr(large_slots, "CROWDED_MIN", 30)
     monkeypatch.setattr(database, "CROWDED_MIN", 30)
     monkeypatch.setattr(database, "SPARSE_MAX", 10)
     monkeypatch.setattr(digest, "ROTATION_KEYS", 7)
@@ -132,7 +131,7 @@ def other_type(db: Database, key: bytes) -> None:
 
 
 def other_deadline(db: Database, key: bytes) -> None:
-    db.set_deadline(key, START_MS + 9_000_000)
+    db.set_expiry(key, START_MS + 9_000_000)
 
 
 def missing(db: Database, key: bytes) -> None:

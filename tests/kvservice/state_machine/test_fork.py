@@ -29,10 +29,10 @@ def new_machine() -> Machine:
 
 
 def run(context: Context, command: list[bytes]) -> object:
-    row = TABLE.find(command[0])
-    assert row is not None
+    spec = TABLE.find(command[0])
+    assert spec is not None
     try:
-        reply = row.run(context, command)
+        reply = spec.run(context, command)
     except RedanError as error:
         return str(error)
     return sorted(reply) if command[0] == b"KEYS" else reply

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 from kvservice.keyspace.access import AccessTable
-from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.keyspace.lazy_free import free_slice
 from kvservice.keyspace.slots import slot_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
@@ -52,7 +52,7 @@ def test_what_was_there_is_freed_by_the_reaper_and_use_of_keys_is_tracked_on() -
     ours.replace_by(machine_with("SET a 1"))
     assert ours.databases[0].access is access
     assert len(ours.databases[0].retired) == 1
-    while reap_slice(ours.databases, 1000):
+    while free_slice(ours.databases, 1000):
         pass
     assert ours.databases[0].retired == []
     assert ours.databases[0].key_count == 1
@@ -91,7 +91,7 @@ def test_a_twin_is_adopted_with_what_is_known_of_the_use_of_keys() -> None:
     while (chunk := walk.next_slice(100)) is not None:
         loader.load(chunk)
     assert dict(copy.databases[0].items()) == {b"a": 1, b"b": 2, b"c": 3}
-    while reap_slice(ours.databases, 1000):
+    while free_slice(ours.databases, 1000):
         pass
     assert ours.databases[0].key_count == 3
 

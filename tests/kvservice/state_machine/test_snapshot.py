@@ -11,16 +11,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.keyspace.database import NO_DEADLINES, NO_VALUES, Clock, Database, TooFewDatabases
+from kvservice.keyspace.database import NO_EXPIRY_TIMES, NO_VALUES, Clock, Database, TooFewDatabases
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.slots import slot_of
-from kvservice.keyspace.value_types import KINDS, KINDS_BY_CODE, Kind, register
+from kvservice.keyspace.value_types import VALUE_TYPES, VALUE_TYPES_BY_CODE, ValueType, register
 from kvservice.keyspace.values import Value
 from kvservice.state_machine.digest import ChainState
-from kvservice.state_machine.snapshot import ImageDamaged, ImageLoader, SnapshotWalk
+from kvservice.state_machine.snapshot import SnapshotDataDamaged, SnapshotLoader, SnapshotWalk
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, SLOT_KEYS_MAX
 from kvservice.state_machine.tables.registry import StateTables
-from kvservice.state_machine.tables.request_ids import Answer, OnceTable
+from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 from tests.harness.inprocess import DATABASES, InProcess
 from tests.harness.work import steps_of
 
@@ -32,7 +32,7 @@ def state_of(databases: list[Database]) -> State:
     """Return everything that commands can observe, in the order of the slots."""
     return [
         [
-            (key, type(value), bytes(value) if isinstance(value, bytearray) else value, db.deadline_of(key))
+            (key, type(value), bytes(value) if isinstance(value, bytearray) else value, db.expiry_of(key))
             for key, value in db.items()
         ]
         for db in databases
@@ -52,7 +52,7 @@ def chunks_of(walk: SnapshotWalk, budget_keys: int = 100, between: Callable[[], 
 
 def loaded(chunks: list[bytes], clock: Clock, count: int = DATABASES) -> list[Database]:
     databases = [Database(index, clock) for index in range(count)]
-    loader = ImageLoader(databases, OnceTable(), StateTables())
+    loader = SnapshotLoader(databases, RequestIdTable(), StateTables())
     assert [loader.load(chunk) for chunk in chunks] == [False] * (len(chunks) - 1) + [True]
     return databases
 
@@ -60,9 +60,9 @@ def loaded(chunks: list[bytes], clock: Clock, count: int = DATABASES) -> list[Da
 def write(ours: InProcess, walk: SnapshotWalk | None, line: str) -> None:
     """Run a command as state_machine/machine does while a snapshot walks."""
     args = line.encode().split()
-    row = ours.table.find(args[0])
-    if walk is not None and row is not None:
-        for key in row.keys_of(args):
+    spec = ours.table.find(args[0])
+    if walk is not None and spec is not None:
+        for key in spec.keys_of(args):
             walk.save_before(slot_of(key))
     ours.run(*args)
 
@@ -194,7 +194,7 @@ def replace_dicts(db: Database) -> None:
     """Do to all slots what keyspace/memory does to those that are mostly empty."""
     if db.values is not NO_VALUES:
         db.values[:] = [dict(values) for values in db.values]
-    if db.expires is not NO_DEADLINES:
+    if db.expires is not NO_EXPIRY_TIMES:
         db.expires[:] = [dict(deadlines) if deadlines else None for deadlines in db.expires]
 
 
@@ -205,7 +205,7 @@ class Hash(dict[bytes, bytes]):
 
 
 def test_a_new_data_type_needs_nothing_but_its_kind(ours: InProcess) -> None:
-    register(Hash, Kind(b"hash", 200, lambda _value: b"listpack", Hash, dict, Hash))
+    register(Hash, ValueType(b"hash", 200, lambda _value: b"listpack", Hash, dict, Hash))
     try:
         fields = Hash({b"name": b"Ada", b"born": b"1815"})
         value: Value = fields  # type: ignore[assignment]
@@ -219,14 +219,14 @@ def test_a_new_data_type_needs_nothing_but_its_kind(ours: InProcess) -> None:
         frozen = [part for chunk in chunks_of(walk) for part in msgspec.msgpack.decode(chunk)[0]]
         assert frozen[0][4] == [[b"h", 200, {b"name": b"Ada", b"born": b"1815"}]]
     finally:
-        del KINDS[Hash], KINDS_BY_CODE[200]
+        del VALUE_TYPES[Hash], VALUE_TYPES_BY_CODE[200]
 
 
 def test_damaged_chunks_are_refused(ours: InProcess) -> None:
     some_keys(ours)
     chunks = chunks_of(SnapshotWalk(ours.databases), 5)
     for size in range(len(chunks[0])):
-        with pytest.raises(ImageDamaged):
+        with pytest.raises(SnapshotDataDamaged):
             loaded([chunks[0][:size]], ours.clock)
     for wrong in (
         msgspec.msgpack.encode([[[0, 16384, {}, None, None]], None]),
@@ -237,7 +237,7 @@ def test_damaged_chunks_are_refused(ours: InProcess) -> None:
         msgspec.msgpack.encode([[], [], [{}, [1, 2, 3]]]),
         msgspec.msgpack.encode({"no": "chunk"}),
     ):
-        with pytest.raises(ImageDamaged):
+        with pytest.raises(SnapshotDataDamaged):
             loaded([wrong], ours.clock)
 
 
@@ -254,8 +254,8 @@ def test_answers_and_the_chain_come_back_behind_the_keys(ours: InProcess) -> Non
     some_keys(ours)
     chain = ChainState(1, 2, 3, 4, 5)
     chunks = chunks_of(SnapshotWalk(ours.databases, some_answers(1_000), chain), 100)
-    databases, once = [Database(index, Clock()) for index in range(DATABASES)], OnceTable()
-    loader = ImageLoader(databases, once, StateTables())
+    databases, once = [Database(index, Clock()) for index in range(DATABASES)], RequestIdTable()
+    loader = SnapshotLoader(databases, once, StateTables())
     for chunk in chunks:
         assert not loader.is_finished
         loader.load(chunk)
@@ -279,7 +279,7 @@ def test_a_snapshot_of_version_1_is_read(ours: InProcess) -> None:
     chunks = [msgspec.msgpack.decode(chunk, strict=False) for chunk in chunks_of(SnapshotWalk(ours.databases), 100)]
     old = [msgspec.msgpack.encode([parts, None if end is None else end[0]]) for parts, _answers, end in chunks]
     databases = [Database(index, Clock()) for index in range(DATABASES)]
-    loader = ImageLoader(databases, OnceTable(), StateTables())
+    loader = SnapshotLoader(databases, RequestIdTable(), StateTables())
     assert [loader.load(chunk) for chunk in old] == [False] * (len(old) - 1) + [True]
     assert state_of(databases) == state_of(ours.databases)
     assert loader.chain is None
@@ -291,8 +291,10 @@ def test_what_the_footer_says_is_compared_with_what_was_loaded(ours: InProcess) 
     chunks = chunks_of(walk)
     digest = walk.digest.to_bytes(8, "big")
 
-    def loader(count: int) -> ImageLoader:
-        fresh = ImageLoader([Database(index, Clock()) for index in range(DATABASES)], OnceTable(), StateTables())
+    def loader(count: int) -> SnapshotLoader:
+        fresh = SnapshotLoader(
+            [Database(index, Clock()) for index in range(DATABASES)], RequestIdTable(), StateTables()
+        )
         for chunk in chunks[:count]:
             fresh.load(chunk)
         return fresh
@@ -303,9 +305,9 @@ def test_what_the_footer_says_is_compared_with_what_was_loaded(ours: InProcess) 
         (len(chunks), walk.items, bytes(8)),
         (0, 0, bytes(8)),
     ):
-        with pytest.raises(ImageDamaged):
+        with pytest.raises(SnapshotDataDamaged):
             loader(count).check(items, told)
-    with pytest.raises(ImageDamaged, match="follows"):
+    with pytest.raises(SnapshotDataDamaged, match="follows"):
         loader(len(chunks)).load(chunks[-1])
 
 
@@ -314,7 +316,7 @@ def test_a_missing_chunk_is_noticed_at_the_end(ours: InProcess) -> None:
         ours.run(b"SET", b"key:%d" % number, b"1")
     chunks = chunks_of(SnapshotWalk(ours.databases), 1_000)
     assert len(chunks) > 3
-    with pytest.raises(ImageDamaged, match="keys of 3000"):
+    with pytest.raises(SnapshotDataDamaged, match="keys of 3000"):
         loaded(chunks[1:], ours.clock)
 
 

@@ -11,12 +11,12 @@ from random import Random
 
 import pytest
 
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands, encode_resp3
 from kvservice.protocol.reply import ErrorReply
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables.blocked_clients import WaitTable
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.registry import FORMS, FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
@@ -36,9 +36,9 @@ class Observed:
     def __init__(self, machine):
         self.machine = machine
         self.told = []
-        machine.on_defect = lambda row, error: pytest.fail(f"{row.name}: {error!r}")
+        machine.on_defect = lambda spec, error: pytest.fail(f"{spec.name}: {error!r}")
         machine.context.publish = lambda *message: self.told.append(message)
-        waits, locks = machine.tables.of(WaitTable), machine.tables.of(LeaseTable).locks
+        waits, locks = machine.tables.of(BlockedClientTable), machine.tables.of(LeaseTable).locks
         waits.on_end = locks.on_end = lambda name, reply: self.told.append((name, encode_resp3([reply])))
         waits.on_take_back = waits.on_refuse = self.told.append
 
@@ -50,7 +50,7 @@ class Observed:
             if command[0] == b"SELECT":
                 db = int(command[1])
             else:
-                replies += machine.execute(db, [TABLE.row_for(command)], [command])
+                replies += machine.execute(db, [TABLE.spec_for(command)], [command])
         machine.end_entry()
         told, self.told[:] = [*self.told], []
         tables = {form.name: [*machine.tables.of(table).records()] for table, form in FORMS.items()}
@@ -66,7 +66,7 @@ class Observed:
 
 def keys_of(database):
     return {
-        key: (kind_of(value).frozen(value), kind_of(value).encoding(value), database.deadline_of(key))
+        key: (type_of(value).frozen(value), type_of(value).encoding(value), database.expiry_of(key))
         for slot in filter(None, database.values)
         for key, value in slot.items()
         if database.get(key) is not None
@@ -96,8 +96,8 @@ def compared(seed):
         replies, expected = running.apply(stamp_ms, commands)
         for loaded_at, copy in (*recent, *lasting):
             assert copy.apply(stamp_ms, commands)[1] == expected, f"entry {number}, loaded at {loaded_at}: {commands}"
-        rows = [TABLE.row_for(command) for command in commands if command[0] != b"SELECT"]
-        used.update(row.name for row, reply in zip(rows, replies, strict=True) if not isinstance(reply, ErrorReply))
+        specs = [TABLE.spec_for(command) for command in commands if command[0] != b"SELECT"]
+        used.update(spec.name for spec, reply in zip(specs, replies, strict=True) if not isinstance(reply, ErrorReply))
         used.update(
             table for table, form in FORMS.items() if before.get(form.name, []) not in ([], expected[form.name])
         )

@@ -8,10 +8,10 @@ from types import ModuleType
 import pytest
 
 from kvservice.rdb.listpack import listpack_of
-from kvservice.structures import twin
+from kvservice.structures import fallback
 from persistence.compiled import load
 
-BOTH = [module for module in (load("kvservice.structures.packed"), twin) if module is not None]
+BOTH = [module for module in (load("kvservice.structures.packed"), fallback) if module is not None]
 TEXTS = [
     b"", b"0", b"-0", b"7", b"127", b"128", b"-1", b"01", b"-4096", b"4096", b"-4097", b"32767", b"-32769", b"8388607",
     b"-8388609", b"2147483647", b"2147483648", b"9223372036854775807", b"-9223372036854775808", b"9223372036854775808",

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from kvservice.structures import twin
+from kvservice.structures import fallback
 from persistence.compiled import load
 
-MODULES = [module for module in (twin, load("kvservice.structures.packed")) if module is not None]
+MODULES = [module for module in (fallback, load("kvservice.structures.packed")) if module is not None]
 LONG_TEXTS = [b"x" * 254, b"y" * 255, b"z" * 5000]
 TEXTS = [b"", *LONG_TEXTS, *[b"%d" % number for number in range(6000)]]
 SCORES = [float("-inf"), -1.5, 0.0, 0.5, *map(float, range(1, 40)), float("inf")]

@@ -75,9 +75,9 @@ def test_what_spop_leaves_in_the_log_of_a_script_does_the_same_without_chance(li
     popped = first.say(line)
     effect = first.context.effect
     assert effect is not None
-    row = TABLE.find_any(effect[0])
-    assert row is not None
-    row.run(second.context, effect)
+    spec = TABLE.find_any(effect[0])
+    assert spec is not None
+    spec.run(second.context, effect)
     assert popped == third.say(line)
     left: Callable[[InProcess], Reply] = lambda node: node.say("SMEMBERS s")  # noqa: E731
     assert left(first) == left(second) == left(third)

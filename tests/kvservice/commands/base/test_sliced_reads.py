@@ -28,8 +28,8 @@ from tests.kvservice.commands.long_calls import BY_CHANCE, IN_ANY_ORDER, IN_ORDE
 
 def test_every_read_with_long_replies_is_tried() -> None:
     tried = {line.split()[0].lower() for line in IN_ORDER + IN_ANY_ORDER}
-    assert tried == {row.name for row in TABLE.rows if row.start is not None}
-    assert not any(row.is_quick or row.is_write for row in TABLE.rows if row.start), "the runner times each alone"
+    assert tried == {spec.name for spec in TABLE.specs if spec.start is not None}
+    assert not any(spec.is_quick or spec.is_write for spec in TABLE.specs if spec.start), "the runner times each alone"
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +52,7 @@ def redis() -> Iterator[Oracle]:
 def started(ours: InProcess, line: str) -> Any:
     """Return what the row's ``start`` does."""
     args = line.encode().split()
-    start = TABLE.row_for(args).start
+    start = TABLE.spec_for(args).start
     assert start is not None
     return start(ours.context, args)
 

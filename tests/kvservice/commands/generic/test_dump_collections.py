@@ -20,7 +20,7 @@ from kvservice.commands.generic.dump import (
     restored,
 )
 from kvservice.errors import RequestError
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.rdb.listpack import listpack_of
@@ -35,7 +35,7 @@ from tests.kvservice.commands.generated_collections import NUMBERS, generated
 from tests.kvservice.commands.payloads import RECORDED, Recorded
 
 COMPRESSED = pytest.mark.skipif(compress is no_compression, reason="only the compiled module writes LZF")
-USUAL = Thresholds({})
+USUAL = EncodingLimits({})
 SIZES = [0, 1, 20, 21, 63, 64, 126, 127, 128, 4095, 4096, 8180, 16_377, 16_378, 16_379, 16_380, 16_381, 20_000]
 PLAIN_NODES = "list with a plain large node"
 """Redis writes such nodes for elements of a gigabyte, or where DEBUG asks for them."""
@@ -70,7 +70,7 @@ def test_a_value_has_the_encoding_that_redis_7_2_gives_it(case: Recorded, ours: 
 def test_payloads_have_the_bytes_of_redis_7_0(case: Recorded) -> None:
     if case.same_every_time and case.name not in (PLAIN_NODES, WITH_DELETIONS):
         changed = [words[2:] for words in case.commands if words[:2] == [b"CONFIG", b"SET"]]
-        limits = Thresholds({name.decode(): text.decode() for name, text in reversed(changed)})
+        limits = EncodingLimits({name.decode(): text.decode() for name, text in reversed(changed)})
         assert dumped(restored(case.payload, limits), limits) == case.payload
 
 
@@ -97,7 +97,7 @@ def test_a_list_is_cut_into_the_nodes_of_redis(node_size: int, oracle: Oracle) -
     chance = random.Random(node_size)
     sizes = chance.choices([1, 3, 50, 5000], [300, 100, 10, 1], k=9000)
     elements = [chance.choice([b"%d" % chance.getrandbits(20), chance.randbytes(size)]) for size in sizes]
-    limits = Thresholds({"list-max-listpack-size": str(node_size)})
+    limits = EncodingLimits({"list-max-listpack-size": str(node_size)})
     try:
         oracle.send([[b"CONFIG", b"SET", b"list-max-listpack-size", b"%d" % node_size], [b"DEL", b"k"]])
         *_, reply = oracle.send([[b"RPUSH", b"k", *elements], [b"DUMP", b"k"]])

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.keyspace.database import StampNeeded
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import Reply
 from tests.harness.inprocess import InProcess
@@ -118,7 +118,7 @@ def test_a_walk_that_meets_a_key_due_by_the_wall_clock_only_waits_for_the_log(ou
     ours.say("SET a 1 PX 10")
     ours.clock.now_ms += 10
     for command in ("SCAN 0", "KEYS *", "GET a", "TTL a"):
-        with pytest.raises(StampNeeded):
+        with pytest.raises(TimestampNeeded):
             ours.say(command)
     ours.pass_ms(0)
     assert page(ours.say("SCAN 0")) == (b"0", [])

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvservice.commands.generic.scan_members import in_their_places, page
-from kvservice.structures import Set, SortedSet, twin
+from kvservice.structures import Set, SortedSet, fallback
 
 packed = pytest.importorskip("kvservice.structures.packed")
 
@@ -32,7 +32,7 @@ def names_of(items: list[Any]) -> list[bytes]:
 @pytest.mark.parametrize("seed", range(150))
 def test_a_walk_meets_every_member_that_stays_whatever_happens_meanwhile(kind: str, seed: int) -> None:
     chance = random.Random(seed)
-    members = getattr(chance.choice((packed, twin)), kind)()
+    members = getattr(chance.choice((packed, fallback)), kind)()
     size = chance.choice((1, 3, 15, 16, 17, 18, 40, 200))
     for number in range(size):
         add(members, b"%d" % number)

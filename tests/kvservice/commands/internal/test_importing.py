@@ -15,7 +15,7 @@ from kvservice.commands.internal import importing
 from kvservice.commands.internal.importing import HELD_SPAN_MS, HOLD, KEYS, REPLACE, import_keys
 from kvservice.keyspace import database
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.rdb import collections as rdb_collections
 from kvservice.rdb import file as rdb_file
 from kvservice.rdb import values as types
@@ -37,13 +37,13 @@ pytestmark = pytest.mark.skipif(importing._compiled is None, reason="there is no
 SCORES = [b"1", b"-7", b"0", b"1.5", b".5", b"2.", b"+3", b"1e300", b"1E-400", b"1e999", b"9007199254740993", b"007"]
 RARE_SCORES = [b"inf", b"-inf", b"-0", b"-1e-400", b"nan", b"", b"1e", b"1_0", b" 1", b"--1", b".", b"infinity", b"1\0"]
 LIMITS = [
-    Thresholds({}),
-    Thresholds(
+    EncodingLimits({}),
+    EncodingLimits(
         {f"{kind}-max-listpack-entries": "2" for kind in ("hash", "set", "zset")}
         | {f"{kind}-max-listpack-value": "3" for kind in ("hash", "set", "zset")}
         | {"set-max-intset-entries": "3", "list-max-listpack-size": "2"}
     ),
-    Thresholds({"set-max-intset-entries": "1", "list-max-listpack-size": "-1"}),
+    EncodingLimits({"set-max-intset-entries": "1", "list-max-listpack-size": "-1"}),
 ]
 
 
@@ -93,7 +93,7 @@ def shown(value: Any) -> object:
     return type(value), value
 
 
-def read(body: bytes, limits: Thresholds) -> object:
+def read(body: bytes, limits: EncodingLimits) -> object:
     try:
         return shown(rdb_collections.collection_of(body, limits))
     except BadPayload:
@@ -185,7 +185,7 @@ def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch
         assert history(seed) == found
     assert not database.EMPTY_SLOT
     assert not any(database.NO_VALUES)
-    assert database.NO_DEADLINES.count(None) == len(database.NO_DEADLINES)
+    assert database.NO_EXPIRY_TIMES.count(None) == len(database.NO_EXPIRY_TIMES)
 
 
 def test_new_keys_are_stored_without_a_python_call_for_each(ours: InProcess) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from kvservice.commands.streams import pending, reading_groups
 from kvservice.errors import RedanError
-from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.structures import Stream
 from kvservice.structures.id_map import FULL
@@ -123,7 +123,7 @@ def test_a_stream_takes_what_its_database_says_and_is_whole_in_pieces(seed: int)
         ours.run(*chance.choice(calls if step % 4 else stores("groups")))
         keys = list(db.items())
         stored = sum(key_cost(key) + cost_of(value) for key, value in keys)
-        assert db.bytes_used == stored + DEADLINE_BYTES * db.expiry_count, f"step {step}"
+        assert db.bytes_used == stored + EXPIRY_BYTES * db.expiry_count, f"step {step}"
         if step % 50 == 0:
             for _, value in keys:
                 assert isinstance(value, Stream)

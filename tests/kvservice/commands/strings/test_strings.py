@@ -9,15 +9,15 @@ from hypothesis import HealthCheck, given, settings
 
 from kvservice.commands.strings import bitfield, bits, counters, lcs, strings
 from kvservice.errors import WrongType
-from kvservice.keyspace.database import Database, StampNeeded
-from kvservice.keyspace.value_types import kind_of
-from kvservice.keyspace.values import DEADLINE_BYTES, cost_of, key_cost
+from kvservice.keyspace.database import Database, TimestampNeeded
+from kvservice.keyspace.value_types import type_of
+from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.protocol.reply import ErrorReply, Reply
 from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.strategies import ARGUMENTS, BITS, STRINGS, conversations
 
 FAMILIES = (strings, counters, lcs, bits, bitfield)
-ROWS = {row.name: row for family in FAMILIES for row in family.ROWS}
+ROWS = {spec.name: spec for family in FAMILIES for spec in family.ROWS}
 
 CALLS = {
     "get": "GET k", "set": "SET k 1", "setnx": "SETNX k 1", "setex": "SETEX k 9 1", "psetex": "PSETEX k 9 1",
@@ -36,7 +36,7 @@ def image(ours: InProcess) -> bytes:
     """Return all that is stored, as bytes that can be compared later."""
     databases = ours.databases[:2]
     values = [
-        {key: (type(value).__name__, kind_of(value).frozen(value)) for key, value in slot.items()}
+        {key: (type(value).__name__, type_of(value).frozen(value)) for key, value in slot.items()}
         for db in databases
         for slot in db.values
         if slot
@@ -102,7 +102,7 @@ def test_memory_is_accounted_for_exactly(conversation: list[list[bytes]]) -> Non
 def recounted(db: Database) -> int:
     """Return what the bytes_used of a database should be."""
     keys_and_values = sum(key_cost(key) + cost_of(value) for values in db.values for key, value in values.items())
-    return keys_and_values + DEADLINE_BYTES * sum(len(expires) for expires in db.expires if expires)
+    return keys_and_values + EXPIRY_BYTES * sum(len(expires) for expires in db.expires if expires)
 
 
 @QUICK
@@ -139,12 +139,12 @@ def test_changing_an_expired_key_begins_a_new_one_without_deadline(ours: InProce
     assert ours.say("GET k") in (b"x", b"1", b"@")
 
 
-@pytest.mark.parametrize("name", sorted(name for name, row in ROWS.items() if not row.is_write))
+@pytest.mark.parametrize("name", sorted(name for name, spec in ROWS.items() if not spec.is_write))
 def test_a_read_past_a_deadline_that_the_log_does_not_know_waits_for_a_stamp(ours: InProcess, name: str) -> None:
     ours.say("SET k v PX 10")
     ours.context.applying = False
     ours.clock.now_ms += 10
-    with pytest.raises(StampNeeded):
+    with pytest.raises(TimestampNeeded):
         ours.say(CALLS[name])
 
 

@@ -79,7 +79,7 @@ def test_who_waits_is_told_by_the_log_and_costs_nothing_until_then(holder: Owner
     machine = bench.machine
     command = [b"REDAN.UNLOCK", b"l", b"%d" % holder.number]
     machine.begin_entry(machine.index + 1, 2, bench.node.now_ms, b"")
-    machine.execute(0, [machine.table.row_for(command)], [command])
+    machine.execute(0, [machine.table.spec_for(command)], [command])
     machine.end_entry()
     [token] = waiting[0].peer.taken()
     assert isinstance(token, int)

@@ -262,7 +262,7 @@ def test_a_pause_of_writes_holds_exec_and_not_what_is_queued(bench: Bench, peer:
 def test_a_replica_that_replays_has_the_same_state(bench: Bench, peer: Peer) -> None:
     exec_of(bench, peer, "SET k text", "INCR k", "DBSIZE", "RANDOMKEY", "SET j 1", "SET i 2")
     exec_of(bench, peer, "SET a 1", "SET b 2")
-    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
     for entry in bench.node.log:
         twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         twin.replay(entry.payload)
@@ -273,7 +273,7 @@ def test_a_replica_that_replays_has_the_same_state(bench: Bench, peer: Peer) -> 
 
 def test_every_command_is_counted_as_redis_does(bench: Bench, peer: Peer) -> None:
     exec_of(bench, peer, "SET a 1", "SET b 1", "INCR b", "LCS a b LEN")
-    counts = {row.name: stats.calls for row, stats in bench.stats.told()}
+    counts = {spec.name: stats.calls for spec, stats in bench.stats.told()}
     assert counts == {"multi": 1, "exec": 1, "set": 2, "incr": 1, "lcs": 1}
 
 

@@ -179,7 +179,7 @@ def test_a_plain_write_is_noticed_by_who_proposes_and_who_replays(bench: Bench, 
     peer = bench.peer()
     bench.run(peer, "MSET j 1 k 1 l 1", "WATCH k")
     bench.run(bench.peer(), "SET l 2", line, "SET m 2")
-    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
     assert bench.run(peer, "MULTI", "INCR seen", "EXEC")[-1] is NULL_ARRAY
     for entry in bench.node.log:
         twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
@@ -197,7 +197,7 @@ def test_whether_a_node_has_removed_an_expired_key_already_makes_no_difference(b
     bench.run(late, "WATCH k", "DEL k")
     for watching, reply in ((peer, NULL_ARRAY), (late, [1])):
         assert bench.run(watching, "MULTI", "INCR seen", "EXEC")[-1] == reply
-    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
     for entry in bench.node.log:
         expire_slice(twin.databases, entry.stamp_ms, 100)
         twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
@@ -212,7 +212,7 @@ def test_a_snapshot_carries_watches(bench: Bench) -> None:
     bench.run(broken, "WATCH j")
     bench.run(bench.peer(), "SET j 1")
     walk = bench.machine.begin_walk()
-    fresh = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    fresh = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
     loader = fresh.loader()
     while (chunk := walk.next_slice(1000)) is not None:
         loader.load(chunk)

@@ -96,8 +96,8 @@ class WireLink:
 class FakeCluster:
     """Nodes n1, n2, …"""
 
-    def __init__(self, count: int = 3, *, is_marking: bool = False, **settings: Any) -> None:
-        self.is_marking = is_marking
+    def __init__(self, count: int = 3, *, adds_origin_headers: bool = False, **settings: Any) -> None:
+        self.adds_origin_headers = adds_origin_headers
         """Whether the log names the calls that followers sent; leaders begin with an empty entry then, as real ones."""
         self.benches = {f"n{number}": Bench(**settings) for number in range(1, count + 1)}
         self.links: list[WireLink] = []
@@ -113,9 +113,9 @@ class FakeCluster:
             bench.node.has_applied_all = partial(self._has_applied_all, name)
             bench.service.watching.begin_life(name, 1)
             bench.service.forwarder.dial = self._dial(name, bench)
-            if not is_marking:
+            if not adds_origin_headers:
                 # Members of an earlier version could not read it.
-                bench.service.forwarder.begin_marking = lambda: None  # type: ignore[method-assign]
+                bench.service.forwarder.begin_origin_headers = lambda: None  # type: ignore[method-assign]
 
     def _dial(self, name: str, bench: Bench) -> Callable[[str], Link]:
         def dial(leader: str) -> Link:
@@ -144,7 +144,7 @@ class FakeCluster:
             self.log += [entry for entry, _batch in queued[:surviving]]
         self._displace(name)
         self.tell(name)
-        if self.is_marking:
+        if self.adds_origin_headers:
             self.benches[name].node.propose(EntryKind.NOOP, b"", None)
 
     def _displace(self, name: str) -> None:
@@ -181,7 +181,7 @@ class FakeCluster:
         bench = self.benches[name]
         own = self.own[name]
         for entry in self.log[self.applied[name] :][:count]:
-            if entry.term > bench.node.term and self.is_marking:
+            if entry.term > bench.node.term and self.adds_origin_headers:
                 self.tell(name)
             if own and own[0][0] is not entry and entry.term > own[0][0].term:
                 self.lose(name)
@@ -253,8 +253,8 @@ class FakeCluster:
                 return
 
 
-def cluster_led_by_n1(*, is_marking: bool = False, **settings: Any) -> FakeCluster:
-    cluster = FakeCluster(is_marking=is_marking, **settings)
+def cluster_led_by_n1(*, adds_origin_headers: bool = False, **settings: Any) -> FakeCluster:
+    cluster = FakeCluster(adds_origin_headers=adds_origin_headers, **settings)
     cluster.elect("n1")
     cluster.tell_all()
     for link in cluster.links:

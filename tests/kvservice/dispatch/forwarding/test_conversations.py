@@ -102,9 +102,9 @@ def text_of(reply: Reply) -> bytes:
     return reply.text
 
 
-def converse(seed: int, steps: int, *, is_marking: bool) -> tuple[int, int, int]:
+def converse(seed: int, steps: int, *, adds_origin_headers: bool) -> tuple[int, int, int]:
     chance = random.Random(seed)
-    cluster = FakeCluster(is_marking=is_marking)
+    cluster = FakeCluster(adds_origin_headers=adds_origin_headers)
     cluster.elect("n1")
     cluster.tell_all()
     callers = [Caller(bench, number) for number, bench in enumerate(list(cluster.benches.values()) * 2)]
@@ -133,13 +133,13 @@ def converse(seed: int, steps: int, *, is_marking: bool) -> tuple[int, int, int]
     return sum(len(caller.asked) for caller in callers), unknown, refused
 
 
-@pytest.mark.parametrize("is_marking", [True, False])
+@pytest.mark.parametrize("adds_origin_headers", [True, False])
 @pytest.mark.parametrize("first_seed", range(0, 400, 50))
-def test_random_conversations_through_every_node(first_seed: int, *, is_marking: bool) -> None:
+def test_random_conversations_through_every_node(first_seed: int, *, adds_origin_headers: bool) -> None:
     asked = unknown = 0
     for seed in range(first_seed, first_seed + 50):
         try:
-            counts = converse(seed, 250, is_marking=is_marking)
+            counts = converse(seed, 250, adds_origin_headers=adds_origin_headers)
         except Exception as error:
             raise AssertionError(f"seed {seed}: {error}") from error
         asked += counts[0]

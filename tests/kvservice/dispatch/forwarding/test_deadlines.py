@@ -55,9 +55,11 @@ def test_what_was_sent_keeps_its_answer_after_the_deadline() -> None:
     assert (first, type(second.cause)) == (1, DeadlinePassed)  # type: ignore[union-attr]
 
 
-@pytest.mark.parametrize("is_marking", [False, True])
-def test_a_call_that_comes_back_from_a_lost_leader_is_sent_to_no_other_after_its_deadline(is_marking: bool) -> None:
-    cluster = cluster_led_by_n1(is_marking=is_marking)
+@pytest.mark.parametrize("adds_origin_headers", [False, True])
+def test_a_call_that_comes_back_from_a_lost_leader_is_sent_to_no_other_after_its_deadline(
+    adds_origin_headers: bool,
+) -> None:
+    cluster = cluster_led_by_n1(adds_origin_headers=adds_origin_headers)
     follower = cluster.benches["n2"]
     peer = follower.peer()
     follower.send(peer, "SET k 1")

@@ -110,7 +110,7 @@ def test_a_read_that_a_leader_cannot_begin_is_sent_to_the_next_one() -> None:
     n1.node.is_leader, n1.node.leader_id, n1.node.term = False, "n3", 2
     n1.send(peer, "GET k")
     n1.turn()
-    assert n1.service.is_away
+    assert n1.service.is_forwarding
     cluster.settle()
     assert peer.taken() == [None]
 

@@ -16,7 +16,7 @@ from tests.kvservice.state_machine.snapshot_copies import loaded_from
 
 @pytest.fixture
 def cluster():
-    cluster = cluster_led_by_n1(is_marking=True)
+    cluster = cluster_led_by_n1(adds_origin_headers=True)
     cluster.settle()
     return cluster
 

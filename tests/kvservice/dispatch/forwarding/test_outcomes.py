@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvservice.errors import LeadershipLost
-from kvservice.protocol import origins as marks
-from kvservice.protocol.origins import end_of_mark
+from kvservice.protocol import origins
+from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.reply import OK, ErrorReply
 from replication.core.membership import Configuration
 from replication.core.messages import InstallSnapshot
@@ -23,7 +23,7 @@ from tests.kvservice.fake_node import Peer, resp, texts
 
 @pytest.fixture
 def cluster() -> FakeCluster:
-    cluster = cluster_led_by_n1(is_marking=True)
+    cluster = cluster_led_by_n1(adds_origin_headers=True)
     cluster.settle()
     return cluster
 
@@ -129,7 +129,7 @@ def test_a_script_whose_reply_is_too_long_for_the_log_ends_as_unknown(
 
 
 def test_a_call_of_which_the_leader_refused_a_part_is_not_run_as_a_whole() -> None:
-    cluster = cluster_led_by_n1(is_marking=True, key_bytes_max=512, value_bytes_max=1024)
+    cluster = cluster_led_by_n1(adds_origin_headers=True, key_bytes_max=512, value_bytes_max=1024)
     cluster.settle()
     peer = cluster.benches["n2"].peer()
     sent_and_cut(cluster, peer, "INCR k; SETRANGE k 2000 x", "INCR k")
@@ -167,7 +167,7 @@ def test_a_leader_takes_what_it_holds_back_into_no_later_term(cluster: FakeClust
 
 
 def test_the_log_names_no_calls_while_a_member_could_not_read_it() -> None:
-    cluster = FakeCluster(is_marking=True)
+    cluster = FakeCluster(adds_origin_headers=True)
     for bench in cluster.benches.values():
         bench.machine.level_told = OLDEST_LEVEL
     cluster.elect("n1")
@@ -183,8 +183,8 @@ def test_the_log_names_no_calls_while_a_member_could_not_read_it() -> None:
     assert peer.taken() == [OK] * 4
     payloads = [entry.payload for entry in cluster.log if entry.payload]
     assert payloads[:2] == [resp("SET k v")] * 2
-    assert end_of_mark(payloads[-1]) > 0
-    assert payloads[-1].startswith(marks.BEGINNING)
+    assert end_of_origin_header(payloads[-1]) > 0
+    assert payloads[-1].startswith(origins.BEGINNING)
     assert payloads[-1].endswith(resp("SET k v"))
 
 
@@ -228,9 +228,9 @@ LONG_SCRIPT = [
     b"EVAL",
     b"redis.call('INCR', 'k') return string.rep('x', ARGV[1])",
     b"0",
-    b"%d" % marks.ANSWER_BYTES_MAX,
+    b"%d" % origins.ANSWER_BYTES_MAX,
 ]
-LONG_REPLY = b"x" * marks.ANSWER_BYTES_MAX
+LONG_REPLY = b"x" * origins.ANSWER_BYTES_MAX
 
 
 @pytest.mark.parametrize(

@@ -111,7 +111,7 @@ def test_a_hand_over_that_failed_lets_the_old_leader_go_on() -> None:
     n1.node.refuses = None
     cluster.settle()
     assert peer.taken() == [1, b"a"]
-    assert not n1.service.is_away
+    assert not n1.service.is_forwarding
 
 
 def test_a_leader_that_goes_silent_is_asked_no_more_and_its_last_writes_end_as_unknown() -> None:

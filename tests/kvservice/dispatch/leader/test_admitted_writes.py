@@ -141,7 +141,7 @@ def test_without_maxmemory_the_memory_of_the_process_is_the_limit():
 
 @pytest.mark.parametrize("kind", ["setbit", "bitop", "sunionstore"])
 def test_a_pipeline_through_a_follower_does_not_exceed_the_limit(kind):
-    cluster = cluster_led_by_n1(is_marking=True, maxmemory=LIMIT)
+    cluster = cluster_led_by_n1(adds_origin_headers=True, maxmemory=LIMIT)
     peer, lines = cluster.benches["n2"].peer(), lines_of(kind)
     cluster.benches["n2"].send(peer, *lines)
     cluster.settle()
@@ -179,7 +179,7 @@ def test_writes_that_waited_for_a_leader_are_checked_by_it():
 @pytest.mark.parametrize("has_waited", [False, True])
 def test_a_defect_in_admission_is_answered(has_waited):
     bench, defects = Bench(maxmemory=LIMIT), []
-    bench.machine.on_defect = lambda row, _error: defects.append(row.name)
+    bench.machine.on_defect = lambda spec, _error: defects.append(spec.name)
     bench.service.make_room = lambda _commands, _bytes: 1 / 0
     lines = "SET a 1", "GET a"
     replies = waiting_for_a_leader(bench, *lines) if has_waited else texts(bench.run(bench.peer(), *lines))

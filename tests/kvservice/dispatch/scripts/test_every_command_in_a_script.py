@@ -11,7 +11,7 @@ import pytest
 
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, Reply
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from kvservice.scripting.values import from_lua
 from kvservice.structures import Collection
 from tests.kvservice.commands.strategies import stores
@@ -49,8 +49,8 @@ def contents(bench: Bench) -> list[object]:
     ]
 
 
-@pytest.mark.parametrize("row", LEAVES, ids=lambda row: row.name)
-def test_a_command_answers_in_a_script_as_outside(row: Command) -> None:
+@pytest.mark.parametrize("spec", LEAVES, ids=lambda spec: spec.name)
+def test_a_command_answers_in_a_script_as_outside(spec: CommandSpec) -> None:
     outside, inside = Bench(), Bench()
     for bench in (outside, inside):
         bench.service.runner.wall_clock_ms = lambda: START_MS
@@ -58,17 +58,17 @@ def test_a_command_answers_in_a_script_as_outside(row: Command) -> None:
     for store in Random(1).sample(stores(), STORES):
         answer(outside, there, store)
         answer(inside, here, store)
-    for call in calls_of(row):
+    for call in calls_of(spec):
         reply = answer(inside, here, in_script(call))
-        if not row.arity_min <= len(call) <= row.arity_max:
+        if not spec.arity_min <= len(call) <= spec.arity_max:
             assert isinstance(reply, ErrorReply), call
             assert reply.cause.text == "Wrong number of args calling Redis command from script", call
-        elif "noscript" in row.flags:
+        elif "noscript" in spec.flags:
             assert isinstance(reply, ErrorReply), call
             assert reply.cause.text == "This Redis command is not allowed from script", call
         else:
             expected = answer(outside, there, call)
-            if row.name.partition("|")[0] in TELLS_WHAT_PASSES | {"randomkey"}:
+            if spec.name.partition("|")[0] in TELLS_WHAT_PASSES | {"randomkey"}:
                 assert isinstance(reply, ErrorReply) == isinstance(expected, ErrorReply), call
             else:
                 assert encode_resp2([reply]) == encode_resp2([through_lua(expected)]), call

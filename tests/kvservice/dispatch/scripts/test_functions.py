@@ -53,7 +53,7 @@ def ask(bench: Bench, *words: bytes | str, peer: Peer | None = None) -> Reply:
 
 def replica_of(bench: Bench) -> Machine:
     """Return a machine that has applied the log."""
-    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
     for entry in bench.node.log:
         twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         twin.replay(entry.payload)

@@ -281,7 +281,7 @@ def test_a_transaction_with_a_script_is_one_entry_of_all_that_was_written() -> N
 
 def replica_of(bench: ScriptBench) -> Machine:
     """Return a machine that has applied the log."""
-    twin = Machine(bench.machine.table, 16, bench.machine.context._chance_for)
+    twin = Machine(bench.machine.table, 16, bench.machine.context._random_source_for)
     for entry in [*bench.every_entry, *bench.node.log]:
         twin.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         twin.replay(entry.payload)
@@ -302,11 +302,11 @@ def test_a_replica_has_the_state_that_the_scripts_made() -> None:
 def test_scripts_with_one_request_id_run_once_also_in_one_turn_and_on_a_replica() -> None:
     bench = ScriptBench()
     script = [b"EVAL", b"up", b"1", b"n"]
-    row = bench.machine.table.by_name[b"EVAL"]
+    spec = bench.machine.table.by_name[b"EVAL"]
     peers = [bench.peer() for _ in range(3)]
     for peer, request_id in zip(peers, (b"a", b"a", b"b"), strict=True):
         peer.is_trusted = True
-        bench.service.submit(peer, [wrapped(request_id, row, script)], None)
+        bench.service.submit(peer, [wrapped(request_id, spec, script)], None)
     bench.run(bench.peer(), "PING")
     assert [peer.taken() for peer in peers] == [[1], [1], [2]]
     twin = replica_of(bench)
@@ -402,10 +402,10 @@ def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkey
     bench = ScriptBench()
     try_on = bench.machine.try_on
 
-    def failing(context, row, args):  # type: ignore[no-untyped-def]
-        if row.name == "get":
+    def failing(context, spec, args):  # type: ignore[no-untyped-def]
+        if spec.name == "get":
             raise MemoryError
-        return try_on(context, row, args)
+        return try_on(context, spec, args)
 
     monkeypatch.setattr(bench.machine, "try_on", failing)
     peer = bench.peer()

@@ -54,7 +54,7 @@ async def bench() -> AsyncIterator[ProcessBench]:
 
 def keys_of(machine: Machine) -> dict[bytes, object]:
     db = machine.databases[0]
-    return {key: (content_of(value), db.deadline_of(key)) for key, value in db.items()}
+    return {key: (content_of(value), db.expiry_of(key)) for key, value in db.items()}
 
 
 async def test_scripts_answer_and_log_the_same_as_if_the_node_ran_each_command(

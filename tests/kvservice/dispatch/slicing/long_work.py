@@ -6,7 +6,7 @@ import random
 from functools import cache
 
 from kvservice.keyspace.slots import SLOTS
-from kvservice.keyspace.value_types import kind_of
+from kvservice.keyspace.value_types import type_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.state_machine.context import LONG_ELEMENTS
 from kvservice.state_machine.machine import Machine
@@ -116,7 +116,7 @@ def fill(machine: Machine) -> Machine:
     """Give a machine copies of the keys."""
     machine.tables.of(FeatureLevel).raise_to(NEWEST_LEVEL)
     for key, value in model().databases[0].items():
-        machine.databases[0].set(key, kind_of(value).copied(value))
+        machine.databases[0].set(key, type_of(value).copied(value))
     return machine
 
 

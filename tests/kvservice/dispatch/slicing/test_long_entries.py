@@ -48,10 +48,10 @@ IN_ONE_PIECE = {
 
 
 def test_a_command_whose_cost_grows_has_slices_or_a_reason() -> None:
-    rows = [row for row in TABLE.with_subcommands() if row.is_data and not row.subcommands]
-    growing = [row for row in rows if row.complexity.split(" where ")[0] not in ("O(1)", "O(log(N))")]
-    tried = {TABLE.row_for(line.encode().split()).name for line in AHEAD + IN_THE_ENTRY + UNLIKE_REDIS} | {"restore"}
-    assert {row.name for row in growing if row.start is None and row.begin is None} - tried == set(IN_ONE_PIECE)
+    specs = [spec for spec in TABLE.with_subcommands() if spec.is_data and not spec.subcommands]
+    growing = [spec for spec in specs if spec.complexity.split(" where ")[0] not in ("O(1)", "O(log(N))")]
+    tried = {TABLE.spec_for(line.encode().split()).name for line in AHEAD + IN_THE_ENTRY + UNLIKE_REDIS} | {"restore"}
+    assert {spec.name for spec in growing if spec.start is None and spec.begin is None} - tried == set(IN_ONE_PIECE)
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_a_command_that_pauses_does_what_redis_does(bench: Bench, redis: Oracle,
     # Sets of words and lists have no small encoding in Redis 7.0.
     for look in looks if line.startswith(("Z", "G", "H")) else looks[:1] + looks[2:]:
         args = look.encode().split()
-        reply = TABLE.row_for(args).run(ours.context, args) if look != "DBSIZE" else ours.context.db.key_count
+        reply = TABLE.spec_for(args).run(ours.context, args) if look != "DBSIZE" else ours.context.db.key_count
         assert [encode_resp2([reply])] == redis.send([args]), look
 
 

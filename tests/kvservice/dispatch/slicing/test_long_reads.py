@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.commands.generic.dump import dumped
 from kvservice.dispatch.slicing import long_reads
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.protocol.reply import OK
 from kvservice.structures import Hash
 from tests.kvservice.fake_node import Bench, Peer
@@ -131,7 +131,7 @@ def test_keys_of_a_long_read_count_as_used(monkeypatch: pytest.MonkeyPatch) -> N
     bench = Bench(maxmemory=1 << 30, maxmemory_policy="allkeys-lru")
     database = bench.machine.databases[0]
     used: list[bytes] = []
-    bench.service.runner.touch = lambda call: used.extend(call.rows[0].keys_of(call.commands[0]))
+    bench.service.runner.touch = lambda call: used.extend(call.specs[0].keys_of(call.commands[0]))
     names = [b"key:%d" % number for number in range(COUNT)]
     for name in names:
         database.set(name, b"v")
@@ -147,7 +147,7 @@ def test_others_are_served_while_a_large_hash_is_dumped(bench: Bench) -> None:
     fields.form = 1
     bench.machine.databases[0].set(b"hash", fields)
     one, other = bench.peer(), bench.peer()
-    payload = dumped(fields, Thresholds({}))
+    payload = dumped(fields, EncodingLimits({}))
     ask(bench, one, "DUMP hash")
     assert one.taken() == []
     assert bench.run(other, "HSET hash 1 changed", "DEL hash") == [0, 1]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.commands.internal import request_ids as once
-from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.commands.internal import request_ids
+from kvservice.keyspace.lazy_free import free_slice
 from kvservice.protocol.encoding import encode_resp2
 from kvservice.protocol.reply import OK
 from tests.kvservice.commands.long_calls import short
@@ -141,7 +141,7 @@ def test_a_command_of_a_transaction_runs_ahead(bench: Bench, before: str, member
 def test_a_command_with_a_request_id_runs_ahead(bench: Bench) -> None:
     peer = bench.peer()
     peer.is_trusted = True
-    bench.send(peer, f"{once.GROWING.decode()} id {UNION}")
+    bench.send(peer, f"{request_ids.GROWING.decode()} id {UNION}")
     assert finish(bench)[1] == 0
     assert peer.taken() == [UNITED]
 
@@ -181,7 +181,7 @@ def test_the_work_for_a_caller_that_has_left_ends_and_frees_nothing_that_is_in_u
     assert finish(bench) == (1, 0)
     for _seconds, act in bench.timers:
         act()
-    while reap_slice(bench.machine.databases, 1000):
+    while free_slice(bench.machine.databases, 1000):
         pass
     assert (bench.node.log, bench.machine.speculations, bench.machine.databases[0].saver) == ([], [], None)
     assert at_once(bench, "SISMEMBER set m7", "SISMEMBER set2 m7000") == [1, 1]
@@ -199,4 +199,4 @@ def test_a_follower_sends_such_a_command_as_the_first_of_a_call(bench: Bench) ->
     bench.lead("n2", 2)
     bench.send(bench.peer(), "SET a b", UNION, "SET c d")
     calls = [waiting.call for waiting in bench.service.forwarder.waiting.values()]
-    assert [[row.name for row in call.rows] for call in calls] == [["set"], ["sunionstore", "set"]]
+    assert [[spec.name for spec in call.specs] for call in calls] == [["set"], ["sunionstore", "set"]]

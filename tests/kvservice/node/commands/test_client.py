@@ -194,8 +194,8 @@ def test_unknown_subcommands_leave_the_connection_alive() -> None:
 def test_help_names_every_subcommand() -> None:
     caller = Caller()
     for container in ("client", "config", "command", "slowlog", "latency", "memory"):
-        row = caller.node.table.find(container.encode())
-        assert row is not None
+        spec = caller.node.table.find(container.encode())
+        assert spec is not None
         lines = caller.array(f"{container} help")
         words = {line.text.split()[0].decode() for line in lines if isinstance(line, Status) and line.text.strip()}
-        assert {name.decode() for name in row.subcommands} <= words, container
+        assert {name.decode() for name in spec.subcommands} <= words, container

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvservice.keyspace.database import StampNeeded
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.node.ports import MemberView
 from kvservice.protocol.reply import Pending, Reply
 from tests.harness.cluster_processes import free_ports
@@ -95,12 +95,12 @@ def test_the_keys_of_a_slot_are_those_of_the_callers_database(caller: Caller) ->
 
 def test_keys_whose_time_has_come_are_not_in_their_slot(caller: Caller) -> None:
     clock = caller.node.machine.context.clock
-    caller.node.machine.databases[0].set_deadline(b"foo", 2000)
+    caller.node.machine.databases[0].set_expiry(b"foo", 2000)
     clock.now_ms = 1999
     assert answer(caller, f"CLUSTER COUNTKEYSINSLOT {SLOT}") == 3
     clock.now_ms = 2000
     for line in (f"CLUSTER COUNTKEYSINSLOT {SLOT}", f"CLUSTER GETKEYSINSLOT {SLOT} 9"):
-        with pytest.raises(StampNeeded):
+        with pytest.raises(TimestampNeeded):
             answer(caller, line)
     clock.stamp_ms = 2000
     assert answer(caller, f"CLUSTER COUNTKEYSINSLOT {SLOT}") == 2

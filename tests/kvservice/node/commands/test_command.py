@@ -15,7 +15,7 @@ def texts(reply: Reply) -> list[str]:
 def test_bare_command_describes_every_command() -> None:
     caller = Caller()
     described = caller.array("COMMAND")
-    assert len(described) == caller.say("COMMAND COUNT") == len(caller.node.table.rows)
+    assert len(described) == caller.say("COMMAND COUNT") == len(caller.node.table.specs)
     assert all(isinstance(details, list) and len(details) == 10 for details in described)
     assert caller.array("COMMAND INFO") == described
 
@@ -38,7 +38,7 @@ def test_a_container_holds_its_subcommands() -> None:
 def test_docs_has_what_clients_read_for_every_command() -> None:
     caller = Caller()
     documented = caller.map("COMMAND DOCS")
-    assert set(documented) == {row.name.encode() for row in caller.node.table.rows}
+    assert set(documented) == {spec.name.encode() for spec in caller.node.table.specs}
     for name, fields in documented.items():
         assert isinstance(fields, dict), name
         assert all(fields[field] for field in (b"summary", b"since", b"group", b"complexity")), name

@@ -14,8 +14,8 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import SetReply, Status
 from tests.harness.oracle import Oracle
 
-ROWS = {row.name: row for parent in TABLE.rows for row in (parent, *parent.subcommands.values())}
-DESCRIBED = {name for name, row in ROWS.items() if name in NOTATION or not row.summary.startswith(REFUSED)}
+ROWS = {spec.name: spec for parent in TABLE.specs for spec in (parent, *parent.subcommands.values())}
+DESCRIBED = {name for name, spec in ROWS.items() if name in NOTATION or not spec.summary.startswith(REFUSED)}
 """What is refused takes no arguments that a client could complete."""
 UNKNOWN_TO_7_0 = {"client|no-touch", "client|setinfo", "cluster|myshardid", "waitaof"}
 DIFFERENCES = {
@@ -84,17 +84,17 @@ def words_of(arguments: tuple[Argument, ...]) -> tuple[int, float]:
 
 @pytest.mark.parametrize("name", sorted(DESCRIBED - OTHER_ARITY.keys()))
 def test_the_arguments_of_a_command_go_with_its_arity(name: str) -> None:
-    row = ROWS[name]
-    if row.subcommands:
+    spec = ROWS[name]
+    if spec.subcommands:
         assert arguments_of(name) == ()
         return
     least, most = words_of(arguments_of(name))
     named = 2 if "|" in name else 1
-    assert row.arity_min <= named + least
-    if row.arity > 0:
-        assert named + most == row.arity
+    assert spec.arity_min <= named + least
+    if spec.arity > 0:
+        assert named + most == spec.arity
     else:
-        assert named + most > row.arity_min
+        assert named + most > spec.arity_min
 
 
 def test_nothing_is_described_that_is_not_there() -> None:

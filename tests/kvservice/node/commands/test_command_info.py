@@ -7,12 +7,12 @@ from typing import NamedTuple
 import pytest
 
 from kvservice.node.commands.registry import TABLE
-from kvservice.protocol.table import Command, Plane
+from kvservice.protocol.table import CommandSpec, Plane
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of, parts_of
 
-ROWS = {row.name: row for row in TABLE.rows if row.plane is Plane.DATA}
-ROWS |= {sub.name: sub for row in ROWS.values() for sub in row.subcommands.values()}
+ROWS = {spec.name: spec for spec in TABLE.specs if spec.plane is Plane.DATA}
+ROWS |= {sub.name: sub for spec in ROWS.values() for sub in spec.subcommands.values()}
 OTHER_ARITY = {"zrank": -3, "zrevrank": -3}
 """Since 7.2, which is what we answer."""
 
@@ -29,13 +29,13 @@ class Facts(NamedTuple):
     categories: set[str]
 
 
-def facts_of(row: Command) -> Facts:
+def facts_of(spec: CommandSpec) -> Facts:
     """Return what our row says."""
-    keys = row.keys
+    keys = spec.keys
     # Of a shard's channel Redis shows the place, though it is no key.
-    moves = row.find_keys and not row.subcommands and row.group != "pubsub"
-    shown = row.flags | {"movablekeys"} if moves else row.flags
-    return Facts(row.name, row.arity, set(shown), keys.first, keys.last, keys.step, set(row.categories))
+    moves = spec.find_keys and not spec.subcommands and spec.group != "pubsub"
+    shown = spec.flags | {"movablekeys"} if moves else spec.flags
+    return Facts(spec.name, spec.arity, set(shown), keys.first, keys.last, keys.step, set(spec.categories))
 
 
 def facts_from(reply: bytes) -> Facts:
@@ -57,20 +57,20 @@ def facts_from(reply: bytes) -> Facts:
 
 
 @pytest.mark.parametrize("name", sorted(ROWS))
-def test_a_row_agrees_with_the_real_command_info(oracle: Oracle, name: str) -> None:
+def test_a_spec_agrees_with_the_real_command_info(oracle: Oracle, name: str) -> None:
     (element,) = parts_of(oracle.send([[b"COMMAND", b"INFO", name.encode()]])[0])
     assert facts_of(ROWS[name]) == facts_from(element)
 
 
 @pytest.mark.parametrize("name", sorted(ROWS))
-def test_a_row_has_its_documentation(oracle: Oracle, name: str) -> None:
-    row = ROWS[name]
+def test_a_spec_has_its_documentation(oracle: Oracle, name: str) -> None:
+    spec = ROWS[name]
     fields = parts_of(parts_of(oracle.send([[b"COMMAND", b"DOCS", name.encode()]])[0])[1])
     theirs = {bulk_of(key): value for key, value in zip(fields[::2], fields[1::2], strict=True)}
-    assert row.group.encode() == bulk_of(theirs[b"group"])
+    assert spec.group.encode() == bulk_of(theirs[b"group"])
     if not name.endswith("|help"):  # ours come with the first container, Redis's were added one by one
-        assert row.since.encode() == bulk_of(theirs[b"since"])
-    assert row.summary.endswith(".")
-    assert len(row.summary) > 10
-    assert row.summary.rstrip(".").encode() != bulk_of(theirs[b"summary"]), "the summary is in our own words"
-    assert row.complexity.startswith("O(") or row.subcommands
+        assert spec.since.encode() == bulk_of(theirs[b"since"])
+    assert spec.summary.endswith(".")
+    assert len(spec.summary) > 10
+    assert spec.summary.rstrip(".").encode() != bulk_of(theirs[b"summary"]), "the summary is in our own words"
+    assert spec.complexity.startswith("O(") or spec.subcommands

@@ -14,7 +14,7 @@ from kvservice.commands.base.sliced_reads import LONG_FROM
 from kvservice.commands.generic.dump import restored
 from kvservice.commands.internal.debug_reads import begin_digests
 from kvservice.errors import OutOfMemory, RequestError
-from kvservice.keyspace.encoding_limits import Thresholds
+from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.node.commands.debug import CATCH_UP_SECONDS, LOOK_SECONDS, SUBCOMMANDS
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Status
 from kvservice.settings.config import Config
@@ -128,12 +128,12 @@ def test_the_same_data_has_the_digest_that_redis_gives_it(
     ours = caller()
     permissive.send([[b"FLUSHALL"]])
     entries = list(dataset.items())
-    for at, ((db, key), (value, has_deadline)) in enumerate(entries):
-        command = [b"SET", key, value, *([b"EX", b"100000"] if has_deadline else [])]
+    for at, ((db, key), (value, has_expiry)) in enumerate(entries):
+        command = [b"SET", key, value, *([b"EX", b"100000"] if has_expiry else [])]
         permissive.send([[b"SELECT", b"%d" % db], command])
-        (db, key), (value, has_deadline) = entries[-at - 1] if reverse else entries[at]
+        (db, key), (value, has_expiry) = entries[-at - 1] if reverse else entries[at]
         ours.node.machine.context.db = ours.node.machine.databases[db]
-        ours.run([b"SET", key, value, *([b"EX", b"200000"] if has_deadline else [])])
+        ours.run([b"SET", key, value, *([b"EX", b"200000"] if has_expiry else [])])
     assert encode_reply(answered(ours.say("DEBUG DIGEST"))) == permissive.send([[b"DEBUG", b"DIGEST"]])[0]
     for db in (0, 1, 9):
         keys = [key for its_db, key in dataset if its_db == db]
@@ -154,10 +154,10 @@ def test_collections_have_the_digests_that_redis_gives_them(permissive: Oracle, 
     for key in keys:
         commands = large if key == keys[0] else generated(chance)
         *_, payload = permissive.send([*commands, [b"RENAME", b"k", key], [b"DUMP", key]])
-        db.set(key, restored(bulk_of(payload), Thresholds({})))
+        db.set(key, restored(bulk_of(payload), EncodingLimits({})))
         if chance.random() < 0.3:
             permissive.send([[b"EXPIRE", key, b"100000"]])
-            db.set_deadline(key, db.clock.now_ms + 1000)
+            db.set_expiry(key, db.clock.now_ms + 1000)
     for command in ([b"DEBUG", b"DIGEST"], [b"DEBUG", b"DIGEST-VALUE", *keys, b"missing"]):
         assert encode_reply(answered(ours.run(command))) == permissive.send([command])[0]
     walk = begin_digests(ours.node.machine.context, [b"", *keys, b"missing"])

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from kvservice.errors import RequestError, WrongType
-from kvservice.keyspace.lazy_free import reap_slice
+from kvservice.keyspace.lazy_free import free_slice
 from kvservice.node.info_fields import FIGURES
 from kvservice.node.info_sample import TTL_SAMPLES, average_ttl_ms, human_size
 from kvservice.observability.stats import PeerTraffic
@@ -175,7 +175,7 @@ def test_keys_of_a_flushed_database_are_told_until_they_are_freed() -> None:
     databases[0].clear()
     told = fields(caller)
     assert (told["lazyfree_pending_objects"], told["lazyfreed_objects"]) == ("50", "0")
-    while reap_slice(databases, 1000):
+    while free_slice(databases, 1000):
         pass
     told = fields(caller)
     assert (told["lazyfree_pending_objects"], told["lazyfreed_objects"]) == ("0", "50")
@@ -204,7 +204,7 @@ def test_the_share_of_keys_that_are_past_their_deadline_and_not_removed_is_told(
     database = caller.node.machine.databases[0]
     for number in range(8):
         database.set(b"%d" % number, b"value")
-        database.set_deadline(b"%d" % number, 1_000 if number < 2 else 1 << 60)
+        database.set_expiry(b"%d" % number, 1_000 if number < 2 else 1 << 60)
     database.set(b"kept", b"value")
     assert fields(caller)["expired_stale_perc"] == "25.00"
 
@@ -259,8 +259,8 @@ def test_keyspace_counts_keys_deadlines_and_what_they_have_left(monkeypatch: pyt
     for database in (first, third):
         database.set(b"a", b"1")
         database.set(b"b", b"2")
-    third.set_deadline(b"a", now_ms + 100_000)
-    third.set_deadline(b"b", now_ms + 300_000)
+    third.set_expiry(b"a", now_ms + 100_000)
+    third.set_expiry(b"b", now_ms + 300_000)
     told = sections(caller.text("INFO keyspace"))["Keyspace"]
     assert told["db0"] == "keys=2,expires=0,avg_ttl=0"
     assert told["db3"] == "keys=2,expires=2,avg_ttl=200000"
@@ -272,7 +272,7 @@ def test_the_average_looks_at_a_sample_only() -> None:
     for number in range(5000):
         key = b"key:%d" % number
         database.set(key, b"v")
-        database.set_deadline(key, 1000)
+        database.set_expiry(key, 1000)
     touched = 0
 
     class Counting(dict[bytes, int]):

@@ -20,7 +20,7 @@ def test_usage_grows_with_the_value_and_counts_its_deadline() -> None:
     assert isinstance(small, int)
     assert isinstance(large, int)
     assert 9_900 < large - small < 10_100
-    database.set_deadline(b"small", int(time.time() * 1000) + 3_600_000)
+    database.set_expiry(b"small", int(time.time() * 1000) + 3_600_000)
     with_deadline = caller.say("MEMORY USAGE small")
     assert isinstance(with_deadline, int)
     assert with_deadline > small
@@ -38,7 +38,7 @@ def test_usage_of_a_key_whose_time_has_come_is_null() -> None:
     caller = Caller()
     database = caller.node.machine.databases[0]
     database.set(b"key", b"value")
-    database.set_deadline(b"key", 1)
+    database.set_expiry(b"key", 1)
     assert caller.say("MEMORY USAGE key") is None
 
 

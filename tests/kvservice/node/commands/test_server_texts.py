@@ -8,7 +8,7 @@ from kvservice.node.acl.key_specs import VARIABLE, words_of
 from kvservice.node.commands.registry import TABLE
 from kvservice.node.commands.tips import TIPS
 from kvservice.protocol.reply import Pending
-from kvservice.protocol.table import Command
+from kvservice.protocol.table import CommandSpec
 from tests.harness.oracle import Oracle
 from tests.harness.resp2 import bulk_of, encode_reply, parts_of
 from tests.harness.server_plane import Caller
@@ -220,43 +220,43 @@ def is_same(line: str, oracle: Oracle, caller: Caller) -> bool:
     return ours == theirs
 
 
-def every_row() -> list[Command]:
-    rows: list[Command] = []
-    for row in TABLE.rows:
-        rows += [row, *row.subcommands.values()]
-    return rows
+def every_spec() -> list[CommandSpec]:
+    specs: list[CommandSpec] = []
+    for spec in TABLE.specs:
+        specs += [spec, *spec.subcommands.values()]
+    return specs
 
 
-@pytest.mark.parametrize("row", every_row(), ids=lambda row: row.name)
-def test_command_info_of_a_row_is_the_one_of_a_real_server(row: Command, oracle: Oracle, caller: Caller) -> None:
-    theirs = oracle.send([[b"COMMAND", b"INFO", row.name.encode()]])[0]
+@pytest.mark.parametrize("spec", every_spec(), ids=lambda spec: spec.name)
+def test_command_info_of_a_spec_is_the_one_of_a_real_server(spec: CommandSpec, oracle: Oracle, caller: Caller) -> None:
+    theirs = oracle.send([[b"COMMAND", b"INFO", spec.name.encode()]])[0]
     if theirs in (b"*1\r\n*-1\r\n", b"*1\r\n$-1\r\n"):
-        assert row.name in LATER_THAN_7_0
+        assert spec.name in LATER_THAN_7_0
         return
-    reply = caller.run([b"COMMAND", b"INFO", row.name.encode()])
+    reply = caller.run([b"COMMAND", b"INFO", spec.name.encode()])
     assert not isinstance(reply, Pending)
     ours = parts_of(parts_of(encode_reply(reply))[0])
     real = parts_of(parts_of(theirs)[0])
-    if row.name in OTHER_ARITY_IN_7_0:
+    if spec.name in OTHER_ARITY_IN_7_0:
         ours[1] = real[1]
     assert ours[:2] == real[:2]
     flags = {*parts_of(real[2])}
     if b"+blocking\r\n" in flags:
         flags.discard(b"+noscript\r\n")  # since 7.2 scripts may call what waits, and it does not wait there
-    if row.name in REFUSED:
+    if spec.name in REFUSED:
         return
     assert {*parts_of(ours[2])} == flags
     assert ours[3:6] == real[3:6]
     assert sorted(parts_of(ours[6])) == sorted(parts_of(real[6]))
     assert sorted(parts_of(ours[7])) == sorted(parts_of(real[7]))
-    if row.name in READ_HERE:
+    if spec.name in READ_HERE:
         return
     # Notes are prose and differ; subcommands (9) have tests of their own.
     assert without_notes(ours[8]) == without_notes(real[8])
 
 
 def test_tips_are_of_commands_that_there_are() -> None:
-    assert TIPS.keys() - {row.name for row in every_row()} == set()
+    assert TIPS.keys() - {spec.name for spec in every_spec()} == set()
 
 
 def without_notes(specifications: bytes) -> list[list[bytes]]:
@@ -269,4 +269,4 @@ def without_notes(specifications: bytes) -> list[list[bytes]]:
 
 
 def test_only_set_and_bitfield_decide_by_their_options_what_they_do_to_a_key() -> None:
-    assert {row.name for row in every_row() if VARIABLE in " ".join(words_of(row))} == {"set", "bitfield"}
+    assert {spec.name for spec in every_spec() if VARIABLE in " ".join(words_of(spec))} == {"set", "bitfield"}

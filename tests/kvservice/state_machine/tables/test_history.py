@@ -21,7 +21,7 @@ def watched(kind: type[History] = History) -> tuple[Hearing, History]:
     with patch("kvservice.state_machine.tables.notifications.History", kind):
         hearing = Hearing("")
     hearing.apply([WATCH])
-    return hearing, hearing.machine.news.history
+    return hearing, hearing.machine.notifications.history
 
 
 def test_the_oldest_changes_go_when_there_is_no_room() -> None:
@@ -81,11 +81,11 @@ def test_plain_sets_are_noted_as_their_function_notes_them() -> None:
         others = [[b"APPEND", keys[0], b"x"], [b"PEXPIRE", keys[1], b"%d" % chance.choice([1, 900])], [b"DEL", keys[2]]]
         sets = [[b"SET", key, chance.choice([b"1", b"text"])] for key in keys]
         for hearing, run in ((plain, Machine.execute_alike), (one_by_one, None)):
-            machine, row = hearing.machine, TABLE.by_name[b"SET"]
+            machine, spec = hearing.machine, TABLE.by_name[b"SET"]
             hearing.now_ms += 5
             machine.begin_entry(machine.index + 1, 1, hearing.now_ms, b"")
             for _ in range(2):
-                run(machine, 0, row, sets) if run else machine.execute(0, [row] * len(sets), sets)
+                run(machine, 0, spec, sets) if run else machine.execute(0, [spec] * len(sets), sets)
                 machine.context.call_all(others)
             machine.end_entry()
     assert plain_kept.since(plain_kept.first, 10_000) == kept.since(kept.first, 10_000)

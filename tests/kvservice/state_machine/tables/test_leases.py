@@ -166,7 +166,7 @@ def test_renewing_a_lease_is_no_change_of_its_keys(owner: Owner) -> None:
 def test_a_snapshot_has_the_deadlines_of_the_moment_it_began(owner: Owner) -> None:
     owner.attach("k")
     machine = owner.bench.machine
-    walk, deadline_ms = machine.begin_walk(), machine.databases[0].deadline_of(b"k")
+    walk, deadline_ms = machine.begin_walk(), machine.databases[0].expiry_of(b"k")
     owner.bench.node.now_ms += 5_000
     owner.run("REDAN.LEASE.KEEP #")
     fresh = Bench().machine

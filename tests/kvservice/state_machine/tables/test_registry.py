@@ -17,8 +17,8 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.snapshots.replay import load_file
 from kvservice.snapshots.taking import meta_of
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.snapshot import CHUNK_BYTES, ImageDamaged, SnapshotWalk
-from kvservice.state_machine.tables import registry as state_tables
+from kvservice.state_machine.snapshot import CHUNK_BYTES, SnapshotDataDamaged, SnapshotWalk
+from kvservice.state_machine.tables import registry
 from kvservice.state_machine.tables.registry import FeatureLevel, Form, register
 from persistence.errors import DataDirIncompatible
 from persistence.snapshot import SnapshotWriter
@@ -52,9 +52,9 @@ class Notes:
 
 @pytest.fixture(autouse=True)
 def _notes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_tables, "FORMS", dict(state_tables.FORMS))
-    monkeypatch.setattr(state_tables, "CLASSES_BY_CODE", dict(state_tables.CLASSES_BY_CODE))
-    monkeypatch.setattr("kvservice.state_machine.snapshot.CLASSES_BY_CODE", state_tables.CLASSES_BY_CODE)
+    monkeypatch.setattr(registry, "FORMS", dict(registry.FORMS))
+    monkeypatch.setattr(registry, "CLASSES_BY_CODE", dict(registry.CLASSES_BY_CODE))
+    monkeypatch.setattr("kvservice.state_machine.snapshot.CLASSES_BY_CODE", registry.CLASSES_BY_CODE)
     register(Notes, Form("notes", CODE, level=2))
 
 
@@ -161,12 +161,12 @@ def test_a_table_of_a_newer_version_is_refused_by_name_and_is_no_damage(monkeypa
         writer.put(chunk)
     writer.finish(walk.items, walk.digest.to_bytes(8, "big"))
     writer.run()
-    monkeypatch.delitem(state_tables.CLASSES_BY_CODE, CODE)
+    monkeypatch.delitem(registry.CLASSES_BY_CODE, CODE)
     with pytest.raises(DataDirIncompatible, match="a table with the code 250, which this version does not know; start"):
         asyncio.run(load_file(written[0], disk, Machine(TABLE, 4, random.Random)))
 
 
 def test_what_is_no_record_of_its_table_is_damage() -> None:
     loader = machine_with().loader()
-    with pytest.raises(ImageDamaged, match="feature level 99"):
+    with pytest.raises(SnapshotDataDamaged, match="feature level 99"):
         loader.load(msgspec.msgpack.encode([[], [], [{}, None], [[1, 99]]]))

@@ -12,8 +12,8 @@ from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.state_machine.machine import Machine
-from kvservice.state_machine.tables import request_ids as once
-from kvservice.state_machine.tables.request_ids import Answer, OnceTable
+from kvservice.state_machine.tables import request_ids
+from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 
 START_MS = 1_700_000_000_000
 
@@ -27,24 +27,24 @@ class Replica:
     def run(self, line: str, request_id: str, db: int = 0) -> Reply:
         """Run a write as the node that proposed it; an error is an ErrorReply."""
         command = line.encode().split()
-        row = TABLE.find(command[0])
-        assert row is not None
-        args = wrapped(request_id.encode(), row, command)
-        its_row = TABLE.find_any(args[0])
-        assert its_row is not None
+        spec = TABLE.find(command[0])
+        assert spec is not None
+        args = wrapped(request_id.encode(), spec, command)
+        its_spec = TABLE.find_any(args[0])
+        assert its_spec is not None
         self._begin(b"")
-        [reply] = self.machine.execute_alike(db, its_row, [args])
+        [reply] = self.machine.execute_alike(db, its_spec, [args])
         self.machine.end_entry()
         return reply
 
     def replay(self, line: str, request_id: str, db: int = 0) -> None:
         """Run a write as a node that reads it from the log."""
         command = line.encode().split()
-        row = TABLE.find(command[0])
-        assert row is not None
+        spec = TABLE.find(command[0])
+        assert spec is not None
         self._begin(b"")
         selected = [[b"SELECT", b"%d" % db]] if db else []
-        self.machine.replay(encode_commands([*selected, wrapped(request_id.encode(), row, command)]))
+        self.machine.replay(encode_commands([*selected, wrapped(request_id.encode(), spec, command)]))
         self.machine.end_entry()
 
     def _begin(self, payload: bytes) -> None:
@@ -111,8 +111,8 @@ def test_a_replayed_write_goes_to_its_database() -> None:
 
 
 def test_the_oldest_answers_go_when_there_are_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(once, "REQUESTS_MAX", 3)
-    table = OnceTable()
+    monkeypatch.setattr(request_ids, "REQUESTS_MAX", 3)
+    table = RequestIdTable()
     for number in range(5):
         table.remember(b"%d" % number, b"", number)
     assert [answer.request_id for answer in table.answers()] == [b"2", b"3", b"4"]
@@ -122,8 +122,8 @@ def test_the_oldest_answers_go_when_there_are_too_many(monkeypatch: pytest.Monke
 
 
 def test_the_oldest_answers_go_when_they_take_too_much(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(once, "BYTES_MAX", 10_000)
-    table = OnceTable()
+    monkeypatch.setattr(request_ids, "BYTES_MAX", 10_000)
+    table = RequestIdTable()
     for number in range(8):
         table.remember(b"%d" % number, b"", bytes(2_000))
         assert table.bytes_used <= 10_000
@@ -131,14 +131,14 @@ def test_the_oldest_answers_go_when_they_take_too_much(monkeypatch: pytest.Monke
     check(table)
 
 
-def check(table: OnceTable) -> None:
+def check(table: RequestIdTable) -> None:
     """Raise AssertionError unless the sums agree with the answers."""
     assert table.bytes_used == sum(answer.cost for answer in table.answers())
     assert table.digest == sum(answer.digest for answer in table.answers())
 
 
 def test_an_answer_that_is_too_long_to_keep_is_not_given_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(once, "REPLY_BYTES_MAX", 100)
+    monkeypatch.setattr(request_ids, "REPLY_BYTES_MAX", 100)
     replica = Replica()
     replica.run(f"SET k {'x' * 200}", "a")
     assert replica.run("GETDEL k", "b") == b"x" * 200
@@ -153,16 +153,16 @@ def test_an_answer_is_kept_with_all_that_makes_it_different() -> None:
         for parts in ((b"a", b"b", b"c"), (b"x", b"b", b"c"), (b"a", b"x", b"c"), (b"a", b"b", b"x"))
     }
     assert len(digests) == 4
-    assert once.digest_of(0, [b"SET", b"ab", b"c"]) != once.digest_of(0, [b"SET", b"a", b"bc"])
+    assert request_ids.digest_of(0, [b"SET", b"ab", b"c"]) != request_ids.digest_of(0, [b"SET", b"a", b"bc"])
 
 
 def test_no_client_can_name_the_commands_and_no_list_shows_them() -> None:
     for name in (ONCE, GROWING):
         assert TABLE.find(name) is None
         assert TABLE.find(name.lower()) is None
-        row = TABLE.find_any(name)
-        assert row is not None
-        assert row not in TABLE.rows
+        spec = TABLE.find_any(name)
+        assert spec is not None
+        assert spec not in TABLE.specs
     assert TABLE.find_any(b"get") is TABLE.find(b"GET")
     assert TABLE.find_any(b"nothing") is None
 
@@ -170,14 +170,14 @@ def test_no_client_can_name_the_commands_and_no_list_shows_them() -> None:
 @pytest.mark.parametrize(("line", "name"), [("SET k v", GROWING), ("DEL k", ONCE)])
 def test_only_what_may_need_memory_is_refused_for_lack_of_it(line: str, name: bytes) -> None:
     command = line.encode().split()
-    row = TABLE.find(command[0])
-    assert row is not None
-    args = wrapped(b"a", row, command)
+    spec = TABLE.find(command[0])
+    assert spec is not None
+    args = wrapped(b"a", spec, command)
     assert args[0] == name
-    its_row = TABLE.find_any(name)
-    assert its_row is not None
-    assert its_row.deny_oom == row.deny_oom
-    assert list(its_row.keys_of(args)) == [b"k"]
+    its_spec = TABLE.find_any(name)
+    assert its_spec is not None
+    assert its_spec.deny_oom == spec.deny_oom
+    assert list(its_spec.keys_of(args)) == [b"k"]
 
 
 def test_a_running_snapshot_saves_the_slots_that_the_command_inside_changes(replica: Replica) -> None:
@@ -193,7 +193,7 @@ def test_a_running_snapshot_saves_the_slots_that_the_command_inside_changes(repl
 
 
 def test_what_the_reply_was_is_raised_as_the_error_it_was() -> None:
-    table = OnceTable()
+    table = RequestIdTable()
 
     class OddError(RedanError):
         reason = "ODD"

@@ -74,7 +74,7 @@ class Reader:
 
 
 def txn(word: bytes, key: bytes, version: int, *commands: Args) -> Args:
-    return composed([Comparison(word, key, b"%d" % version)], [*map(TABLE.row_for, commands)], commands, [])
+    return composed([Comparison(word, key, b"%d" % version)], [*map(TABLE.spec_for, commands)], commands, [])
 
 
 def state_of(machine: Machine) -> tuple[int, list[object]]:

@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """GET, MGET, DEL and SET without options on a database, without a Python call for a command or a key.
 
-Other short commands run by their own functions (``row_table``), one Python call each, and have all else in common with
+Other short commands run by their own functions (``spec_table``), one Python call each, and have all else in common with
 these.
 
 The Python twins are get_group, mget and set_group (types/strings), Database.set_all and delete_all.
@@ -32,7 +32,7 @@ from kvservice.keyspace.database_compiled cimport (
     string_cost,
     unschedule,
 )
-from kvservice.state_machine.row_table cimport (
+from kvservice.state_machine.spec_table cimport (
     CALL,
     GET,
     MGET,
@@ -72,7 +72,7 @@ cdef enum:
 cdef size_t OUT_BYTES_MAX = 1024 * 1024
 """More replies than this are left to the twin, which keeps values and not their copies."""
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
-cdef Py_ssize_t DEADLINE_BYTES = database.DEADLINE_BYTES
+cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
 
 
 # -- values --------------------------------------------------------------------------------------------------------
@@ -114,7 +114,7 @@ cdef double _fraction() noexcept:
     return <double>(_chance >> 11) / 9007199254740992.0
 
 
-cdef class Plain:
+cdef class FastPath:
     """Runs plain commands on one database between ``begin`` and ``finish``, while nothing else does."""
 
     cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1:
@@ -144,10 +144,10 @@ cdef class Plain:
         self._values = db.values
         self._expires = db.expires
         self._saver = db.saver
-        self._interest = self._news = None
+        self._interest = self._notifications = None
         if self._saver is not None and db.watches is not None:
             self._interest = db.watches.interest
-            self._news = db.news
+            self._notifications = db.notifications
             if self._saver is db.watches:
                 self._saver = None
         if db.order is not None:
@@ -159,10 +159,10 @@ cdef class Plain:
         return self._interest is not None and is_of_interest(self._interest, key)
 
     cdef int _forget(self, unsigned slot, object key) except -1:
-        """Do what Database.drop_deadline does for a key that has one."""
+        """Do what Database.remove_expiry does for a key that has one."""
         cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
         if PyDict_Size(<object>deadlines) == 1:
-            self._db.drop_deadline(slot, key)
+            self._db.remove_expiry(slot, key)
             return 0
         if self._saver is not None:
             self._saver.save_before(slot)
@@ -182,7 +182,7 @@ cdef class Plain:
         cost = string_cost(value)
         if deadlines != <PyObject*>None:
             deadline = dict_item(deadlines, <PyObject*>key)
-        if self._news is not None or self._is_watched(key):
+        if self._notifications is not None or self._is_watched(key):
             return self._db.delete(key)
         if cost < 0 or PyDict_Size(<object>keys) >= self._sparse_max or (
             deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._stamp_ms
@@ -222,13 +222,13 @@ cdef class Plain:
             db.key_count += self._keys_added
         if self._deadlines_dropped:
             db.expiry_count -= self._deadlines_dropped
-            db.bytes_used -= self._deadlines_dropped * DEADLINE_BYTES
+            db.bytes_used -= self._deadlines_dropped * EXPIRY_BYTES
         if self._bytes_added:
             db.bytes_used += self._bytes_added
         if self._access is not None:
             PyBuffer_Release(&self._cells)
             self._access = None
-        self._db = self._saver = self._interest = self._news = self._values = self._expires = None
+        self._db = self._saver = self._interest = self._notifications = self._values = self._expires = None
         self._add_set = self._told = None
         return 0
 
@@ -358,7 +358,7 @@ cdef class Plain:
     cdef bint _is_news(self, object key, PyObject* deadline) except -1:
         """Tell whether a subscriber may hear of a SET, or the key has expired, which is an event of its own."""
         if self._told is None:
-            self._add_set, self._told = self._news.of_sets(self._db)
+            self._add_set, self._told = self._notifications.of_sets(self._db)
             self._news_ms = self._db.clock.stamp_ms
         if deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._news_ms:
             return True
@@ -371,7 +371,7 @@ cdef class Plain:
         cdef PyObject* old = NULL
         cdef PyObject* deadline = NULL if deadlines == <PyObject*>None else dict_item(deadlines, <PyObject*>key)
         cdef Py_ssize_t size = PyDict_Size(<object>keys), cost_before = 0
-        cdef bint is_usual = not (self._is_watched(key) or (self._news is not None and self._is_news(key, deadline)))
+        cdef bint is_usual = not (self._is_watched(key) or (self._notifications is not None and self._is_news(key, deadline)))
         if is_usual:
             if deadline != NULL:
                 self._forget(slot, key)
@@ -395,8 +395,8 @@ cdef class Plain:
         else:
             self._db.set(key, value)
             self._take_lists()
-            if self._news is not None:
-                self._news.happened(self._db, b"$", b"set", key)
+            if self._notifications is not None:
+                self._notifications.happened(self._db, b"$", b"set", key)
         if self._access is not None:
             self._touch(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
         return 0
@@ -404,7 +404,7 @@ cdef class Plain:
     cdef void _touch_all(self, const Command* command) noexcept:
         """Note the use of the keys of a command of the table of rows."""
         cdef Keys keys
-        begin_keys(&keys, command, &self.calls.rows)
+        begin_keys(&keys, command, &self.calls.specs)
         while next_key(&keys):
             self._touch(keys.key, keys.key_size)
 
@@ -438,7 +438,7 @@ def slot_of(bytes key) -> int:
 
 def store(db, bytes payload, Py_ssize_t start):
     """Run the plain SETs that a payload has from ``start`` on; return where the first other command begins."""
-    cdef Plain plain = Plain.__new__(Plain)
+    cdef FastPath plain = FastPath.__new__(FastPath)
     cdef Command[GROUP] commands
     cdef Bounds bounds = Bounds(INT64_MAX >> 8, INT64_MAX >> 8, NULL)
     cdef const char* at = PyBytes_AS_STRING(payload) + start
@@ -471,7 +471,7 @@ def store(db, bytes payload, Py_ssize_t start):
 
 def set_all(db, list commands) -> None:
     """Store the text of each command ``SET key text`` in turn, as Database.set_all does."""
-    cdef Plain plain = Plain.__new__(Plain)
+    cdef FastPath plain = FastPath.__new__(FastPath)
     cdef unsigned[GROUP] slots
     cdef Py_ssize_t start, at, count
     cdef bytes key, text
@@ -499,7 +499,7 @@ def set_all(db, list commands) -> None:
 
 def delete_all(db, list keys) -> int:
     """Remove keys, as Database.delete_all does; return how many were live."""
-    cdef Plain plain = Plain.__new__(Plain)
+    cdef FastPath plain = FastPath.__new__(FastPath)
     cdef unsigned[GROUP] slots
     cdef Py_ssize_t start, at, count, live = 0
     cdef PyObject* found
@@ -526,7 +526,7 @@ def delete_all(db, list keys) -> int:
 
 def get_all(db, list commands, long long now_ms):
     """Return the strings at the keys of commands ``GET key`` and how many there are; None if one is not plain."""
-    cdef Plain plain = Plain.__new__(Plain)
+    cdef FastPath plain = FastPath.__new__(FastPath)
     cdef bytes key
     cdef PyObject* found
     cdef list replies = []

@@ -8,7 +8,7 @@ google.aip.dev/155 (request identification).
 
 from __future__ import annotations
 
-from kvservice.commands.internal import blocked_request_ids as waiting_once
+from kvservice.commands.internal import blocked_request_ids
 from kvservice.commands.internal.request_ids import wrapped
 from kvservice.errors import RequestError
 from kvservice.grpc.status import InvalidField
@@ -23,14 +23,14 @@ def once(table: CommandTable, command: Args, request_id: str, field: str = "requ
     encoded = request_id.encode()
     if len(encoded) > ID_BYTES_MAX:
         raise InvalidField(field, f"is {len(encoded)} bytes long, allowed are 0..{ID_BYTES_MAX}")
-    row = table.find_any(command[0])
-    if row is None:
+    spec = table.find_any(command[0])
+    if spec is None:
         return command
     try:
-        row = leaf(row, command)
+        spec = leaf(spec, command)
     except RequestError:
         return command
-    if not (row.is_write and row.is_data):
+    if not (spec.is_write and spec.is_data):
         return command
-    may_wait = row.blocking is not None and row.blocking.may_wait(command)
-    return (waiting_once.wrapped if may_wait else wrapped)(encoded, row, command)
+    may_wait = spec.blocking is not None and spec.blocking.may_wait(command)
+    return (blocked_request_ids.wrapped if may_wait else wrapped)(encoded, spec, command)

@@ -14,7 +14,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.encoding import encode_commands
 from persistence.compiled import load
 
-plain = load("kvservice.state_machine.plain")
+plain = load("kvservice.state_machine.fast_path")
 pytestmark = pytest.mark.skipif(plain is None, reason="the compiled modules are not built or not wanted here")
 
 NUMBERS = [0, 7, -1, 10**18, -(10**18), 2**63 - 1, -(2**63), 2**63, -(2**63) - 1, 2**64, 10**19, 10**20]
@@ -76,7 +76,7 @@ def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way
             for db in (ours, twin):
                 for _name, key, _text in commands[:5]:
                     if db.get(key) is not None:
-                        db.set_deadline(key, 2000)
+                        db.set_expiry(key, 2000)
                 db.delete(commands[-1][1])
                 db.put(b"k1", bytearray(b"grown"))
         ours.saver, twin.saver = (Saver(ours), Saver(twin)) if turn % 3 == 0 else (None, None)
@@ -107,7 +107,7 @@ def test_random_deletes_leave_the_state_the_accounts_and_the_deadlines_of_the_tw
         for db in (ours, twin):
             db.set_all(commands)
             for key, deadline_ms in due.items():
-                db.set_deadline(key, deadline_ms)
+                db.set_expiry(key, deadline_ms)
             db.put(b"k1", bytearray(b"grown"))
         keys = [some_key(chance) for _ in range(chance.choice([3, 3000]))]
         if turn % 2:
@@ -158,7 +158,7 @@ def test_random_gets_answer_as_the_twin_and_give_up_where_it_does() -> None:
         db.set(some_key(chance), some_text(chance))
     for number in range(20):
         db.set(b"due%d" % number, b"x")
-        db.set_deadline(b"due%d" % number, 1000 + 50 * number)
+        db.set_expiry(b"due%d" % number, 1000 + 50 * number)
     db.put(b"grown", bytearray(b"grown"))
     given_up = 0
     for turn in range(300):

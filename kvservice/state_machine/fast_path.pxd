@@ -2,16 +2,16 @@
 
 from cpython.object cimport PyObject
 from libc.stdint cimport uint32_t
-from kvservice.state_machine.row_table cimport Buffer, Command, RowTable
+from kvservice.state_machine.spec_table cimport Buffer, Command, SpecTable
 
 
-cdef class Plain:
+cdef class FastPath:
     cdef object _db
     cdef list _values
     cdef list _expires
     cdef object _saver  # None also while only those who watch stand in its place
     cdef object _interest
-    cdef object _news
+    cdef object _notifications
     cdef object _add_set
     cdef tuple _told  # with ``_add_set`` and ``_news_ms``, what ``News.of_sets`` says; None before the first SET
     cdef long long _news_ms
@@ -32,7 +32,7 @@ cdef class Plain:
     cdef bint _counts_use
     cdef double _log_factor
     cdef uint32_t _decay_minutes
-    cdef RowTable calls
+    cdef SpecTable calls
 
     cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1
     cdef int finish(self) except -1

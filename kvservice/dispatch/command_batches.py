@@ -11,13 +11,13 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Final
 
-from kvservice.dispatch.batch import Group
+from kvservice.dispatch.batch import CommandBatch
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, Command
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.machine import Machine
 
 NAMES: Final = (b"GET", b"SET", b"MGET", b"PING")
@@ -25,7 +25,7 @@ NAMES: Final = (b"GET", b"SET", b"MGET", b"PING")
 NAME_BYTES_MAX: Final = 16
 
 
-class GroupRunner:
+class CommandBatchRunner:
     """The groups of one node."""
 
     def __init__(
@@ -46,11 +46,11 @@ class GroupRunner:
         self._long_replies = long_replies
         self._long_entries = long_entries
         by_name = machine.table.by_name
-        self.rows = [by_name[name] for name in NAMES if name in by_name]
+        self.specs = [by_name[name] for name in NAMES if name in by_name]
         """What the front may gather, or answer; those of ``NAMES`` come first."""
-        self.rows += [row for row in machine.table.rows if _may_be_gathered(row) and row not in self.rows]
+        self.specs += [spec for spec in machine.table.specs if _may_be_gathered(spec) and spec not in self.specs]
 
-    def apply(self, group: Group) -> list[Session]:
+    def apply(self, group: CommandBatch) -> list[Session]:
         """Run a group of the entry that is being applied; return the callers that were held and may go on. Hot."""
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
@@ -65,9 +65,9 @@ class GroupRunner:
                 session.pending += 1
                 counted.append(session)
                 commands: list[Args] = list(decode_commands(text))
-                rows = [machine.table.by_name[args[0].upper()] for args in commands]
+                specs = [machine.table.by_name[args[0].upper()] for args in commands]
                 machine.replies.renew()
-                replies = self._long_replies.execute_mixed(session, rows, commands)
+                replies = self._long_replies.execute_mixed(session, specs, commands)
                 if self._long_entries.is_long:
                     encode_ahead(session, replies)
                 session.deliver(replies)
@@ -77,7 +77,7 @@ class GroupRunner:
             released += self._settle(counted)
         return released
 
-    def read(self, group: Group) -> list[Session]:
+    def read(self, group: CommandBatch) -> list[Session]:
         """Run a group of reads whose round has ended; return the callers that were held and may go on. Hot."""
         clock = self._machine.clock
         started_ns = perf_counter_ns()
@@ -99,7 +99,7 @@ class GroupRunner:
                 released.append(session)
         return released
 
-    def _count_group(self, group: Group, started_ns: int) -> None:
+    def _count_group(self, group: CommandBatch, started_ns: int) -> None:
         now_ns = perf_counter_ns()
         latency_us = (now_ns - group.arrived_ns) // 1000
         self.count(group.counts, now_ns - started_ns, latency_us)
@@ -110,17 +110,17 @@ class GroupRunner:
             self._count_failures()
         together = sum([count for _number, count in counts])
         for number, count in counts:
-            self._stats.ran(self.rows[number], count, spent_ns * count // together, latency_us)
+            self._stats.ran(self.specs[number], count, spent_ns * count // together, latency_us)
 
 
-def _may_be_gathered(row: Command) -> bool:
+def _may_be_gathered(spec: CommandSpec) -> bool:
     """Tell whether a command is short, says its keys by position, and needs no look before it runs."""
-    if row.name == "xreadgroup":
+    if spec.name == "xreadgroup":
         # Without BLOCK, for which the front looks, it is as short as others. XREAD may answer more than fits there.
         return True
-    keys = row.keys
-    is_keyed = keys.first == 1 and keys.last in (1, -1) and row.find_keys is None
-    return is_keyed and row.is_plain and row.needs_leader and len(row.name) <= NAME_BYTES_MAX
+    keys = spec.keys
+    is_keyed = keys.first == 1 and keys.last in (1, -1) and spec.find_keys is None
+    return is_keyed and spec.takes_fast_path and spec.needs_leader and len(spec.name) <= NAME_BYTES_MAX
 
 
 def _unexpected(_session: Session, _text: bytes) -> None:

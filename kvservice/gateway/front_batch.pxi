@@ -1,6 +1,6 @@
 # Commands of many clients that wait together for the log or for a round of reads. Part of front.pyx.
 
-cdef class Group:
+cdef class CommandBatch:
     """Plain commands of many clients that run together, in the order in which they came."""
 
     cdef Front _front
@@ -77,12 +77,12 @@ cdef class Group:
         A group with writes stops at the first such commands, because the log has them before those of later callers.
         """
         cdef Front front = self._front
-        cdef Plain plain = front._plain
+        cdef FastPath fast_path = front._fast_path
         cdef Transport transport
         cdef Py_ssize_t at = self._ends[self._next - 1] if self._next else 0, end, stopped
         cdef list rest = [], lent = []
         cdef Buffer* out
-        plain.begin(db, now_ms, stamp_ms, wall_clock_ms)
+        fast_path.begin(db, now_ms, stamp_ms, wall_clock_ms)
         try:
             while self._next < self.callers and not (rest and self.writes):
                 transport = self._transports[self._next]
@@ -90,8 +90,8 @@ cdef class Group:
                 self._next += 1
                 stopped = at
                 if not transport._is_answered_there:
-                    if plain.calls is not None:
-                        plain.calls.session = transport._session
+                    if fast_path.calls is not None:
+                        fast_path.calls.session = transport._session
                     out = &front._unheard if transport._is_closed else &transport._out
                     try:
                         stopped = front._run(self._commands.content, at, end, out, transport._protocol, False, None)
@@ -111,7 +111,7 @@ cdef class Group:
         finally:
             front._finish_plain()
             self.counts = taken(&front._run_here)
-            self.answers = plain.calls.answers() if self.writes and plain.calls is not None else []
+            self.answers = fast_path.calls.answers() if self.writes and fast_path.calls is not None else []
         if self._next == self.callers:
             self._transports = []
         return rest, lent

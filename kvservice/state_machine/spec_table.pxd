@@ -13,14 +13,14 @@ cdef enum Kind:
     CALL = 4  # a command of a table of rows, whose own function runs it
 
 cdef enum:
-    ROWS_MAX = 250
+    SPECS_MAX = 250
     PLACES = 1024  # a power of two, for so many names
     NAME_MAX = 16
     ARGUMENTS_MAX = 64
-    PING_ROW = 3  # behind those of GET, SET and MGET
+    PING_SPEC = 3  # behind those of GET, SET and MGET
 
 
-cdef struct Row:
+cdef struct Spec:
     char[NAME_MAX] name  # in capitals
     Py_ssize_t name_size
     Py_ssize_t count_min  # of arguments, the name among them
@@ -33,27 +33,27 @@ cdef struct Row:
     PyObject* command
 
 
-cdef struct Rows:
+cdef struct Specs:
     int count
-    Row[ROWS_MAX] rows
+    Spec[SPECS_MAX] specs
     uint8_t[PLACES] places  # number of a row + 1 by hash of its name
 
 
 cdef struct Tally:
     int kinds
-    uint8_t[ROWS_MAX] seen
-    uint32_t[ROWS_MAX] counts
+    uint8_t[SPECS_MAX] seen
+    uint32_t[SPECS_MAX] counts
 
 
 cdef struct Bounds:
     Py_ssize_t key_bytes_max
     Py_ssize_t text_bytes_max
-    const Rows* rows  # of the commands that functions run; none if NULL
+    const Specs* specs  # of the commands that functions run; none if NULL
 
 
 cdef struct Command:
     int kind
-    int row  # its number in the table of rows
+    int spec  # its number in the table of rows
     bint is_write
     const char* key  # of MGET: where the header of its first key begins
     Py_ssize_t key_size  # of MGET: how many keys there are
@@ -82,9 +82,9 @@ cdef int read_bulk(
 ) noexcept nogil
 cdef int cut(const char* at, const char* end, const Bounds* bounds, Command* command) noexcept nogil
 cdef Py_ssize_t ping_size(const char* at, const char* end) noexcept nogil
-cdef void begin_keys(Keys* keys, const Command* command, const Rows* rows) noexcept nogil
+cdef void begin_keys(Keys* keys, const Command* command, const Specs* specs) noexcept nogil
 cdef bint next_key(Keys* keys) noexcept nogil
-cdef void note(Tally* tally, int row) noexcept nogil
+cdef void note(Tally* tally, int spec) noexcept nogil
 cdef list taken(Tally* tally)
 
 
@@ -126,8 +126,8 @@ cdef inline int put_null(Buffer* out, int protocol) except -1:
     return put(out, "_\r\n", 3) if protocol == 3 else put(out, "$-1\r\n", 5)
 
 
-cdef class RowTable:
-    cdef Rows rows
+cdef class SpecTable:
+    cdef Specs specs
     cdef object _context
     cdef object _failed
     cdef object _defect

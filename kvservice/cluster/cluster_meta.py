@@ -20,7 +20,7 @@ from replication.core.membership import Configuration
 VERSION = 1
 
 
-class Charter(NamedTuple):
+class ClusterMeta(NamedTuple):
     """How a node belongs to its cluster."""
 
     cluster_id: str
@@ -41,9 +41,9 @@ _Fields = tuple[int, str, bytes, int, dict[str, str], bool, int, bytes]
 _DECODER = msgspec.msgpack.Decoder(_Fields)
 
 
-def encode(charter: Charter) -> bytes:
+def encode(cluster_meta: ClusterMeta) -> bytes:
     """Return the bytes of a charter."""
-    cluster_id, configuration, index, founders, is_quarantined, term, latest = charter
+    cluster_id, configuration, index, founders, is_quarantined, term, latest = cluster_meta
     fields: _Fields = (
         VERSION,
         cluster_id,
@@ -57,7 +57,7 @@ def encode(charter: Charter) -> bytes:
     return msgspec.msgpack.encode(fields)
 
 
-def decode(encoded: bytes) -> Charter:
+def decode(encoded: bytes) -> ClusterMeta:
     """Return the charter that ``encode`` wrote. Raises ValueError on anything else."""
     try:
         version, cluster_id, configuration, index, founders, is_quarantined, term, latest = _DECODER.decode(encoded)
@@ -65,6 +65,6 @@ def decode(encoded: bytes) -> Charter:
         raise ValueError(f"not a charter: {error}") from error
     if version != VERSION:
         raise ValueError(f"a charter of version {version}, this program knows version {VERSION}")
-    return Charter(
+    return ClusterMeta(
         cluster_id, membership.decode(configuration), index, founders, is_quarantined, term, membership.decode(latest)
     )

@@ -6,7 +6,7 @@ cdef enum:
     PLAIN_BYTES_MAX = 16 * 1024
 
 
-cdef class PlainCalls:
+cdef class FastPathCalls:
     """Calls of one method, and their commands."""
 
     cdef readonly list calls
@@ -116,13 +116,13 @@ cdef bytes _text_of(const uint8_t** place, const uint8_t* end, uint8_t tag):
 
 def sort_calls(
     list calls, get, set_, known, Py_ssize_t key_bytes_max, Py_ssize_t value_bytes_max
-) -> tuple[PlainCalls, PlainCalls, list, list]:
+) -> tuple[FastPathCalls, FastPathCalls, list, list]:
     """Find the plain calls of the two methods among all of a turn; hot.
 
     Return the GETs, the SETs, those whose client has not shown yet that it may call (``Call.let_in``), and the others.
     """
     cdef Call call
-    cdef PlainCalls gets = PlainCalls.__new__(PlainCalls), sets = PlainCalls.__new__(PlainCalls)
+    cdef FastPathCalls gets = FastPathCalls.__new__(FastPathCalls), sets = FastPathCalls.__new__(FastPathCalls)
     cdef list strangers = [], others = []
     cdef const uint8_t* at
     cdef const uint8_t* end

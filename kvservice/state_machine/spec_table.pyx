@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Short commands as clients send them: cutting them from the bytes, and running those that have a function.
 
-A ``RowTable`` has the names of these, which run one Python call each. GET, MGET and SET run in ``plain``, without any.
+A ``SpecTable`` has the names of these, which run one Python call each. GET, MGET and SET run in ``plain``, without any.
 
 The Python twins are the parser's cutting and the machine's running of a command.
 
@@ -16,7 +16,7 @@ from libc.stdint cimport uint8_t, uint64_t
 from libc.stdlib cimport realloc
 from libc.string cimport memcmp, memcpy
 from kvservice.errors import RedanError
-from kvservice.keyspace.database import StampNeeded
+from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.encoding import encode_resp2, encode_resp3, format_double
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import OK
@@ -127,7 +127,7 @@ cdef int _cut_mget(const char* at, const char* end, const Bounds* bounds, Comman
             return found
     command.end = place
     command.kind = MGET
-    command.row = 2
+    command.spec = 2
     command.is_write = False
     return MGET
 
@@ -159,12 +159,12 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
     cdef const char* place = at + 1
     cdef const char* name
     cdef const char* text
-    cdef const Rows* rows = bounds.rows
-    cdef const Row* row
+    cdef const Specs* specs = bounds.specs
+    cdef const Spec* spec
     cdef Py_ssize_t name_size, size, letter
     cdef int count, found
     cdef unsigned hashed
-    if rows == NULL or at[0] != c"*":
+    if specs == NULL or at[0] != c"*":
         return OTHER
     count = _number(&place, end)
     if count < 2 or count > ARGUMENTS_MAX or place >= end or place[0] != c"$":
@@ -179,21 +179,21 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
         return OTHER
     hashed = _hash_of(name, name_size)
     while True:
-        if not rows.places[hashed]:
+        if not specs.places[hashed]:
             return OTHER
-        row = &rows.rows[rows.places[hashed] - 1]
-        if row.name_size == name_size:
+        spec = &specs.specs[specs.places[hashed] - 1]
+        if spec.name_size == name_size:
             letter = 0
             # A letter and its capital differ in one bit; other characters have to be the same.
             while letter < name_size and (
-                name[letter] == row.name[letter]
-                or (c"A" <= row.name[letter] <= c"Z" and name[letter] == (row.name[letter] | 32))
+                name[letter] == spec.name[letter]
+                or (c"A" <= spec.name[letter] <= c"Z" and name[letter] == (spec.name[letter] | 32))
             ):
                 letter += 1
             if letter == name_size:
                 break
         hashed = (hashed + 1) & (PLACES - 1)
-    if count < row.count_min or count > row.count_max:
+    if count < spec.count_min or count > spec.count_max:
         return OTHER
     command.text = place
     command.text_size = count - 1
@@ -201,15 +201,15 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
     if found != 1:
         return found
     for _ in range(count - 2):
-        found = read_bulk(&place, end, bounds.key_bytes_max if row.key_step else bounds.text_bytes_max, &text, &size)
+        found = read_bulk(&place, end, bounds.key_bytes_max if spec.key_step else bounds.text_bytes_max, &text, &size)
         if found != 1:
             return found
-        if row.may_wait and size == 5 and _is_block(text):
+        if spec.may_wait and size == 5 and _is_block(text):
             return OTHER
     command.end = place
     command.kind = CALL
-    command.row = rows.places[hashed] - 1
-    command.is_write = row.is_write
+    command.spec = specs.places[hashed] - 1
+    command.is_write = spec.is_write
     return CALL
 
 
@@ -245,7 +245,7 @@ cdef int cut(const char* at, const char* end, const Bounds* bounds, Command* com
     command.end = place
     command.kind = kind
     command.is_write = kind == SET
-    command.row = kind == SET
+    command.spec = kind == SET
     return kind
 
 
@@ -260,11 +260,11 @@ cdef Py_ssize_t ping_size(const char* at, const char* end) noexcept nogil:
     return 0
 
 
-cdef void begin_keys(Keys* keys, const Command* command, const Rows* rows) noexcept nogil:
+cdef void begin_keys(Keys* keys, const Command* command, const Specs* specs) noexcept nogil:
     """Stand before the first key of an MGET, or of a command of the table."""
     keys.place = command.key if command.kind == MGET else command.text
     keys.end = command.end
-    keys.step = 1 if command.kind == MGET else rows.rows[command.row].key_step
+    keys.step = 1 if command.kind == MGET else specs.specs[command.spec].key_step
 
 
 cdef bint next_key(Keys* keys) noexcept nogil:
@@ -283,33 +283,33 @@ cdef bint next_key(Keys* keys) noexcept nogil:
 # -- commands that their own functions run -------------------------------------------------------------------------
 
 
-cdef void note(Tally* tally, int row) noexcept nogil:
+cdef void note(Tally* tally, int spec) noexcept nogil:
     """Count a command."""
-    if not tally.counts[row]:
-        tally.seen[tally.kinds] = <uint8_t>row
+    if not tally.counts[spec]:
+        tally.seen[tally.kinds] = <uint8_t>spec
         tally.kinds += 1
-    tally.counts[row] += 1
+    tally.counts[spec] += 1
 
 
 cdef list taken(Tally* tally):
     """Return (number of the row, count) of the commands that were counted, and begin anew."""
-    cdef int at, row
+    cdef int at, spec
     cdef list found = []
     for at in range(tally.kinds):
-        row = tally.seen[at]
-        found.append((row, tally.counts[row]))
-        tally.counts[row] = 0
+        spec = tally.seen[at]
+        found.append((spec, tally.counts[spec]))
+        tally.counts[spec] = 0
     tally.kinds = 0
     return found
 
 
-cdef class RowTable:
+cdef class SpecTable:
     """The commands of one node that may run beside plain GETs, MGETs and SETs."""
 
     def __init__(self, machine, commands, note_slow):
         # commands: rows of the command table; GET, SET, MGET and PING come first. note_slow(row, args, microseconds,
         # session) is told of each call that takes ``watched_ns`` or longer.
-        cdef Row* row
+        cdef Spec* spec
         cdef unsigned place
         cdef bytes name
         self._context = machine.context
@@ -321,28 +321,28 @@ cdef class RowTable:
         self._encoders = (encode_resp2, encode_resp3)
         self._kept = []
         self._answers = []
-        assert len(commands) <= ROWS_MAX
+        assert len(commands) <= SPECS_MAX
         for command in commands:
             name = command.name.upper().encode()
-            row = &self.rows.rows[self.rows.count]
-            memcpy(row.name, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-            row.name_size = PyBytes_GET_SIZE(name)
-            row.count_min = command.arity_min
-            row.count_max = min(command.arity_max, ARGUMENTS_MAX)
-            row.is_write = command.is_write
-            row.key_step = 0 if command.keys.last == 1 else max(1, command.keys.step)
-            row.may_wait = command.blocking is not None
+            spec = &self.specs.specs[self.specs.count]
+            memcpy(spec.name, PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
+            spec.name_size = PyBytes_GET_SIZE(name)
+            spec.count_min = command.arity_min
+            spec.count_max = min(command.arity_max, ARGUMENTS_MAX)
+            spec.is_write = command.is_write
+            spec.key_step = 0 if command.keys.last == 1 else max(1, command.keys.step)
+            spec.may_wait = command.blocking is not None
             run = command.start or command.run
             self._kept.append((name, run, command))
-            row.name_object, row.run, row.command = <PyObject*>name, <PyObject*>run, <PyObject*>command
-            self.rows.count += 1
+            spec.name_object, spec.run, spec.command = <PyObject*>name, <PyObject*>run, <PyObject*>command
+            self.specs.count += 1
             if not command.needs_leader:
                 # PING is only counted here: it must never wait for a round.
                 continue
-            place = _hash_of(row.name, row.name_size)
-            while self.rows.places[place]:
+            place = _hash_of(spec.name, spec.name_size)
+            while self.specs.places[place]:
                 place = (place + 1) & (PLACES - 1)
-            self.rows.places[place] = self.rows.count
+            self.specs.places[place] = self.specs.count
 
     def answers(self) -> list:
         """Return what writes have answered since the last call, the integers as their sum."""
@@ -353,12 +353,12 @@ cdef class RowTable:
 
     cdef bint call(self, const Command* command, object db, Buffer* out, int protocol) except -1:
         """Run a command and append its reply; False if it is a read that has to run otherwise."""
-        cdef const Row* row = &self.rows.rows[command.row]
+        cdef const Spec* spec = &self.specs.specs[command.spec]
         cdef const char* place = command.text
         cdef const char* text
         cdef Py_ssize_t size
         cdef long long started_ns, spent_ns
-        cdef list args = [<object>row.name_object]
+        cdef list args = [<object>spec.name_object]
         context = self._context
         context.db = db
         for _ in range(command.text_size):
@@ -367,24 +367,24 @@ cdef class RowTable:
         hits, misses = context.hits, context.misses
         started_ns = now_ns()
         try:
-            reply = (<object>row.run)(context, args)
+            reply = (<object>spec.run)(context, args)
         except RedanError as error:
-            reply = self._failed(<object>row.command, error)
-        except StampNeeded:
+            reply = self._failed(<object>spec.command, error)
+        except TimestampNeeded:
             return False
         except Exception as error:
-            reply = self._defect(<object>row.command, error)
+            reply = self._defect(<object>spec.command, error)
         spent_ns = now_ns() - started_ns
         if spent_ns >= self.watched_ns:
-            self._note_slow(<object>row.command, args, spent_ns // 1000, self.session)
-        if row.is_write and self._waits.ready:
+            self._note_slow(<object>spec.command, args, spent_ns // 1000, self.session)
+        if spec.is_write and self._waits.ready:
             self._serving.serve()
         if PyLong_CheckExact(reply):
-            if row.is_write:
+            if spec.is_write:
                 self._sum += <long long>reply
             _put_number(out, c":", reply)
             return True
-        if row.is_write:
+        if spec.is_write:
             if reply is not OK:
                 self._answers.append(reply)
         elif _is_long(reply):

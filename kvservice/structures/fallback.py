@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import Any, Final, Self
 
+from kvservice.structures.fallback_lists import List
 from kvservice.structures.runs import ALL, FULL, ROWS, Packed, Runs, crc
-from kvservice.structures.twin_lists import List
 
 __all__ = ["Hash", "List", "Set", "SortedSet"]
 
