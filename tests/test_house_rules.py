@@ -217,7 +217,7 @@ def test_the_rules_see_what_they_forbid() -> None:
     assert imported_modules(at_run_time(ast.parse(text))) == {"time", "os", "socket.x"}
     text = "from libc.time cimport time\ncimport cython\nimport os, a.b\ndef f():\n    from kvservice import cli\n"
     assert list(cython_imports(text)) == ["libc.time", "cython", "os", "a.b", "kvservice.cli"]
-    assert ROOT / "kvservice" / "keyspace" / "plain.pyx" in source_files("kvservice")
+    assert ROOT / "kvservice" / "state_machine" / "fast_path.pyx" in source_files("kvservice")
     assert all(source_files(package) for package in PACKAGES)
 
 

@@ -18,10 +18,11 @@ from tests.released.programs import released_program
 
 START_MS = 1_700_000_000_000
 ENTRIES = 3_000
+# This runs in the released program, so it has the module names of that release.
 REPLAY = """
 import pickle, random, sys
-from kvservice.state_machine.machine import Machine
-from kvservice.node.commands.registry import TABLE
+from kvservice.keyspace.machine import Machine
+from kvservice.node_commands.registry import TABLE
 machine = Machine(TABLE, 16, random.Random)
 for index, stamp_ms, payload in pickle.load(sys.stdin.buffer):
     machine.begin_entry(index, 1, stamp_ms, payload)

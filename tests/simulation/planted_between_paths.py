@@ -46,11 +46,11 @@ def starts_without_what_derives_from_its_tables() -> Iterator[None]:
 @contextmanager
 def logs_one_effect_for_a_whole_transaction() -> Iterator[None]:
     """A transaction beside a script runs as one command, so the effect of an SPOP in it is all that the log gets."""
-    as_one = """elif place.row.take_apart is not None and not place.row.is_script:
+    as_one = """elif place.spec.take_apart is not None and not place.spec.is_script:
                 trial.context.call_all = lambda commands: [trial.context.call(args) for args in commands]
-                place.replies.append(trial.run(place.name[0], place.db, place.row, place.args))
-            elif place.row.take_apart is not None:"""
-    with edited(ScriptRuns, "_go_on", "elif place.row.take_apart is not None:", as_one):
+                place.replies.append(trial.run(place.name[0], place.db, place.spec, place.args))
+            elif place.spec.take_apart is not None:"""
+    with edited(ScriptRuns, "_go_on", "elif place.spec.take_apart is not None:", as_one):
         yield
 
 
@@ -92,7 +92,7 @@ def pops_again_after_a_snapshot() -> Iterator[None]:
 @contextmanager
 def takes_replies_for_commands_when_it_comes_to_lead() -> Iterator[None]:
     """A new leader measures the memory that a waiting call needs by all its parts, the known replies among them."""
-    copying = "rows, commands = [*call.rows], [*call.commands]"
+    copying = "specs, commands = [*call.specs], [*call.commands]"
     measuring = "if self._service.maxmemory: sum(len(word) for args in call.commands for word in args)"
     with edited(Admitter, "admit_locally", copying, f"{measuring}\n    {copying}"):
         yield

@@ -67,7 +67,7 @@ class Ticker:
             self.bench.service, cast(Listener, self.listener), cast(asyncio.AbstractEventLoop, self.loop)
         )
         self.now_ms = START_MS
-        for module in ("dispatch.runner", "dispatch.memory_limit"):
+        for module in ("dispatch.runner", "dispatch.leader.maxmemory"):
             monkeypatch.setattr(f"kvservice.{module}.time_ns", lambda: self.now_ms * 1_000_000)
         self.housekeeping.start()
 

@@ -31,7 +31,7 @@ class Clocks:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.wall_ms = 1_700_000_000_000
         self._steady_ms = 500_000
-        for module in ("process.server", "dispatch.runner", "dispatch.holds", "dispatch.memory_limit"):
+        for module in ("process.server", "dispatch.runner", "dispatch.pauses", "dispatch.leader.maxmemory"):
             monkeypatch.setattr(f"kvservice.{module}.time_ns", lambda: self.wall_ms * 1_000_000)
         monkeypatch.setattr("kvservice.cluster.group.clock_gettime_ns", lambda _clock: self._steady_ms * 1_000_000)
 

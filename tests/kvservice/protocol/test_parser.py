@@ -245,7 +245,7 @@ def test_a_full_read_of_anything_takes_little_work_and_memory(stream: bytes, mon
         return walker
 
     with monkeypatch.context() as patch:
-        patch.setattr(parser_module, "Walker", counted_walker)
+        patch.setattr(parser_module, "StrictParser", counted_walker)
         assert steps_of(lambda: Parser(Limits()).feed(stream)) < 25 * len(stream)
     assert sum(buffer.touched for buffer in buffers) < 6 * len(stream)
     tracemalloc.start()
