@@ -1,10 +1,11 @@
-"""One budget for the memory that all clients of a node take together, on RESP, gRPC and HTTP.
+"""One memory budget for the buffers of all clients of a node, on RESP, gRPC and HTTP.
 
-It counts unfinished commands, and replies and messages that have not been sent yet.
+It counts partly received commands, and replies and messages that have not been sent yet.
 
-Guarantees: when ``hold`` returns, the sum is within the budget. Room is made by evicting a client that holds much
-and has freed nothing for longest, so a client that reads what it gets is not refused because others do not.
-Leaves to the caller: the limit of a single client, and holding 0 bytes in the end.
+Guarantees: when ``hold`` returns, the total is within the budget. The client that is evicted is the one, among those
+with large buffers, whose buffers have not shrunk for the longest time. So a client that reads its replies is not
+evicted because others do not.
+Leaves to the caller: the limit of a single client, and calling ``hold`` with 0 bytes when a client is done.
 """
 
 from __future__ import annotations
@@ -15,29 +16,29 @@ from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 
 CLIENTS_AT_THEIR_LIMIT: Final = 2
-"""The budget has room for so many clients that each use up the larger of their two limits."""
+"""The budget has room for this many clients that each reach the larger of the input and the output limit."""
 
 log = Log("gateway")
 
 
 class Holder(Protocol):
-    """A connection or a call for which memory is held."""
+    """A connection or a call that has buffers."""
 
     @property
     def address(self) -> str:
-        """Where its client is, for the log."""
+        """The client's address, for the log."""
 
     def evict(self) -> None:
-        """Free what is held, and give the client an error or close its connection."""
+        """Free the buffers, and send the client an error or close its connection."""
 
 
 class ClientBuffers:
-    """What the clients of one node hold."""
+    """The buffer sizes of the clients of one node."""
 
     def __init__(self, config: Config) -> None:
         self._config = config
         self._held: dict[Holder, int] = {}
-        """In the order in which they began to hold something, or last freed some of it."""
+        """Ordered by when each buffer was first filled or last shrank, the oldest first."""
         self._pinned_bytes = 0
         self.held_bytes = 0
 
@@ -47,7 +48,7 @@ class ClientBuffers:
         return CLIENTS_AT_THEIR_LIMIT * max(self._config.query_buffer_bytes_max, self._config.output_buffer_bytes_max)
 
     def hold(self, holder: Holder, size_bytes: int) -> None:
-        """Note how much is held for a client now. If that is more than before, it or others may be evicted."""
+        """Record the current size of a client's buffers. If they grew, this client or others may be evicted."""
         growth = size_bytes - self._held.get(holder, 0)
         if growth < 0:
             del self._held[holder]
@@ -62,13 +63,13 @@ class ClientBuffers:
         return self._pinned_bytes + size_bytes <= self.bytes_max // 2
 
     def pin(self, size_bytes: int) -> None:
-        """Count bytes that a library has taken, and that only their client can free by reading or leaving."""
+        """Count bytes that were handed to a library, and are freed only when the client reads them or disconnects."""
         self._pinned_bytes += size_bytes
         self.held_bytes += size_bytes
         self._make_room()
 
     def unpin(self, size_bytes: int) -> None:
-        """Count such bytes no longer."""
+        """Stop counting bytes that ``pin`` has counted."""
         self._pinned_bytes -= size_bytes
         self.held_bytes -= size_bytes
 
@@ -85,6 +86,6 @@ class ClientBuffers:
         largest = max(held, key=held.__getitem__)
         if held[largest] > self.bytes_max // CLIENTS_AT_THEIR_LIMIT:
             return largest
-        # Not simply the largest: among many that are stuck, that may be one which has just asked and will read.
+        # Not simply the largest: that may be a client which has just sent a request and is about to read the reply.
         much_bytes = (self.held_bytes - self._pinned_bytes) // (2 * len(held))
         return next(holder for holder, size_bytes in held.items() if size_bytes >= much_bytes)

@@ -12,9 +12,9 @@ from kvservice.state_machine.tables.subscriptions import PATTERN
 
 
 def last_command(session: Session, table: CommandTable) -> str:
-    """Return the name of the last command of a session, NULL before any."""
+    """Return the name of a session's last command, or NULL before the first."""
     spec = table.find(session.last_name)
-    # While a reply is awaited, what came behind that command has not run.
+    # While a command waits for its reply, the commands that were received after it have not run yet.
     if session.awaited is None and spec is not None and spec.name != session.last_command.partition("|")[0]:
         return spec.name
     return session.last_command or "NULL"
@@ -23,7 +23,8 @@ def last_command(session: Session, table: CommandTable) -> str:
 def describe(session: Session, now_s: float, table: CommandTable, running: Args) -> str:
     """Return one line of CLIENT LIST; ``now_s`` is the loop's time, ``running`` the command that the session waits for.
 
-    Memory is what the caller takes here. Redis keeps buffers of 16 KiB for each of them, so its figures are larger.
+    The memory fields show what the connection really uses. Redis keeps buffers of 16 KiB for each connection, so its
+    values are larger.
     """
     transaction = session.transaction
     marks = (
@@ -65,5 +66,5 @@ def _subscriptions(session: Session) -> str:
 
 
 def shown(name: bytes) -> str:
-    """Return a name as text that gives back its bytes."""
+    """Decode a name so that encoding it again gives the same bytes."""
     return name.decode("utf-8", "surrogateescape")

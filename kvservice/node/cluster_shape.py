@@ -1,11 +1,11 @@
-"""The members of the cluster in the shape in which Redis shows servers: one shard of all slots, master and replicas.
+"""The members of the cluster as Redis Cluster would show them: one shard with all slots, a master and its replicas.
 
-The leader is shown as the master of all slots, since commands sent there take no further step, and the others as its
-replicas. Without a known leader the node that is asked shows itself: it keeps commands until there is one, and cluster
-clients that find a master for no slot give up.
+The leader is shown as the master, because commands sent there need no forwarding, and the other members as its
+replicas. While no leader is known, the node that is asked shows itself as the master: it queues commands until there is
+a leader, whereas a cluster client gives up if no slot has a master.
 
-Guarantees: a member's id and the shard's depend on names alone, so that all nodes show the same, at any time.
-Leaves to the caller: the form of the reply (node/commands/cluster, info, server).
+Guarantees: the ids of the members and of the shard depend only on names, so all nodes show the same ids at any time.
+Leaves to the caller: formatting the reply (node/commands/cluster, info, server).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvservice.node.this_node import ThisNode
 
 
 class Endpoint(NamedTuple):
-    """Where clients reach a member; host "" and port 0 if it has not said yet."""
+    """A member's address for clients; host "" and port 0 if it has not announced one yet."""
 
     host: str
     port: int
@@ -32,7 +32,7 @@ class Shape(NamedTuple):
 
 
 def is_clustered(node: ThisNode) -> bool:
-    """Tell whether clients should see a cluster: there is more than one member, or the settings say so."""
+    """Tell whether clients should see a Redis Cluster: there is more than one member, or ``cluster_enabled`` is set."""
     return node.config.cluster_enabled or len(node.group.members()) > 1
 
 
@@ -43,7 +43,7 @@ def endpoint_of(address: str) -> Endpoint:
 
 
 def shape_of(node: ThisNode, *, is_tls: bool = False) -> Shape:
-    """Return who serves all slots, and everybody else. A caller by TLS gets TLS addresses, as in Redis 7.2."""
+    """Return the master and the replicas. A client that uses TLS gets the TLS addresses, as in Redis 7.2."""
     members = list(node.group.members())
     if is_tls:
         members = [member._replace(resp_address=member.resp_tls_address) for member in members]
@@ -54,7 +54,7 @@ def shape_of(node: ThisNode, *, is_tls: bool = False) -> Shape:
 
 
 def followers(group: GroupPort) -> list[tuple[Endpoint, PeerView]]:
-    """Return those that follow this node and are heard from, if it leads, with where clients reach them."""
+    """Return the active followers with their client addresses; empty unless this node is the leader."""
     endpoints = {member.name: endpoint_of(member.resp_address) for member in group.members()}
     return [(endpoints[peer.name], peer) for peer in group.peers() if peer.is_active and peer.name in endpoints]
 

@@ -1,7 +1,7 @@
-"""Names of Redis's settings that stand for none of ours: what CONFIG GET answers, and what CONFIG SET does with them.
+"""Settings of Redis that Redan has no equivalent for: what CONFIG GET answers, and what CONFIG SET does with them.
 
-Guarantees: a value says what is the case on this server (``save`` is empty, ``appendonly`` yes). With those of
-    settings/redis_names these are all names that Redis 7.0 and 7.2 know.
+Guarantees: each value describes how this server really behaves (``save`` is empty, ``appendonly`` is yes). Together
+with settings/redis_names, these are all the settings of Redis 7.0 and 7.2.
 """
 
 from __future__ import annotations
@@ -39,8 +39,11 @@ TUNING: Final[Mapping[str, str]] = {
     "cluster-node-timeout": "0", "cluster-migration-barrier": "0", "cluster-allow-replica-migration": "no",
     "cluster-replica-validity-factor": "0", "cluster-slave-validity-factor": "0", "cluster-link-sendbuf-limit": "0",
 }  # fmt: skip
-"""What only tunes a Redis server. CONFIG SET accepts any lawful value, as tools send them, and nothing changes: CONFIG
-GET goes on to answer what is the case."""
+"""Settings that only tune a Redis server.
+
+CONFIG SET accepts any valid value, because tools send them, but changes nothing: CONFIG GET still answers the value
+that is listed here.
+"""
 
 OLD_NAMES: Final[Mapping[str, str]] = {
     "list-max-ziplist-size": "list-max-listpack-size",
@@ -48,7 +51,7 @@ OLD_NAMES: Final[Mapping[str, str]] = {
     "zset-max-ziplist-entries": "zset-max-listpack-entries", "zset-max-ziplist-value": "zset-max-listpack-value",
     "lua-time-limit": "busy-reply-threshold",
 }  # fmt: skip
-"""Names that Redis still takes for some settings."""
+"""Older names that Redis still accepts for some settings."""
 
 DECIDED_BY_LEADER: Final = frozenset(
     {
@@ -60,7 +63,7 @@ DECIDED_BY_LEADER: Final = frozenset(
         "busy-reply-threshold",
     }
 )
-"""Settings of ours that count where the leader is, and any member may lead: changed for the whole cluster too."""
+"""Settings whose value on the leader applies. Any member may become leader, so CONFIG SET changes them on all."""
 
 FIXED: Final[Mapping[str, str]] = {
     "appendfilename": "wal", "appenddirname": "wal", "dbfilename": "snapshots", "rdbchecksum": "yes",
@@ -86,9 +89,9 @@ FIXED: Final[Mapping[str, str]] = {
     "cluster-require-full-coverage": "yes", "cluster-allow-reads-when-down": "no",
     "cluster-allow-pubsubshard-when-down": "no",
 }  # fmt: skip
-"""What cannot change here, or would promise what is not there: CONFIG SET accepts the value that stands here."""
+"""Settings that cannot change, or that would promise a missing feature. CONFIG SET accepts only the listed value."""
 
 WHY: Final[Mapping[str, str]] = {
     "min-replicas-to-write": "a write is answered when a majority of the members has it; only 0 is accepted",
 }
-"""What is said to another value, where Redis's own words would leave a reader in the dark."""
+"""The error for another value, where Redis's own error would not explain the refusal."""

@@ -1,7 +1,7 @@
-"""What probes and health checks ask of the node: is it loaded, and should clients be sent to it.
+"""What probes and health checks ask a node: whether it has loaded its data, and whether it is ready for clients.
 
-Guarantees: one meaning of ready for both planes: HTTP probes (http/admin) and gRPC checks (kvservice/grpc/health).
-Leaves to the node: the answers (process/server).
+Guarantees: ready means the same for HTTP probes (http/admin) and gRPC health checks (grpc/health).
+Leaves to the caller: implementing it (process/server).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ class NodeHealth(Protocol):
 
     @property
     def is_started(self) -> bool:
-        """Whether snapshot and log are loaded; never false again after it was true."""
+        """Whether the snapshot and the log are loaded. Once true, it stays true."""
 
     def reasons_not_ready(self) -> Sequence[str]:
         """Return why clients should not be sent here (loading, no leader, draining); empty when they should."""

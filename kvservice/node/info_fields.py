@@ -1,10 +1,10 @@
-"""Every figure that a node tells of itself, once: its field in INFO, its name in /metrics, and how it is read.
+"""Every value that a node reports about itself, declared once: its INFO field, its metric, and how it is read.
 
-INFO prints the sections as they stand here, /metrics what has a name there (node/metrics adds histograms), MEMORY STATS
-some of them. ``told`` gives them to whoever prints them in another form.
+INFO prints the sections in this order, /metrics exports the values that have a metric name (node/metrics adds the
+histograms), and MEMORY STATS uses some of them.
 
-Guarantees: a field of Redis that means something here has its true value; one that counts what this server does not
-    have shows what Redis shows while that is unused. ``role`` is master on a node that takes writes.
+Guarantees: a Redis field that applies to Redan has its true value. A field about a feature that Redan lacks shows what
+Redis shows while that feature is unused. ``role`` is master on every node that accepts writes.
 Reference: the Redis command page of INFO, fields of redis-server 7; Prometheus naming practice.
 """
 
@@ -30,40 +30,40 @@ from persistence.compiled import implementation
 
 
 class Figure(NamedTuple):
-    """One figure."""
+    """One reported value."""
 
     field: str
-    """Its name in INFO; "" = INFO does not have it."""
+    """Its name in INFO; empty if INFO does not show it."""
     read: Callable[[Reading], Value]
     metric: str = ""
-    """Its name in /metrics, where counters end in _total; "" = /metrics does not have it."""
+    """Its name in /metrics, where counters end in _total; empty if it is not exported."""
     help: str = ""
 
 
 class Family(NamedTuple):
-    """Figures that there are once for each database, command, error or peer."""
+    """Values that are reported once for each database, command, error or peer."""
 
     field: str
-    """What the names in INFO begin with; the label follows."""
+    """The prefix of the INFO fields; the label follows it."""
     label: str
     read: Callable[[Reading], Mapping[str, Parts] | None]
-    """Parts by label; None = there is nothing to tell now."""
+    """Returns the values by label, or None if there is nothing to report now."""
     metrics: Mapping[str, tuple[str, str]] = {}
-    """Name in /metrics and help of the parts that it has."""
+    """The metric name and help text of each value that is exported."""
 
 
 def _always(value: Value, fields: str) -> list[Figure]:
-    """Return figures that never change; 0 counts what this server does not have."""
+    """Return fields with a constant value; 0 stands for a feature that Redan lacks."""
     return [Figure(field, lambda _reading: value) for field in fields.split()]
 
 
 def _sized(field: str, read: Callable[[Reading], int], metric: str = "", text: str = "") -> list[Figure]:
-    """Return a number of bytes, and the same for people."""
+    """Return the fields for a size: one in bytes, and its ``_human`` form."""
     return [Figure(field, read, metric, text), Figure(f"{field}_human", lambda reading: human_size(read(reading)))]
 
 
 def _installed_version() -> str:
-    """Return the version of the installed program, "unknown" where it runs without being installed."""
+    """Return the installed version, or "unknown" if the program runs without being installed."""
     try:
         return version("redan")
     except PackageNotFoundError:
@@ -75,7 +75,7 @@ REDAN_VERSION: Final = _installed_version()
 
 
 def _processor(name: str, who: int) -> list[Figure]:
-    """Return the seconds that the processor worked."""
+    """Return the fields for system and user CPU time, in seconds."""
     return [
         Figure(f"used_cpu_sys{name}", lambda _: f"{resource.getrusage(who).ru_stime:.6f}"),
         Figure(f"used_cpu_user{name}", lambda _: f"{resource.getrusage(who).ru_utime:.6f}"),
@@ -300,7 +300,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
                "redan_acl_denied_channels_total", "Commands refused because the user has no right to a channel."),
     ],
     # The offset is the position in the log. A node that was removed from its cluster says what a replica without a
-    # master says, so that who looks for a node that takes writes goes elsewhere.
+    # master says, so that a client which looks for a writable node goes elsewhere.
     "Replication": [
         Figure("role", lambda r: "slave" if r.node.group.is_removed else "master"),
         *(
@@ -395,11 +395,11 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
         "expires": ("redan_keys_expiring", "Keys that have a time to live."),
     })],
 }  # fmt: skip
-"""By section of INFO, in its order."""
+"""The values by INFO section, in the order of INFO."""
 
 
 def metrics() -> Iterator[tuple[str, str]]:
-    """Yield name and help of all that /metrics has of this table."""
+    """Yield the name and help text of every metric in this table."""
     for figure in chain.from_iterable(FIGURES.values()):
         if isinstance(figure, Family):
             yield from figure.metrics.values()
@@ -408,7 +408,7 @@ def metrics() -> Iterator[tuple[str, str]]:
 
 
 def told(section: str, reading: Reading) -> Iterator[tuple[str, Value | Parts]]:
-    """Yield the fields of a section of INFO that there is something to tell of now."""
+    """Yield the fields of an INFO section that have a value now."""
     for row in FIGURES[section]:
         if not row.field:
             continue

@@ -1,7 +1,7 @@
-"""A node at one moment: what several figures are made of (node/info_fields) is found out once.
+"""A sample of a node's state, from which node/info_fields reads. Values that several fields need are computed once.
 
-``used_bytes`` is what ``maxmemory`` bounds: keys, values, deadlines and their dicts. The process is larger by the
-interpreter, the program and the buffers.
+``used_bytes`` is what ``maxmemory`` limits: keys, values, expiry times and their dicts. The process also needs memory
+for the interpreter, the program and the buffers.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
     from kvservice.node.this_node import ThisNode
 
 Value: TypeAlias = int | float | str | None
-"""None = there is nothing to tell now."""
+"""None means that there is nothing to report now."""
 Parts: TypeAlias = Mapping[str, Value]
 
 TTL_SAMPLES: Final = 64
-"""Deadlines that avg_ttl is the mean of: INFO is asked every second by some tools and must not walk all keys."""
+"""avg_ttl is the mean of this many keys. Some tools call INFO every second, so it must not scan all keys."""
 
 
 class Reading:
-    """What is told of a node now."""
+    """The state of a node at one moment."""
 
     def __init__(self, node: ThisNode) -> None:
         self.node = node
@@ -57,12 +57,12 @@ class Reading:
 
     @cached_property
     def peak_bytes(self) -> int:
-        """The most that it has been."""
+        """The highest value that ``used_bytes`` has had."""
         return max(self.used_bytes, self.stats.peak_memory_bytes)
 
     @cached_property
     def dataset_bytes(self) -> int:
-        """Memory of keys, values and deadlines, without the dicts that hold them."""
+        """Memory of keys, values and expiry times, without the dicts that hold them."""
         return min(self.used_bytes, sum(database.bytes_used for database in self.databases))
 
     @cached_property
@@ -72,7 +72,7 @@ class Reading:
 
     @cached_property
     def buffers(self) -> list[tuple[int, int]]:
-        """Bytes of input and of output that each client has here."""
+        """The sizes of each client's input and output buffer, in bytes."""
         return [(session.input_bytes, session.output_buffer_bytes) for session in self.node.sessions.values()]
 
     @cached_property
@@ -87,39 +87,39 @@ class Reading:
 
     @cached_property
     def keys_to_free(self) -> int:
-        """Keys that FLUSHALL dropped and the reaper has not freed yet."""
+        """Keys that FLUSHALL dropped and lazy free has not freed yet."""
         return waiting_keys(self.databases)
 
     @cached_property
     def keys_to_save(self) -> int:
-        """Keys that the snapshot under way is about; 0 without one."""
+        """Keys that the running snapshot has to save; 0 if none is running."""
         return self.key_count if self.node.snapshots.in_progress else 0
 
     @cached_property
     def needed_bytes(self) -> int:
-        """What the process should take: the program without data, the keyspace, and what is on its way."""
+        """The memory that the process should need: the program, the keyspace, client buffers and pending writes."""
         return self.stats.startup_bytes + self.used_bytes + self.client_bytes + self.node.consensus.bytes_pending
 
     @property
     def fragmentation(self) -> float:
-        """How many times of what it should take the process has; near 1 unless freed memory is scattered or kept."""
+        """Resident memory divided by ``needed_bytes``; near 1 unless freed memory is fragmented or kept."""
         return ratio(self.resident_bytes, self.needed_bytes)
 
     @property
     def scattered_bytes(self) -> int:
-        """What the process has beyond that."""
+        """Resident memory beyond ``needed_bytes``."""
         return max(0, self.resident_bytes - self.needed_bytes)
 
     @property
     def stale_percentage(self) -> float:
-        """How many of the keys with a deadline are past it and not removed yet."""
+        """The percentage of the keys with a TTL that have expired and are not removed yet."""
         due = sum(database.expiry.count_due(self.now_ms) for database in self.databases)
         return 100 * ratio(due, sum(database.expiry_count for database in self.databases))
 
     # -- once for each label -----------------------------------------------------------------------------------------
 
     def followers(self) -> Mapping[str, Parts]:
-        """Return who follows this node, if it leads, in Redis's words for replicas."""
+        """Return the leader's followers as the ``slaveN`` fields of INFO."""
         return {
             str(number): {
                 "ip": host,
@@ -132,17 +132,17 @@ class Reading:
         }
 
     def members(self, *, is_voter: bool) -> str:
-        """Return the names of members; a node that was removed may never have been told by its log."""
+        """Return the names of the voters or learners, leaving out this node if it was removed: its log may not say so."""
         group = self.node.group
         removed = self.config.name if group.is_removed else None
         return ",".join(row.name for row in group.members() if row.is_voter == is_voter and row.name != removed)
 
     def count_members(self, *, is_voter: bool) -> int:
-        """Return how many members have a vote, or have none."""
+        """Return the number of voters or of learners."""
         return sum(member.is_voter == is_voter for member in self.node.group.members())
 
     def peers(self) -> Mapping[str, Parts] | None:
-        """Return how far the others are, which the leader alone knows."""
+        """Return the replication progress of the other members, which only the leader knows."""
         return {
             peer.name: {
                 "match": peer.match_index,
@@ -155,7 +155,7 @@ class Reading:
         } or None
 
     def divergence(self) -> Mapping[str, Parts] | None:
-        """Return whose state differs from this node's; None where nobody else is."""
+        """Return for each other member whether its state differs from this node's; None if there is no other."""
         group = self.node.group
         others = [member.name for member in group.members() if member.name != self.config.name]
         return {name: {"diverged": int(group.agreement_with(name) == "diverged")} for name in others} or None
@@ -175,7 +175,7 @@ class Reading:
         }
 
     def latencies(self) -> Mapping[str, Parts]:
-        """Return percentiles in us, from a command's arrival to its answer: the wait for the disk is in them."""
+        """Return latency percentiles in us, from a command's arrival to its reply, including the wait for the disk."""
         wanted = self.stats.percentiles
         if not self.config.latency_tracking:
             return {}
@@ -202,7 +202,7 @@ class Reading:
 
 
 def average_ttl_ms(database: Database, now_ms: int) -> int:
-    """Return the mean time that keys with a deadline have left, in ms, from a sample of them."""
+    """Return the mean remaining TTL in ms of a sample of the keys that have one."""
     left_ms: list[int] = []
     for deadlines in database.expires:
         if deadlines:

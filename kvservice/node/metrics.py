@@ -1,12 +1,12 @@
-"""What /metrics says of a node, made from the node's own counts at the time of a scrape.
+"""The Prometheus metrics of a node, built from the node's own counters at the time of a scrape.
 
-Guarantees: counting costs the service nothing beyond its plain integers and lists: no metric object is touched per
-    command. Base units (seconds, bytes), counters end in _total, every family has HELP; p50, p95 and p99 can be derived
-    from the histograms. A count starts again at zero with the process, and after CONFIG RESETSTAT.
-Leaves to the caller: rendering and serving (kvservice.http.admin). Scrapes run on the thread of the event loop.
-Layout: the table of figures (node/info_fields) has what is one number; histograms are made here.
-Reference: Prometheus naming practice; the latencies of observability/latency_buckets, four buckets to a doubling,
-    summed to one here so that a command costs 24 lines instead of 104.
+Guarantees: commands only update plain integers and lists, and never touch a metric object. Metrics use base units
+(seconds, bytes), counters end in _total, and every family has HELP; p50, p95 and p99 can be derived from the
+histograms. A counter restarts at zero with the process, and after CONFIG RESETSTAT.
+Leaves to the caller: rendering and serving (http/admin). Scrapes run on the thread of the event loop.
+Layout: gauges and counters are declared in node/info_fields; histograms are built here.
+Reference: Prometheus naming practice. observability/latency_buckets has four buckets for each doubling of the latency;
+they are merged into one here, so that a command takes 24 lines instead of 104.
 """
 
 import platform
@@ -26,14 +26,14 @@ from kvservice.observability.latency_buckets import BUCKET_ENDS_US, BUCKETS
 from kvservice.observability.loop_lag import LoopLag
 
 OF_THE_LOG: Final = frozenset({"Persistence", "Replication", "Raft"})
-"""Sections of figures that say nothing before the log is open."""
+"""The INFO sections that have no values before the log is open."""
 # From 16 us, which no durable write beats, to 67 s, where every client has given up: 23 bounds.
 FIRST_BOUND_BITS: Final = 4
 LAST_BOUND_BITS: Final = 26
 _BOUNDS: Final = tuple(
     (bits, repr((1 << bits) / 1e6)) for bits in range(FIRST_BOUND_BITS, LAST_BOUND_BITS + 1)
 )  # fmt: skip
-# The middle of a bucket stands for its latencies in sums: off by an eighth at most, and by chance in both directions.
+# Sums count each latency as the middle of its bucket. That is off by an eighth at most, and the errors tend to cancel.
 _BUCKET_STARTS_US: Final = (0, *(end + 1 for end in BUCKET_ENDS_US[:-1]))
 _BUCKET_MIDDLES_US: Final = tuple(
     (start + end) / 2 for start, end in zip(_BUCKET_STARTS_US, BUCKET_ENDS_US, strict=True)
@@ -41,7 +41,7 @@ _BUCKET_MIDDLES_US: Final = tuple(
 
 
 def node_registry(node: ThisNode, loop_lag: LoopLag) -> CollectorRegistry:
-    """Return a registry with what can be told from the start on, also while the data is loading."""
+    """Return a registry with the metrics that exist from the start, also while the data is loading."""
     registry = CollectorRegistry()
     registry.register(NodeMetrics(node, loop_lag))
     ProcessCollector(registry=registry)
@@ -50,7 +50,7 @@ def node_registry(node: ThisNode, loop_lag: LoopLag) -> CollectorRegistry:
 
 
 def add_log_metrics(registry: CollectorRegistry, node: ThisNode) -> None:
-    """Add what can be told once log, snapshots and consensus exist; call it once, before the replay."""
+    """Add the metrics of the log, snapshots and Raft. Call it once, when they exist and before the replay."""
     registry.register(LogMetrics(node))
 
 
@@ -105,7 +105,7 @@ class LogMetrics(Collector):
 
 
 def figures(node: ThisNode, sections: Collection[str]) -> Iterator[Metric]:
-    """Yield what the table of figures has for /metrics in some of its sections."""
+    """Yield the metrics that node/info_fields declares in the given sections."""
     reading = Reading(node)
     for figure in chain.from_iterable(FIGURES[section] for section in FIGURES if section in sections):
         if isinstance(figure, Family):
@@ -135,7 +135,7 @@ def _in_base_units(part: str, value: Value) -> float:
 
 
 def cumulated(histogram: Sequence[int]) -> list[tuple[str, float]]:
-    """Sum a histogram of observability/latency_buckets to one bucket a doubling: (bound in seconds, count below it)."""
+    """Merge a latency histogram to one bucket for each doubling; return pairs of bound in seconds and count below it."""
     below = list(accumulate(histogram))
     # The latencies below 1 << bits are those in the buckets before 4 * (bits - 1).
     steps = [(bound, float(below[4 * (bits - 1) - 1])) for bits, bound in _BOUNDS if 4 * (bits - 1) <= BUCKETS]

@@ -1,11 +1,11 @@
-"""What commands of the server plane need of the node around them: its parts, and the path of commands.
+"""The interfaces through which node commands (INFO, CLIENT, CONFIG …) reach the components of their node.
 
-Guarantees: handlers touch nothing but what stands here, so that they run against fakes.
-Leaves to the service:
-    - one ``ServerCall`` a command, run after the replies of the session's earlier commands are known;
-    - after the handler ran, honouring ``ends_session`` (close once the reply has left) and ``session.reply_mode``:
+Guarantees: the commands use nothing else, so they can be tested against fakes.
+Leaves to the caller:
+    - making one ``ServerCall`` for each command, and running it once the session's earlier commands have replies;
+    - after the command ran, honouring ``ends_session`` (close once the reply is sent) and ``session.reply_mode``:
       "off" drops the reply; "skip-next" drops it and becomes "skip"; "skip" drops it and becomes "on";
-    - holding the session's later commands while a ``Pending`` is unresolved.
+    - holding back the session's later commands while a ``Pending`` is unresolved.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 
 
 class MemoryPort(Protocol):
-    """Accounting of the keyspace (keyspace/memory)."""
+    """Memory accounting of the keyspace (keyspace/memory)."""
 
     @property
     def used_bytes(self) -> int:
-        """Memory of keys, values, deadlines and the slots' dicts: what ``maxmemory`` bounds."""
+        """Memory of keys, values, expiry times and the slots' dicts: what ``maxmemory`` limits."""
 
 
 class MachinePort(Protocol):
-    """The keyspace."""
+    """The state machine."""
 
     @property
     def context(self) -> Context:
@@ -49,11 +49,11 @@ class MachinePort(Protocol):
 
     @property
     def memory(self) -> MemoryPort:
-        """Accounting."""
+        """Memory accounting."""
 
 
 class ConsensusPort(Protocol):
-    """This node's part in the consensus group (replication/node)."""
+    """The Raft node (replication/node)."""
 
     @property
     def is_leader(self) -> bool:
@@ -89,15 +89,15 @@ class ConsensusPort(Protocol):
 
     @property
     def is_replayed(self) -> bool:
-        """Whether every entry of earlier runs is applied."""
+        """Whether all entries that were in the log at startup are applied."""
 
     @property
     def replay_remaining(self) -> int:
-        """Entries of earlier runs still to apply."""
+        """The number of those entries that are still to be applied."""
 
 
 class MemberView(NamedTuple):
-    """One member of the cluster; addresses are host:port, "" if it has not said yet."""
+    """One member of the cluster. Addresses are host:port, or empty if the member has not announced them yet."""
 
     name: str
     is_voter: bool
@@ -107,30 +107,36 @@ class MemberView(NamedTuple):
 
 
 class PeerView(NamedTuple):
-    """How far another member is, as the leader knows it."""
+    """The replication progress of another member, as the leader knows it."""
 
     name: str
     match_index: int
-    """Index of the last entry that is durable there and the same."""
+    """Index of the last entry that is on its disk and matches the leader's log."""
     lag_entries: int
-    """Entries of the log that it lacks."""
+    """The number of entries that it lacks."""
     state: str
-    """How it is fed: probe, replicate or snapshot."""
+    """How the leader sends to it: probe, replicate or snapshot."""
     is_active: bool
-    """Whether it was heard from within the last election timeout or the one before it."""
+    """Whether it has answered within the current or the previous election timeout."""
     agreement: str
-    """What comparing its state with ours gave: equal, diverged or unknown."""
+    """The result of comparing its state with this node's: equal, diverged or unknown."""
 
 
 class Sighting(NamedTuple):
-    """What a node knows of another member by itself, whether it leads or not."""
+    """What any node, leader or not, knows about another member."""
 
     is_heard: bool
-    """The leader misses a member after one to two election timeouts, and is missed by all after one; others miss each
-    other when their streams end, or after some seconds of silence."""
+    """Whether the member seems alive.
+
+    The leader notices a silent member after one to two election timeouts, and all notice a silent leader after one.
+    Followers notice each other when their streams end, or after some seconds of silence.
+    """
     index: int  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
-    """Index of an entry that it certainly has, or had when it was last heard of; 0 if nothing is known. The leader
-    knows what is durable there; others, what the leader told of its commits, and each member of its state."""
+    """Index of an entry that the member certainly has, or had at the last contact; 0 if nothing is known.
+
+    The leader knows the member's match index. Followers know the leader's commit index, and the index of the last
+    digest that each member sent.
+    """
 
 
 class GroupPort(Protocol):
@@ -142,15 +148,15 @@ class GroupPort(Protocol):
 
     @property
     def role(self) -> str:
-        """What the node is: leader, follower, candidate or learner."""
+        """The node's Raft role: leader, follower, candidate or learner."""
 
     @property
     def is_quarantined(self) -> bool:
-        """Whether the node lost what it had acknowledged, and has no say until it has caught up."""
+        """Whether the node has lost entries that it had acknowledged, and may not vote until it has caught up."""
 
     @property
     def is_removed(self) -> bool:
-        """Whether the node belongs to its cluster no more, and refuses commands on data."""
+        """Whether the node was removed from its cluster, and so refuses data commands."""
 
     @property
     def durable_index(self) -> int:
@@ -158,27 +164,27 @@ class GroupPort(Protocol):
 
     @property
     def agreement(self) -> str:
-        """What comparing states with all others gave: equal, diverged or unknown."""
+        """The result of comparing this node's state with all other members: equal, diverged or unknown."""
 
     @property
     def checkpoint(self) -> tuple[int, int] | None:
-        """Index and digest of the newest state that others are told."""
+        """Index and digest of the newest checkpoint that this node sends to the others."""
 
     @property
     def requests_remembered(self) -> int:
-        """Writes with a request id whose first answers are kept."""
+        """The number of request ids whose replies are kept for deduplication."""
 
     def agreement_with(self, name: str) -> str:
-        """What comparing states with one other member gave: equal, diverged or unknown."""
+        """Return the result of comparing this node's state with one member: equal, diverged or unknown."""
 
     def members(self) -> Sequence[MemberView]:
-        """Return every member, voters first; this node alone before any are known."""
+        """Return every member, voters first; only this node while no members are known."""
 
     def sighting(self, name: str) -> Sighting:
         """Return what this node knows of another member."""
 
     def peers(self) -> Sequence[PeerView]:
-        """Return how far the other members are, by name, if this node leads; nothing else."""
+        """Return the progress of the other members, sorted by name; empty unless this node is the leader."""
 
 
 class SnapshotsPort(Protocol):
@@ -186,43 +192,43 @@ class SnapshotsPort(Protocol):
 
     @property
     def in_progress(self) -> bool:
-        """Whether one is being written."""
+        """Whether a snapshot is being written."""
 
     @property
     def current_seconds(self) -> float:
-        """Age of the one being written; -1 without one."""
+        """How long the running snapshot has taken so far; -1 if none is running."""
 
     @property
     def keys_saved(self) -> int:
-        """Keys that the one being written has so far; 0 without one."""
+        """Keys that the running snapshot has saved so far; 0 if none is running."""
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry that the newest one holds; 0 before any."""
+        """The last index of the newest snapshot; 0 if there is none."""
 
     @property
     def taken_index(self) -> int:
-        """Index of the last entry that the newest one holds that was written here since the start; 0 before any."""
+        """The last index of the newest snapshot that this process has written; 0 if there is none."""
 
     @property
     def last_bytes(self) -> int:
-        """Size of the newest one that was written since the start; 0 before any."""
+        """The size of the newest snapshot that this process has written; 0 if there is none."""
 
     @property
     def last_saved_s(self) -> int:
-        """When the newest one was finished, in seconds since the epoch; the node's start if none ever was."""
+        """When the newest snapshot was finished, in seconds since the epoch; the node's start if there is none."""
 
     @property
     def last_ok(self) -> bool:
-        """Whether the last attempt succeeded; True before any."""
+        """Whether the last attempt succeeded; True before the first."""
 
     @property
     def last_seconds(self) -> float:
-        """How long the last attempt took; -1 before any."""
+        """How long the last attempt took; -1 before the first."""
 
     @property
     def slice_seconds_max(self) -> float:
-        """The longest that one slice of a snapshot kept the event loop."""
+        """The longest time for which one slice of a snapshot has blocked the event loop."""
 
     @property
     def taken(self) -> int:
@@ -238,7 +244,7 @@ class SnapshotsPort(Protocol):
 
 
 class ForwarderPort(Protocol):
-    """What was passed on to the leader (dispatch/forwarding/forwarder)."""
+    """Counters of the calls that were forwarded to the leader (dispatch/forwarding/forwarder)."""
 
     @property
     def calls_sent(self) -> int:
@@ -246,19 +252,19 @@ class ForwarderPort(Protocol):
 
     @property
     def calls_returned(self) -> int:
-        """Sent, certainly not applied, and kept to be sent again."""
+        """Calls that were sent, were certainly not applied, and were queued to be sent again."""
 
     @property
     def calls_lost(self) -> int:
-        """Writes whose outcome could not be learnt."""
+        """Writes whose outcome remained unknown."""
 
     @property
     def calls_pending(self) -> int:
-        """Calls that are not answered."""
+        """Calls that are not answered yet."""
 
     @property
     def bytes_pending(self) -> int:
-        """What they hold."""
+        """The memory of those calls."""
 
     @property
     def is_linked(self) -> bool:
@@ -266,46 +272,46 @@ class ForwarderPort(Protocol):
 
 
 class ServicePort(Protocol):
-    """The path of commands (dispatch/service), as server commands use it."""
+    """What node commands need from the dispatch of commands."""
 
     def pause(self, until_ms: int, writes_only: bool) -> None:
-        """Hold commands, or writes only, of all sessions until a wall-clock time in ms; never shorten a hold."""
+        """Pause all commands, or only writes, of all sessions until a wall-clock time in ms. Never shorten a pause."""
 
     def unpause(self) -> None:
-        """Let held commands go."""
+        """End the pause."""
 
     def unblock(self, session: Session, *, by_error: bool) -> Reply | Pending:
-        """End the wait of a client, as if its time were over or with an error; answer 1 if it waited, else 0."""
+        """Unblock a client, as if it had timed out or with an error. The reply is 1 if it was blocked, else 0."""
 
     def subscribe(self, session: Session, kind: bytes, names: Sequence[bytes]) -> Pending:
-        """Let a client hear channels or patterns from now on."""
+        """Subscribe a client to channels or patterns."""
 
     def unsubscribe(self, session: Session, kind: bytes, names: Sequence[bytes]) -> Reply | Pending:
-        """Let a client hear channels or patterns no more; all of a kind if none is named."""
+        """Unsubscribe a client from channels or patterns; from all of that kind if ``names`` is empty."""
 
     def track(self, session: Session, mode: TrackingMode | None) -> None:
-        """Tell a client of changes to keys in this way from now on; None: of no more."""
+        """Set a client's tracking mode (CLIENT TRACKING); None turns tracking off."""
 
     def monitor(self, session: Session) -> None:
-        """Show a client what others do, from now on."""
+        """Start sending a client all commands that the node receives (MONITOR)."""
 
     def end_feeds(self, session: Session) -> None:
-        """Send a client nothing any more that it does not ask for."""
+        """End a client's subscriptions, tracking and MONITOR."""
 
     def ask(self, db: int, commands: list[Args], answered: Callable[[list[Reply]], None]) -> None:
-        """Run commands of the data plane where they have to run; ``answered`` gets their replies, all at once.
+        """Run data commands, forwarding them if necessary, and call ``answered`` with all their replies.
 
-        Those of nodes among themselves may be among them. Not a transaction.
+        They may include internal commands. They do not run as a transaction.
         """
 
     def digest(self, pending: Pending) -> None:
         """Answer with the digest of all keys that the node has now."""
 
     def kill_script(self, session: Session, args: Args) -> Reply | Pending:
-        """End the script that runs, wherever that is. Raise RequestError if none does."""
+        """Kill the running script, on whichever node it runs. Raise RequestError if none is running."""
 
     def function_stats(self, session: Session, args: Args) -> Reply | Pending:
-        """Answer which script runs, wherever that is, and how many functions there are."""
+        """Answer FUNCTION STATS: the running script, on whichever node it runs, and the number of functions."""
 
     def wait_for_copies(
         self,
@@ -315,14 +321,15 @@ class ServicePort(Protocol):
         answer: Callable[[int, bool], Reply],
         is_enough: Callable[[Reply], bool],
     ) -> Pending:
-        """Wait until other members have the caller's writes, at most ``timeout_ms``; 0 = as long as it takes.
+        """Wait until other members have the client's writes, for at most ``timeout_ms``; 0 means no limit.
 
-        The reply is ``answer(others that have them, whether they are on the leader's disk)``, once ``is_enough`` of it
-        or when the time is over. ``args`` is the command; its last argument is the time.
+        The reply is ``answer(number of members that have them, whether they are on the leader's disk)``. It is sent as
+        soon as ``is_enough`` accepts it, or at the timeout. ``args`` is the command, whose last argument is the
+        timeout.
         """
 
     def wait_for_lock(self, session: Session, lock: bytes, lease: bytes) -> Pending:
-        """Take a lock for a lease, now or when it is its turn; the reply is the token, or 0 after ``give_up``."""
+        """Acquire a lock for a lease, waiting for it if necessary. The reply is the token, or 0 after ``give_up``."""
 
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run what the caller has queued since MULTI."""
@@ -332,22 +339,22 @@ class ServicePort(Protocol):
 
 
 class ServerCall(Protocol):
-    """One command of the server plane: who asks, of what node, and what runs further commands for it."""
+    """The context of one node command: the client, the node, and the dispatch of further commands."""
 
     ends_session: bool
-    """Set by a handler: close the session once the reply has left."""
+    """Set by the command to close the session once the reply is sent."""
 
     @property
     def node(self) -> ThisNode:
-        """The node as others see it."""
+        """The node that received the command."""
 
     @property
     def service(self) -> ServicePort:
-        """The path of commands."""
+        """The dispatch of commands."""
 
     @property
     def session(self) -> Session:
-        """The caller."""
+        """The client."""
 
 
 ServerHandler = Callable[[ServerCall, Args], Reply | Pending]

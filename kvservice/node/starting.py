@@ -1,7 +1,7 @@
-"""What INFO and /metrics see of a node that has not opened its log yet.
+"""Placeholders that INFO and /metrics read while a node has not opened its log yet.
 
-Guarantees: the figures of a node that knows nothing: no leader, position 0, still loading.
-Leaves to the caller: putting the real node, log and snapshots in place of these once they exist (process/server).
+Guarantees: they report no leader, log index 0, and that the node is still loading.
+Leaves to the caller: replacing them with the real Raft node, group and snapshots once those exist (process/server).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from replication.errors import Stopped
 
 
 class StartingNode:
-    """Consensus before it is there."""
+    """Stands in for the Raft node."""
 
     is_leader = False
     leader_id: str | None = None
@@ -37,7 +37,7 @@ class StartingNode:
     lag_entries: int | None = None
 
     def told_if_missed(self, _peer: str) -> int | None:
-        """Miss nobody."""
+        """Return None: no peer is known yet."""
         return None
 
     def propose(self, _kind: int, _payload: bytes, _batch: object, _stamp_ms: int = 0) -> int:
@@ -45,15 +45,15 @@ class StartingNode:
         raise Stopped
 
     def read(self, _batch: object) -> None:
-        """Refuse: nothing is known of the state yet."""
+        """Refuse: the state is not loaded yet."""
         raise Stopped
 
     def applied(self) -> None:
-        """Do nothing: no entry comes from here."""
+        """Do nothing: there are no entries to apply yet."""
 
 
 class StartingGroup:
-    """A node that knows of no other."""
+    """Stands in for the Raft group: this node is the only known member."""
 
     cluster_id = ""
     role = "follower"
@@ -68,7 +68,7 @@ class StartingGroup:
         self._config = config
 
     def agreement_with(self, _name: str) -> str:
-        """Return unknown: nobody is."""
+        """Return "unknown": no other member is known yet."""
         return "unknown"
 
     def members(self) -> list[MemberView]:
@@ -77,16 +77,16 @@ class StartingGroup:
         return [MemberView(config.name, True, str(config.resp_addr.first), str(config.peer_addr.first))]
 
     def sighting(self, _name: str) -> Sighting:
-        """Return nothing: nobody is known."""
+        """Report the member as not seen."""
         return Sighting(False, 0)
 
     def peers(self) -> list[PeerView]:
-        """Return nothing: nobody is known."""
+        """Return no peers."""
         return []
 
 
 class StartingSnapshots:
-    """No snapshots yet."""
+    """Stands in for the snapshots: none has been taken."""
 
     in_progress = False
     last_index = 0

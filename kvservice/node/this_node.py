@@ -1,11 +1,10 @@
-"""This node as others see it: its settings, its parts, its callers, and what may be asked of it as a whole.
+"""A node as a whole: its settings, components and sessions, and the actions that concern all of it.
 
-INFO, /metrics, CLIENT, CONFIG, CLUSTER and the calls of the cluster API read it; the path of a command is
-dispatch/service.
+INFO, /metrics, CLIENT, CONFIG, CLUSTER and the cluster API read it. Commands take their path through dispatch/.
 
-Guarantees: it can be read from the start on; what is not there yet (log, snapshots, cluster) shows the figures of a
-node that knows nothing.
-Leaves to the caller: putting the real parts in place once they exist (cluster/group, process/server).
+Guarantees: it can be read from startup on. Components that do not exist yet (log, snapshots, cluster) are represented
+by the placeholders of node/starting.
+Leaves to the caller: replacing the placeholders with the real components (cluster/group, process/server).
 """
 
 from __future__ import annotations
@@ -64,40 +63,42 @@ class ThisNode:
         self.wal_stats = WalStats()
         self.snapshots: SnapshotsPort = StartingSnapshots()
         self.sessions: dict[int, Session] = {}
-        """Connected callers by id."""
+        """The connected clients by id."""
         self.buffers = ClientBuffers(config)
-        """The memory that all callers take with unfinished commands and unsent replies."""
+        """The memory of all clients' partly received commands and unsent replies."""
         self.held_calls: set[Session] = set()
-        """Calls of gRPC and HTTP that had to wait for something. They are not among ``sessions``."""
+        """gRPC and HTTP calls that are blocked. They are not among ``sessions``."""
         users = machine.context.tables.of(UserTable)
         self.rights = Rights(config, table, users, self.sessions, lambda each: describe(each, monotonic(), table, []))
-        """Who the callers are, and what they may do."""
+        """The ACL users."""
         self.started_s = time()
         """When the node started, in seconds since the epoch."""
         self.run_id = token_hex(20)
-        """40 hexadecimal digits, another at every start."""
+        """40 hexadecimal digits, chosen anew at every start."""
         self.client_tls: ClientTls | None = None
         """The certificates for clients."""
         self.grpc_server = ""
-        """What serves gRPC clients, once it does: "compiled" or "grpc.aio"."""
+        """Which server handles gRPC clients, once one does: "compiled" or "grpc.aio"."""
         self.count_tracked: Callable[[], tuple[int, int, int]] = lambda: (0, 0, 0)
-        """Returns how many keys clients have read that hear of changes, how often, and how many prefixes they have."""
+        """Returns the totals of client tracking: tracked keys, pairs of key and client, and prefixes."""
         self.save: Callable[[], Pending] = Pending
         """Starts a snapshot; the reply is OK or the error. Raises RequestError while one is being written."""
         self.reload: Callable[[], Pending] = Pending
-        """Saves, loads, compares and exchanges the keys; the reply is OK or the error. Raises RequestError while one is
-        under way, or while a snapshot is being written."""
+        """Runs DEBUG RELOAD: saves, loads, compares and swaps in the keys. The reply is OK or the error.
+
+        Raises RequestError during another reload, or while a snapshot is being written.
+        """
         self.shutdown: Callable[[], None] = lambda: None
-        """Begins an orderly stop."""
+        """Begins a graceful shutdown."""
         self.on_config_changed: list[Callable[[frozenset[str]], None]] = []
-        """Told the fields of settings that have another value now."""
+        """Called with the names of the settings that have changed."""
         self.cluster_settings = machine.context.tables.of(ClusterSettings)
         self.cluster_settings.on_change = self._follow_cluster
         self._own_settings: dict[str, str] = {}
-        """What this node would have for itself where the cluster decides, by Redis names."""
+        """This node's own values of the settings that the cluster overrides, by their Redis names."""
 
     def _follow_cluster(self) -> None:
-        """Take over what was set for the whole cluster, and go back to the own value where nothing is any more."""
+        """Apply the cluster-wide settings, and restore the node's own value where the cluster no longer sets one."""
         decided, pairs = self.cluster_settings.values, []
         for name in sorted(DECIDED_BY_LEADER):
             if name in decided:
@@ -109,18 +110,18 @@ class ThisNode:
             self.config_changed(changed)
 
     def config_changed(self, fields: frozenset[str]) -> None:
-        """Let every part act on settings that have another value now."""
+        """Notify the listeners that some settings have changed."""
         for listener in self.on_config_changed:
             listener(fields)
 
     @property
     def blocked_clients(self) -> int:
-        """Callers that wait for a reply of the server plane, or for the end of a pause."""
+        """The number of clients that wait for the reply of a blocking or node command, or for a pause to end."""
         return self._count_held() + len(self._awaited())
 
     @property
     def timed_clients(self) -> int:
-        """Callers that wait with a limit to their wait."""
+        """The number of blocked clients that have a timeout."""
         return sum(awaited.is_timed for awaited in self._awaited())
 
     def _awaited(self) -> list[Pending]:
@@ -137,7 +138,7 @@ class ThisNode:
             raise reply.cause
 
     def end_waits(self) -> None:
-        """Answer whoever still waits, but for those that asked for the stop: they see the connection end."""
+        """Answer all blocked clients with an error, except those that sent SHUTDOWN: they see the connection close."""
         for session in list(self.sessions.values()):
             if session.awaited is not None and session.last_command != "shutdown":
                 session.awaited.resolve(ErrorReply(ShuttingDown()))

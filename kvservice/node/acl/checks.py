@@ -1,10 +1,11 @@
-"""Whether a user may run a command with its keys and channels.
+"""Checks whether a user may run a command with its keys and channels.
 
-A command is allowed if one selector allows all of it. If none does, the error tells of the selector that came furthest.
+A command is allowed if one selector allows all of it. If none does, the error comes from the selector that passed the
+most checks (command, then keys, then channels).
 
-Guarantees: the order and the texts of Redis 7.2. Commands inside others (a transaction, a write with a request id) are
-looked at one by one.
-Leaves to the caller: which users there are (node/acl/users), and telling of what was refused.
+Guarantees: the order of checks and the error texts of Redis 7.2. Commands wrapped in others (a transaction, a write
+with a request id) are checked one by one.
+Leaves to the caller: looking up users (node/acl/users), and logging refusals.
 Reference: redis/src/acl.c, ACLSelectorCheckCmd and getAclErrorMessage.
 """
 
@@ -35,7 +36,7 @@ OF_PATTERNS: Final = "psubscribe"
 ONCE: Final = "redan.once"
 TXN: Final = "redan.txn"
 COMMAND_AT: Final = 2
-"""Where a command stands behind its request id."""
+"""The position of the wrapped command, after its request id."""
 RANGE: Final = -1
 EVERY_KEY: Final = -2
 STANDS_FOR: Final = {
@@ -46,22 +47,24 @@ STANDS_FOR: Final = {
     **dict.fromkeys(("redan.lease.get", "redan.lease.list", "redan.lock.get"), ("get", 0)),
     **dict.fromkeys(("redan.import.keys", "redan.import.piece", "redan.import.release"), ("restore", EVERY_KEY)),
 }  # fmt: skip
-"""Typed calls as nodes have them: the command whose right each takes, and where its key or its range stands, if any."""
+"""For the internal command of each typed gRPC call: the Redis command whose permission it needs, and the position of
+its key (or RANGE, EVERY_KEY, or 0 for no key).
+"""
 VERSIONS: Final = ("redan.version", "redan.version.give")
-"""These take the right to GET their key, whatever its type is. So does a comparison."""
+"""These need permission to GET their key, whatever its type is. So does a comparison in a Txn."""
 ACCESS: Final = {"access": READ, "insert": WRITE, "delete": WRITE, "update": WRITE}
 
 
 class Denial(NamedTuple):
-    """What a user may not do."""
+    """The reason why a user may not run a command."""
 
     reason: str
-    """Of these: command, key, channel."""
+    """One of command, key and channel."""
     name: bytes
-    """Of the command, key or channel."""
+    """The name of the command, key or channel."""
 
     def text(self, user: bytes, *, is_open: bool) -> str:
-        """Return Redis's words for it; ``is_open``: keys and channels may be named."""
+        """Return Redis's error text; it names the key or channel only if ``is_open``."""
         who, name = (each.decode("utf-8", "surrogateescape") for each in (user, self.name))
         if self.reason == COMMAND:
             return f"User {who} has no permissions to run the '{name}' command"
@@ -70,12 +73,12 @@ class Denial(NamedTuple):
         return f"No permissions to access a {self.reason}"
 
     def error(self, user: bytes) -> NoPermission:
-        """Return the error that a client is told."""
+        """Return the error for the client."""
         return NoPermission(self.text(user, is_open=False))
 
 
 def unwrapped(table: CommandTable, spec: CommandSpec, args: Args) -> Iterator[tuple[CommandSpec, Args]]:
-    """Yield the commands inside a transaction or behind a request id; any other command as it is."""
+    """Yield the commands wrapped in a transaction or a request id, or else the command itself."""
     if spec.inside is not None:
         compared = compared_reads(args) if spec.name.startswith(TXN) else []
         for command in (*compared, *spec.inside(args)):
@@ -88,13 +91,13 @@ def unwrapped(table: CommandTable, spec: CommandSpec, args: Args) -> Iterator[tu
 
 
 def denial(user: User, table: CommandTable, spec: CommandSpec, args: Args) -> Denial | None:
-    """Return what a user may not do of a command that is unwrapped, or None."""
+    """Return why a user may not run an unwrapped command, or None if the user may."""
     if "no_auth" in spec.flags:
         return None
     if spec.name in VERSIONS:
         return denial(user, table, table.by_name[b"GET"], [b"GET", args[1]])
     if table.is_internal(spec.name.upper().encode()):
-        # What does not stand for a typed call comes from commands that were looked at.
+        # Other internal commands are built from client commands that have been checked already.
         return _denial_of_call(user, spec.name, args) if spec.name in STANDS_FOR else None
     furthest: Denial | None = None
     for selector in user.selectors:
@@ -107,7 +110,7 @@ def denial(user: User, table: CommandTable, spec: CommandSpec, args: Args) -> De
 
 
 def range_denial(user: User, command: str, first: bytes, end: bytes) -> Denial | None:
-    """Return what a user may not do of a command about a range of keys; an empty ``end`` is none."""
+    """Return why a user may not run a command on a range of keys, or None. An empty ``end`` means no upper bound."""
     allowing = [each for each in user.selectors if command in each.allowed]
     if not allowing:
         return Denial(COMMAND, command.encode())
@@ -116,7 +119,7 @@ def range_denial(user: User, command: str, first: bytes, end: bytes) -> Denial |
 
 
 def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> bool:
-    """Tell whether one pattern has all keys of a range: a text with a star behind it."""
+    """Tell whether one pattern of the form ``prefix*`` covers all keys of a range."""
     if selector.has_all_keys:
         return True
     for pattern, allowed in selector.keys.items():
@@ -129,7 +132,7 @@ def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> boo
 
 
 def _denial_of_call(user: User, name: str, args: Args) -> Denial | None:
-    """Return what a user may not do of a typed call that Redis has no command for."""
+    """Return why a user may not make a typed gRPC call that has no Redis command, or None."""
     command, place = STANDS_FOR[name]
     if place == EVERY_KEY:
         return range_denial(user, command, b"", b"")
@@ -143,7 +146,7 @@ def _denial_of_call(user: User, name: str, args: Args) -> Denial | None:
 
 
 def _denial_of(selector: Selector, spec: CommandSpec, args: Args) -> Denial | None:
-    """Return what a selector does not allow of a command, or None."""
+    """Return why a selector does not allow a command, or None."""
     if spec.name not in selector.allowed:
         first = args[1].lower() if len(args) > 1 else b""
         if first not in selector.first_arguments.get(spec.name, ()):
@@ -161,7 +164,7 @@ def _denial_of(selector: Selector, spec: CommandSpec, args: Args) -> Denial | No
 
 
 def _access_of(spec: CommandSpec, args: Args, position: int) -> int:
-    """Return what a command does to its key at a position."""
+    """Return the access (READ, WRITE) that a command needs to its key at a position."""
     access = 0
     for word in words_of_call(spec, args, position):
         access |= ACCESS.get(word, 0)
@@ -185,7 +188,7 @@ def _may_use(selector: Selector, channel: bytes, *, is_pattern: bool) -> bool:
 
 
 def sort_refusal(user: User, spec: CommandSpec, args: Args) -> RequestError | None:
-    """Return why a SORT may not look at keys whose names it makes from elements, or None."""
+    """Return an error if SORT uses BY or GET with a pattern and the user may not read all keys, or else None."""
     if any(spec.name in each.allowed and each.reads_all_keys for each in user.selectors):
         return None
     words = [word.upper() for word in args[2:]]
@@ -196,7 +199,7 @@ def sort_refusal(user: User, spec: CommandSpec, args: Args) -> RequestError | No
 
 
 def channels_lost(user: User, names: Sequence[tuple[bytes, bool]]) -> bool:
-    """Tell whether a user may no longer hear one of some channels, each with whether it is a pattern."""
+    """Tell whether a user has lost access to one of some subscriptions, given as pairs of name and is-pattern."""
     return not all(
         any(selector.has_all_channels or _may_use(selector, name, is_pattern=is_pattern) for selector in user.selectors)
         for name, is_pattern in names

@@ -1,9 +1,9 @@
-"""The file of users, in the format of Redis's aclfile: ``user NAME RULE …`` on each line.
+"""Reads and writes the ACL file, in the format of Redis's aclfile: ``user NAME RULE …`` on each line.
 
-Guarantees: a file is taken whole or not at all. An error names the line and never quotes a rule, which may be a
-password. Empty lines and lines that begin with # are passed over. Only a start takes a line that an earlier version
-took or wrote although its rules cannot be read back; ``User.read_stored`` says what such a user may do.
-Leaves to the caller: when the file is read, and what becomes of its users (process/user_files).
+Guarantees: a file is loaded completely or not at all. An error names the line and never quotes a rule, which may be a
+password. Empty lines and lines that begin with # are skipped. Earlier versions accepted and wrote some rules that
+cannot be parsed back; such a line is accepted only at startup, and ``User.read_stored`` decides what that user may do.
+Leaves to the caller: when to read the file, and applying its users (process/user_files).
 Reference: the Redis documentation of ACL, "Use an external ACL file".
 """
 
@@ -20,16 +20,16 @@ from kvservice.settings.written_text import read_lines
 from kvservice.state_machine.tables.users import Rules
 
 FILE_BYTES_MAX: Final = 1024 * 1024
-"""As much as a secret of Kubernetes holds: some 5,000 users."""
+"""The size limit of a Kubernetes Secret; enough for some 5,000 users."""
 
 _SAVED: Final = re.compile(rb"(?:on|off)(?: nopass)? (?:skip-)?sanitize-payload(?: [^ <>][^ ]*)+")
 """Rules as ACL SAVE writes them."""
 _MISREAD: Final = re.compile(rb"~\* [~%]|\) (?:[~%&]|resetchannels |[+-]@all).*\)$")
-"""A pattern behind that of all keys, or one that ends its selector too early."""
+"""Matches a key pattern after ``~*``, or a pattern whose parenthesis ends its selector too early."""
 
 
 class BadUserFile(Exception):  # noqa: N818 - says what is the case
-    """The file cannot be used; the text names it and says why."""
+    """The file cannot be used; the message names the file and the reason."""
 
 
 def read_users(table: CommandTable, path: Path, *, takes_damaged: bool = False) -> Rules:

@@ -1,4 +1,4 @@
-"""What users were refused, for ACL LOG: the newest first, those that are alike as one.
+"""The entries of ACL LOG: denied commands and failed logins, the newest first, with repetitions merged.
 
 Reference: redis/src/acl.c, addACLLogEntry.
 """
@@ -11,7 +11,7 @@ from typing import Final
 
 ENTRIES_MAX: Final = 128
 ALIKE_SECONDS: Final = 60.0
-"""Within it, the same thing refused again is counted and not noted anew."""
+"""The same denial within this time raises the count of its entry and adds no new one."""
 AUTH: Final = "auth"
 
 
@@ -23,7 +23,7 @@ class Refused:
     def __init__(self, number: int, reason: str, context: str, name: bytes, user: bytes) -> None:
         self.number = number
         self.reason = reason
-        """What was missing: the right to a command, key or channel, or a password (auth)."""
+        """What was denied: command, key, channel, or auth for a wrong password."""
         self.context = context
         """toplevel, multi or lua."""
         self.name = name
@@ -31,25 +31,25 @@ class Refused:
         self.count = 0
         self.created_s = self.last_s = time()
         self.client = ""
-        """The line of CLIENT LIST about who was refused last."""
+        """The CLIENT LIST line of the client that was denied last."""
 
     def is_like(self, reason: str, context: str, name: bytes, user: bytes) -> bool:
-        """Tell whether the same was refused, not long ago."""
+        """Tell whether this is a recent entry for the same denial."""
         same = (self.reason, self.context, self.name, self.user) == (reason, context, name, user)
         return same and time() - self.last_s <= ALIKE_SECONDS
 
 
 class AccessLog:
-    """Those of one node since its start."""
+    """The denials of one node since it started."""
 
     def __init__(self) -> None:
         self.entries: list[Refused] = []
         self.counts: Counter[str] = Counter()
-        """How often each reason was given."""
+        """The number of denials for each reason."""
         self._numbers = 0
 
     def note(self, reason: str, context: str, name: bytes, user: bytes, client: str) -> None:
-        """Note that a user was refused."""
+        """Record a denial."""
         self.counts[reason] += 1
         found = next((entry for entry in self.entries if entry.is_like(reason, context, name, user)), None)
         if found is None:

@@ -1,11 +1,11 @@
-"""What a limited user may certainly do, in a form that compiled code checks: for each command, prefixes of its keys.
+"""A restricted user's permissions in a form that compiled code can check: the allowed key prefixes of each command.
 
 Example: the rules ``+get +set ~app:* %R~shared:*`` give GET the prefixes ``app:`` and ``shared:``, SET the prefix
 ``app:``, and other commands none.
 
-Guarantees: a command whose keys all begin with one of its prefixes is allowed by ``acl_access.denial`` too.
-Leaves to the caller: asking that function about all others. They may be allowed by a pattern that is no prefix, or by a
-second selector.
+Guarantees: a command whose keys all begin with one of its prefixes is also allowed by ``checks.denial``.
+Leaves to the caller: calling that function for all other commands. They may still be allowed, by a pattern that is not
+a prefix or by a second selector.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NO_KEY: Final[Prefixes] = ()
 
 
 def prefixes_by_spec(user: User, specs: Sequence[CommandSpec]) -> list[Prefixes]:
-    """Return the prefixes of each row."""
+    """Return the allowed key prefixes of each command."""
     return [_prefixes(user.selectors[0], spec) for spec in specs]
 
 
@@ -45,7 +45,7 @@ def _prefixes(selector: Selector, spec: CommandSpec) -> Prefixes:
 
 
 def _most_access(spec: CommandSpec) -> int:
-    """Return all that a command may do to one of its keys, whatever its options are."""
+    """Return the widest access that a command can need to one of its keys, whatever its options are."""
     access = 0
     for word in " ".join(words_of(spec)).split():
         access |= BOTH if word == VARIABLE else ACCESS.get(word, 0)

@@ -1,11 +1,11 @@
-"""Users of ACL: what their rules mean, and how rules are shown.
+"""ACL users: parsing their rules, and printing them.
 
-A user has flags, passwords as digests, and selectors: each says which commands, keys and channels go together. The
-first selector is the user's own, the others stand in parentheses.
+A user has flags, password hashes, and selectors. A selector allows a set of commands together with a set of keys and
+channels. The first selector is the user's root selector; the others are written in parentheses.
 
-Guarantees: the rules, their order and the errors of Redis 7.2. ``User.read(user.stored_text())`` gives an equal
-user: unlike Redis, rules are refused whose text would mean something else when it is read again.
-Leaves to the caller: what a user may do with a command (node/acl/checks).
+Guarantees: the rules, their order and the errors of Redis 7.2. ``User.read(user.stored_text())`` gives an equal user:
+unlike Redis, Redan refuses rules whose printed form would mean something else when it is parsed again.
+Leaves to the caller: checking a command against a user (node/acl/checks).
 Reference: the Redis documentation of ACL; redis/src/acl.c, ACLSetSelector and ACLUpdateCommandRules.
 """
 
@@ -52,35 +52,35 @@ _FIRST_SELECTOR: Final = re.compile(rb" \((?:[~%]|&\* |resetchannels )")
 
 
 class BadRule(Exception):  # noqa: N818 - said to the client in the words of its command
-    """A rule is none."""
+    """A rule is invalid."""
 
 
 def digest_of(password: bytes) -> bytes:
-    """Return what is kept of a password."""
+    """Return the hash that is stored for a password."""
     return sha256(password).hexdigest().encode()
 
 
 class Selector:
-    """Commands, keys and channels that go together."""
+    """A set of commands that is allowed on a set of keys and channels."""
 
     def __init__(self, table: CommandTable) -> None:
         self._table = table
         self.is_open = False
-        """Whether commands of later versions are allowed too: the last rule about all commands allowed them."""
+        """Whether +@all is in force, which also allows the commands that later versions add."""
         self.allowed: set[str] = set()
-        """Names of rows."""
+        """The names of the allowed commands and subcommands."""
         self.first_arguments: dict[str, set[bytes]] = {}
-        """Of commands that are not allowed but with these, in small letters."""
+        """For commands that are allowed only with certain first arguments: those arguments, in lower case."""
         self._commands: list[str] = []
-        """Rules behind the last one about all commands."""
+        """The command rules after the last +@all or -@all."""
         self.has_all_keys = False
         self.keys: dict[bytes, int] = {}
-        """Patterns, and what may be done to what they match."""
+        """The key patterns, each with the access that it grants."""
         self.has_all_channels = False
         self.channels: dict[bytes, None] = {}
 
     def apply(self, rule: bytes) -> None:
-        """Follow one rule. Raise BadRule."""
+        """Apply one rule. Raise BadRule."""
         word = rule.lower()
         simple = _SIMPLE.get(word)
         if simple is not None:
@@ -113,7 +113,7 @@ class Selector:
         access = (READ if b"R" in letters else 0) | (WRITE if b"W" in letters else 0)
         self.keys[pattern] = self.keys.get(pattern, 0) | access
         if self.keys.get(b"*") == BOTH:
-            # It is shown as ~*, behind which no other pattern may stand.
+            # It is printed as ~*, and no other pattern may follow that.
             self._let_keys(True)
 
     def _add_channel(self, pattern: bytes) -> None:
@@ -170,7 +170,7 @@ class Selector:
         self._note(name.decode("latin-1"), is_allowed=True)
 
     def _note(self, name: str, *, is_allowed: bool) -> None:
-        """Keep a rule in place of those that it makes meaningless."""
+        """Add a command rule, and drop the earlier ones that it overrides."""
         self._commands = [rule for rule in self._commands if rule[1:] != name and not rule[1:].startswith(f"{name}|")]
         self._commands.append(f"{'+' if is_allowed else '-'}{name}")
 
@@ -240,26 +240,27 @@ class User:
         self.is_on = False
         self.needs_no_password = False
         self.checks_payloads = True
-        """Shown, and nothing else: RESTORE always looks at what it gets."""
+        """The flag sanitize-payload. It is only displayed: RESTORE always validates its payload."""
         self.passwords: dict[bytes, None] = {}
-        """Digests."""
+        """Password hashes."""
         self.is_damaged = False
-        """Whether a part of its stored rules was left out (``read_stored``)."""
+        """Whether some of the stored rules were left out (see ``read_stored``)."""
         self.selectors = [Selector(table)]
 
     @classmethod
     def read(cls, table: CommandTable, text: bytes) -> User:
-        """Return the user that a text of ``text`` means. Raise RequestError."""
+        """Parse a user from what ``text`` returned. Raise RequestError."""
         user = cls(table)
         user.follow(joined(text.split(b" ")))
         return user
 
     @classmethod
     def read_stored(cls, table: CommandTable, text: bytes) -> User:
-        """Return the user of a stored text, also of one that an earlier version stored without reading it back.
+        """Parse a stored user, also one that an earlier version stored although its rules cannot be parsed back.
 
-        Of such a text only what is certain is followed. Selectors only add rights, so they are left out. Behind the
-        first rule like ``+select|0`` any word may have been part of that argument, so none of them grants anything.
+        In that case only the unambiguous rules are applied. Selectors only add permissions, so they are left out. After
+        the first rule like ``+select|0``, any word may have been part of that argument, so none of them grants
+        anything.
         """
         with suppress(RequestError):
             user = cls.read(table, text)
@@ -286,7 +287,7 @@ class User:
         raise BadRule(NOT_READ_BACK)
 
     def follow(self, rules: Sequence[bytes]) -> None:
-        """Follow some rules. Raise RequestError in the words of ACL SETUSER."""
+        """Apply rules in order. Raise RequestError with the error text of ACL SETUSER."""
         for rule in rules:
             try:
                 self.apply(rule)
@@ -295,7 +296,7 @@ class User:
                 raise RequestError(f"Error in ACL SETUSER modifier '{shown}': {bad}") from None
 
     def apply(self, rule: bytes) -> None:
-        """Follow one rule. Raise BadRule."""
+        """Apply one rule. Raise BadRule."""
         match rule.lower():
             case b"":
                 pass
@@ -343,7 +344,7 @@ class User:
         ]
 
     def text(self) -> bytes:
-        """Return all rules, as ACL LIST shows them behind the name."""
+        """Return all rules, as ACL LIST shows them after the user's name."""
         first, *others = [selector.text() for selector in self.selectors]
         digests = [b"#" + digest for digest in self.passwords]
         return b" ".join([*self.flags, *digests, first, *(b"(%b)" % text for text in others)])
@@ -355,7 +356,7 @@ class User:
 
 
 def joined(rules: Sequence[bytes]) -> list[bytes]:
-    """Return rules with those of each selector, which may stand in several arguments, in one. Raise RequestError."""
+    """Return the rules with each selector, which may span several arguments, joined into one. Raise RequestError."""
     found: list[bytes] = []
     begun: list[bytes] = []
     for rule in rules:

@@ -1,12 +1,12 @@
-"""Who the callers of a node are, and what they may do (state_machine/tables/users, node/acl/rules).
+"""Authenticates the clients of a node and attaches their permissions (state_machine/tables/users, node/acl/rules).
 
-Every caller is a user: ``default`` until it says otherwise. A user who may do everything costs nothing: ``forbids`` of
-its sessions is None, and their commands take the short ways. When rules change, sessions have them at once.
+Every client is the user ``default`` until it authenticates. An unrestricted user costs no checks: ``forbids`` of its
+sessions is None, and their commands take the fast path. Changed rules apply to open sessions at once.
 
-The default user has the password ``requirepass`` besides those that ACL SETUSER gave it.
+The default user has the password ``requirepass`` in addition to those that ACL SETUSER gave it.
 
-Guarantees: passwords are compared by their digests, in constant time.
-Leaves to the caller: asking ``forbids`` (dispatch/admission).
+Guarantees: passwords are compared by their hashes, in constant time.
+Leaves to the caller: calling ``forbids`` (dispatch/admission).
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ log = Log("authentication")
 
 DEFAULT: Final = b"default"
 DEFAULT_RULES: Final = b"on nopass sanitize-payload ~* &* +@all"
-"""Of the default user until it is changed."""
+"""The rules of the default user until they are changed."""
 SORTS: Final = ("sort", "sort_ro")
 FAILURES_FREE: Final = 3
-"""So many wrong passwords of an address are answered at once."""
+"""This many wrong passwords from one address are answered without delay."""
 FORGIVEN_SECONDS: Final = 60.0
 DELAY_SECONDS: Final = 0.1
-"""By so much each further one is answered later."""
+"""Each further wrong password is answered this much later than the one before."""
 DELAY_SECONDS_MAX: Final = 2.0
 ADDRESSES_MAX: Final = 10_000
 
@@ -55,7 +55,7 @@ class UserFile(Protocol):
 
 
 class Rights:
-    """Users as one node sees them."""
+    """The ACL users as one node knows them."""
 
     def __init__(
         self,
@@ -73,33 +73,33 @@ class Rights:
         self._describe = describe
         self._known: dict[bytes, User] = {}
         self._password = config.requirepass
-        """With which the default user is known."""
+        """The ``requirepass`` with which the cached default user was built."""
         self.version = 0
         """Counts changes of rules."""
         self.log = AccessLog()
         self._failures: dict[str, tuple[int, float]] = {}
-        """Wrong passwords by host, and when the last one came."""
+        """For each host, the number of wrong passwords and the time of the last one."""
         self.rules: Rules = dict(users.rules)
-        """The newest users that this node knows. They are ahead of the table while the log is being read."""
+        """The newest users that this node knows. They are newer than the replicated table while the log is replayed."""
         self.revision = users.revision
         self.expected = b""
-        """Fingerprint of ``rules`` while they come from a file that the cluster has not taken yet."""
+        """The fingerprint of ``rules`` while they come from a file that the cluster has not loaded yet."""
         self.file: UserFile | None = None
         self.on_change: list[Callable[[], None]] = []
-        """Told when sessions have other rules."""
+        """Called after the rules of the sessions have changed."""
         self.has_caught_up: Callable[[], bool] = lambda: True
-        """Tells whether the node has been level with its leader since it started."""
+        """Tells whether the node has caught up with its leader at some time since it started."""
         users.on_use = self._table_changed
 
     def use(self, rules: Rules, revision: int) -> None:
-        """Judge callers by these users, until the table has a revision as high."""
+        """Check clients against these users until the replicated table reaches this revision."""
         self.rules, self.revision, self.expected = dict(rules), revision, b""
-        self._look_again()
+        self._apply_to_sessions()
         for listener in self.on_change:
             listener()
 
     def expect(self, rules: Rules) -> None:
-        """Judge callers by the users of a file, until the cluster has loaded them."""
+        """Check clients against the users of a file until the cluster has loaded them."""
         self.use(rules, self.revision)
         self.expected = fingerprint(rules)
 
@@ -112,7 +112,7 @@ class Rights:
 
     @property
     def are_set(self) -> bool:
-        """Whether any user has rules; else all may do everything."""
+        """Whether any user has rules. If not, every client may do everything."""
         return bool(self.rules)
 
     @property
@@ -121,16 +121,16 @@ class Rights:
         return sorted({DEFAULT, *self.rules})
 
     def rules_of(self, name: bytes) -> bytes:
-        """Return what the cluster has of a user; nothing of a default user that was never changed."""
+        """Return a user's stored rules; empty for a default user that was never changed."""
         return self.rules.get(name, b"")
 
     def edited(self, name: bytes) -> User:
-        """Return a user to be changed; one that is new may do nothing."""
+        """Return a copy of a user for editing. A new user has no permissions."""
         rules = self.rules_of(name) or (DEFAULT_RULES if name == DEFAULT else b"")
         return User.read_stored(self._table, rules)
 
     def find(self, name: bytes) -> User | None:
-        """Return a user as it is, or None if there is none of that name."""
+        """Return a user, or None if there is none of that name."""
         if name != DEFAULT and name not in self.rules:
             return None
         if self._password != self._config.requirepass:
@@ -157,7 +157,7 @@ class Rights:
     # -- sessions -----------------------------------------------------------------------------------------------------
 
     def begin(self, session: Session) -> None:
-        """Take a caller that has said nothing yet."""
+        """Make a new session the default user."""
         user = self.default
         session.user = DEFAULT
         session.authenticated = user.is_on and user.needs_no_password
@@ -165,21 +165,21 @@ class Rights:
         self._limit(session)
 
     def note_early(self, session: Session) -> None:
-        """Mark a caller that needed no password while this node may not have known of one yet."""
+        """Mark a session that needed no password while this node was behind, and so may not have known of one."""
         session.is_early = not self.has_caught_up() and session.user == DEFAULT and self.default.needs_no_password
 
     def came_too_early(self, session: Session) -> bool:
-        """Tell whether such a caller would have needed a password."""
+        """Tell whether a session that ``note_early`` marked should have been asked for a password."""
         return session.is_early and not (self.default.is_on and self.default.needs_no_password)
 
     def represent(self, session: Session, name: bytes) -> None:
-        """Let a caller of another node be the user that it is there; an empty name is one who may do everything."""
+        """Give a forwarded session the user that it has on its own node. An empty name stands for an unrestricted user."""
         session.user = name
         if name or session.forbids is not None:
             self._limit(session)
 
     def knows(self, name: bytes, password: bytes) -> bool:
-        """Tell whether a user may come in with a password."""
+        """Tell whether a user is enabled and has this password."""
         user = self.find(name)
         digest = digest_of(password)
         if user is None or not user.is_on:
@@ -187,7 +187,7 @@ class Rights:
         return user.needs_no_password or any(hmac.compare_digest(digest, known) for known in user.passwords)
 
     def log_in(self, session: Session, name: bytes, password: bytes, command: bytes = b"AUTH") -> bool:
-        """Let a caller in as a user by a command; tell whether the password was right."""
+        """Authenticate a session as a user, and return whether the password was right."""
         if not self.knows(name, password):
             self.note_failure(session, session.address, name, command)
             return False
@@ -198,7 +198,7 @@ class Rights:
         return True
 
     def note_failure(self, session: Session | None, address: str, name: bytes, command: bytes = b"AUTH") -> None:
-        """Note a wrong password."""
+        """Record a wrong password."""
         log.warning(Event.AUTHENTICATION_FAILED, address=address)
         client = f"addr={address}" if session is None else self._describe(session)
         self.log.note(AUTH, "toplevel", command, name, client)
@@ -210,12 +210,12 @@ class Rights:
         self._failures[host] = (1 if now_s - last_s > FORGIVEN_SECONDS else count + 1, now_s)
 
     def delay_seconds(self, address: str) -> float:
-        """Return how much later a caller is told that its password is wrong."""
+        """Return how long the reply to a wrong password from an address is delayed."""
         count, _last_s = self._failures.get(address.rpartition(":")[0], (0, 0.0))
         return min(DELAY_SECONDS_MAX, DELAY_SECONDS * max(0, count - FAILURES_FREE))
 
-    def _look_again(self) -> None:
-        """Let all sessions have the rules as they are now; those of users that are gone end."""
+    def _apply_to_sessions(self) -> None:
+        """Apply the current rules to all sessions, and close those whose user was deleted."""
         self._known.clear()
         self.version += 1
         for session in [*self._sessions.values()]:
@@ -223,7 +223,7 @@ class Rights:
             self._limit(session)
             session.rights_changed()
             if user is None or self.came_too_early(session):
-                # Who waits for a key would stay for ever; who has removed the own user gets the reply.
+                # Close at once, or a blocked client would stay. A client that deleted its own user gets its reply.
                 session.close(after_replies=session.last_command.startswith("acl|"))
                 continue
             names = [(name[1:], name[:1] == PATTERN) for name in session.subscribed_names]
@@ -231,7 +231,7 @@ class Rights:
                 session.close()
 
     def _limit(self, session: Session) -> None:
-        # Who was removed meanwhile may do nothing.
+        # A user that was deleted in the meantime has no permissions.
         user = (self.find(session.user) or User(self._table)) if session.user else None
         if user is None or user.is_unlimited:
             session.forbids = None
@@ -249,7 +249,7 @@ class Rights:
         in_script: bool = False,
         is_noted: bool = True,
     ) -> RedanError | None:
-        """Return why a user may not run a command, or None; what is refused is noted."""
+        """Return why a user may not run a command, or None. A denial is added to ACL LOG."""
         for its_spec, command in unwrapped(self._table, spec, args):
             if (found := denial(user, self._table, its_spec, command)) is not None:
                 break
