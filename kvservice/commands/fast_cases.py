@@ -1,4 +1,4 @@
-"""Rows whose usual cases run in compiled code (usual_compiled.pyx). The row's own function does all other cases."""
+"""Gives commands their compiled fast cases (fast_cases_compiled.pyx). The Python function handles all other cases."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _compiled: Final = load("kvservice.commands.fast_cases_compiled")
 
 
 def with_fast_cases(spec: CommandSpec) -> CommandSpec:
-    """Return the row to be used in the place of one: the same, if nothing of it is compiled."""
+    """Return the spec with the compiled fast cases in front of its function; unchanged if there are none."""
     if _compiled is None or spec.name not in _compiled.COMMANDS:
         return spec
     return replace(spec, run=_compiled.COMMANDS[spec.name](spec.run))

@@ -132,7 +132,7 @@ class Reading:
         }
 
     def members(self, *, is_voter: bool) -> str:
-        """Return the names of the voters or learners, leaving out this node if it was removed: its log may not say so."""
+        """Return the names of the voters or learners, without this node if it was removed: its log may not say so."""
         group = self.node.group
         removed = self.config.name if group.is_removed else None
         return ",".join(row.name for row in group.members() if row.is_voter == is_voter and row.name != removed)

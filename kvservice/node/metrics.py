@@ -135,7 +135,7 @@ def _in_base_units(part: str, value: Value) -> float:
 
 
 def cumulated(histogram: Sequence[int]) -> list[tuple[str, float]]:
-    """Merge a latency histogram to one bucket for each doubling; return pairs of bound in seconds and count below it."""
+    """Merge a latency histogram to one bucket for each doubling; return (bound in seconds, count below it)."""
     below = list(accumulate(histogram))
     # The latencies below 1 << bits are those in the buckets before 4 * (bits - 1).
     steps = [(bound, float(below[4 * (bits - 1) - 1])) for bits, bound in _BOUNDS if 4 * (bits - 1) <= BUCKETS]

@@ -1,10 +1,10 @@
-"""Sine, cosine and arcsine that are the same on every machine: correctly rounded, with integers.
+"""Correctly rounded sine, cosine and arcsine, computed with integers so that they are equal on every machine.
 
-Those of ``math`` differ in their last bit between C libraries and processors. What a command stores must not: the
-members of a cluster would differ. These take some microseconds, so searches that only answer do without them.
+The functions of ``math`` differ in their last bit between C libraries and processors. A command that stores a result
+must not use them, or the replicas would diverge. These take some microseconds, so read-only searches use ``math``.
 
-Guarantees: the double that is nearest to the true value, for angles up to pi. The C libraries of today nearly always
-return the same.
+Guarantees: the double that is nearest to the true value, for angles up to pi. Current C libraries nearly always return
+the same.
 Reference: the Taylor series of sine and cosine.
 """
 
@@ -15,7 +15,7 @@ from functools import lru_cache
 from typing import Final
 
 _BITS: Final = 128
-"""Behind the point. A double has 53, and the smallest sine of a difference of degrees begins some 60 behind it."""
+"""Fractional bits. A double has 53, and the smallest sine of a difference of degrees has some 60 leading zeros."""
 _ONE: Final = 1 << _BITS
 _ANGLES_MAX: Final = 64
 
@@ -28,19 +28,19 @@ def sine(angle: float) -> float:
 
 @lru_cache(_ANGLES_MAX)
 def cosine(angle: float) -> float:
-    """Return the cosine of an angle in radians; the latitude of a search's middle is asked for again and again."""
+    """Return the cosine of an angle in radians. Cached, because a search needs that of its centre again and again."""
     return _cosine(_fixed(abs(angle))) / _ONE
 
 
 def arcsine(value: float) -> float:
-    """Return the angle from 0 to a quarter of a circle that has a sine."""
+    """Return the angle from 0 to pi/2 that has this sine."""
     near = _fixed(math.asin(value))
     # One step of Newton's method doubles the number of right digits.
     return (near + (_fixed(value) - _sine(near)) * _ONE // _cosine(near)) / _ONE
 
 
 def _fixed(number: float) -> int:
-    """Return a number that is not negative, with ``_BITS`` behind the point."""
+    """Convert a non-negative number to fixed point with ``_BITS`` fractional bits."""
     numerator, denominator = number.as_integer_ratio()
     return (numerator << _BITS) // denominator
 
@@ -50,7 +50,7 @@ def _sine(angle: int) -> int:
 
 
 def _cosine(angle: int) -> int:
-    # The series is short for a small angle, so this is that of a sixteenth, doubled four times.
+    # The series converges fast for a small angle, so take a sixteenth and apply the double-angle formula four times.
     part = angle >> 4
     cosine = _series(_ONE, part * part >> _BITS, 1)
     for _ in range(4):

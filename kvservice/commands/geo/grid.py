@@ -1,9 +1,9 @@
-"""Places on the globe as scores of a sorted set, and the parts of it in which a search has to look.
+"""Geohashes: encodes coordinates as the scores of a sorted set, and finds the score ranges that a search must scan.
 
-A grid of 2^26 rows and columns lies over the globe. The score of a place has the digits of its row and of its column in
-turn, the highest first. So all places of a coarser grid's cell are one range of scores.
+A grid of 2^26 rows and columns covers the globe. The score of a position interleaves the bits of its row and column,
+the highest first. So all positions in one cell of a coarser grid form one range of scores.
 
-Guarantees: the scores and the cells of Redis, in its order.
+Guarantees: the same scores and cells as Redis, scanned in the same order.
 Reference: G. Niemeyer, geohash; Redis ``geohash.c`` and ``geohash_helper.c``.
 """
 
@@ -24,17 +24,17 @@ from kvservice.commands.geo.shapes import (
 from persistence.compiled import load
 
 Found = tuple[float, bytes, float, tuple[float, float]]
-"""How far a member is from the middle of a search, in metres, the member, its score, and its place."""
+"""A search result: distance from the centre in metres, member, score, and (longitude, latitude)."""
 
 POLE: Final = 90.0
-"""Other programs' geohashes have rows from pole to pole."""
+"""Standard geohashes, unlike the scores, cover the latitudes from pole to pole."""
 FINEST: Final = 26
-"""Digits of a row, and of a column."""
+"""The number of bits of a row, and of a column."""
 SCORE_BITS: Final = 2 * FINEST
 HALF_EQUATOR_M: Final = 20037726.37
 POLAR_LATITUDE: Final = 66
 NEAR_POLE: Final = 80
-"""From here on a cell is so narrow that a search takes coarser ones."""
+"""From this latitude on, cells are so narrow that a search uses a coarser grid."""
 LETTERS: Final = b"0123456789bcdefghjkmnpqrstuvwxyz"
 _32_BITS: Final = 0xFFFFFFFF
 _64_BITS: Final = (1 << 64) - 1
@@ -42,15 +42,15 @@ _NEIGHBOURS: Final = ((0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1)
 
 
 def score_of(longitude: float, latitude: float) -> int:
-    """Return the score of a place."""
-    # The number of its finest ``_Cell``, spelled out: a GEOADD may have very many places.
+    """Return the score of a position."""
+    # ``_Cell.of(…).number`` inlined, because one GEOADD may add very many positions.
     column = int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * (1 << FINEST))
     row = int((latitude + LATITUDE_MAX) / (2 * LATITUDE_MAX) * (1 << FINEST))
     return int(f"{column:b}", 4) << 1 | int(f"{row:b}", 4)
 
 
 def place_of(score: float) -> tuple[float, float]:
-    """Return the longitude and latitude of a score: the middle of its cell."""
+    """Return the longitude and latitude of a score: the centre of its cell."""
     digits = f"{_whole(score):064b}"
     column, row = int(digits[::2], 2), int(digits[1::2], 2)
     # Scores that GEOADD has not made may lie outside; so do those of the last row and column, by half a cell.
@@ -63,26 +63,26 @@ def place_of(score: float) -> tuple[float, float]:
 
 
 def geohash_of(score: float) -> bytes:
-    """Return the geohash of a place in eleven letters, as other programs write it; the last one is always 0."""
+    """Return the standard geohash of a score in eleven characters; the last one is always 0."""
     longitude, latitude = place_of(score)
     number = _Cell.of(longitude, latitude, FINEST, POLE).number
     return bytes([LETTERS[number >> SCORE_BITS - 5 * (at + 1) & 31] for at in range(10)]) + b"0"
 
 
 def _whole(score: float) -> int:
-    """Return a score as the 64 bits that x86 makes of it."""
+    """Convert a score to an unsigned 64-bit integer as x86 does it in Redis, also when it is out of range."""
     if -(1 << 63) <= score < 1 << 64:
         return int(score) & _64_BITS
     return 0 if score > 0 else 1 << 63
 
 
 def _border(number: int, digits: int, limit: float) -> float:
-    """Return where a row or column begins, of a grid from -limit to limit."""
+    """Return the coordinate at which a row or column begins, in a grid from -limit to limit."""
     return -limit + number / (1 << digits) * (2 * limit)
 
 
 def found_in(shape: Shape, members: list[tuple[bytes, float]]) -> list[Found]:
-    """Return those of some members that lie in a shape."""
+    """Return the members that lie inside a shape."""
     found = []
     for member, score in members:
         place = place_of(score)
@@ -93,7 +93,7 @@ def found_in(shape: Shape, members: list[tuple[bytes, float]]) -> list[Found]:
 
 
 class _Borders(NamedTuple):
-    """What is around a part of the globe, in degrees."""
+    """A bounding box, in degrees."""
 
     west: float
     south: float
@@ -110,7 +110,7 @@ class _Cell(NamedTuple):
 
     @classmethod
     def of(cls, longitude: float, latitude: float, digits: int, latitude_max: float = LATITUDE_MAX) -> _Cell:
-        """Return the cell in which a place lies. The last degree of all has a column or row of its own behind them."""
+        """Return the cell of a position. The maximum coordinate falls into an extra row or column after the last."""
         size = 1 << digits
         return cls(
             int((longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX) * size),
@@ -120,12 +120,12 @@ class _Cell(NamedTuple):
 
     @property
     def number(self) -> int:
-        """The digits of row and column in turn."""
-        # Binary digits that are read as those of base 4 leave a place free between each two.
+        """The interleaved bits of row and column."""
+        # Reading binary digits as base 4 spreads them out, with a zero bit between each two.
         return int(f"{self.column:b}", 4) << 1 | int(f"{self.row:b}", 4)
 
     def beside(self, columns: int, rows: int) -> _Cell:
-        """Return a cell so far away; the grid goes on at its other side."""
+        """Return the cell at an offset from this one; the grid wraps around."""
         last = (1 << self.digits) - 1
         return _Cell(
             self.column + columns & last if columns else self.column,
@@ -135,7 +135,7 @@ class _Cell(NamedTuple):
 
     @property
     def borders(self) -> _Borders:
-        """Where it begins and ends."""
+        """The cell's bounding box."""
         return _Borders(
             _border(self.column, self.digits, LONGITUDE_MAX),
             _border(self.row, self.digits, LATITUDE_MAX),
@@ -144,13 +144,13 @@ class _Cell(NamedTuple):
         )
 
     def scores(self) -> tuple[int, int]:
-        """Return the lowest score of its places, and the one behind the highest."""
+        """Return the cell's range of scores; the end is exclusive."""
         shift = SCORE_BITS - 2 * self.digits
         return self.number << shift, self.number + 1 << shift
 
 
 def ranges_around(shape: Shape, functions: Functions) -> Iterator[tuple[int, int]]:
-    """Yield ranges of scores, from the first to the one behind the last, in which all places of a shape are."""
+    """Yield ranges of scores, with exclusive ends, that together cover a shape."""
     digits = _digits_for(shape)
     cell = _Cell.of(shape.longitude, shape.latitude, digits)
     unneeded: set[tuple[int, int]] = set()
@@ -173,16 +173,16 @@ def ranges_around(shape: Shape, functions: Functions) -> Iterator[tuple[int, int
 
 
 def _borders_of(shape: Shape, functions: Functions) -> _Borders:
-    """Return what is around a shape. Where that has a pole in it, this has no meaning, and is what Redis goes by."""
+    """Return the bounding box of a shape. It is meaningless if the shape contains a pole, but Redis uses it too."""
     rows = shape.half_height_m / EARTH_RADIUS_M / DEGREE
-    # A circle of latitude is shorter near the pole, so the border there has the more degrees.
+    # Circles of latitude get shorter towards the pole, so the edge nearer to it spans more degrees.
     widest = shape.latitude - rows if shape.latitude < 0 else shape.latitude + rows
     columns = shape.half_width_m / EARTH_RADIUS_M / functions.cosine(widest * DEGREE) / DEGREE
     return _Borders(shape.longitude - columns, shape.latitude - rows, shape.longitude + columns, shape.latitude + rows)
 
 
 def _digits_for(shape: Shape) -> int:
-    """Return how fine a grid may be whose cells around a place still have all of a shape, as a rule."""
+    """Return the finest grid in which a cell and its eight neighbours usually cover a shape."""
     if not shape.reach_m:
         return FINEST
     reach_m, digits = shape.reach_m, -1
@@ -194,7 +194,7 @@ def _digits_for(shape: Shape) -> int:
 
 
 def _reaches(cell: _Cell, borders: _Borders) -> bool:
-    """Tell whether a cell and its neighbours have all between some borders."""
+    """Tell whether a cell and its neighbours cover a bounding box."""
     return (
         cell.beside(0, 1).borders.north >= borders.north
         and cell.beside(0, -1).borders.south <= borders.south
@@ -204,7 +204,7 @@ def _reaches(cell: _Cell, borders: _Borders) -> bool:
 
 
 def _outside(cell: _Cell, borders: _Borders) -> set[tuple[int, int]]:
-    """Return on which sides of a cell nothing between the borders is left."""
+    """Return the directions in which a cell's neighbours lie entirely outside a bounding box."""
     here = cell.borders
     sides = {
         (-1, 0): here.west < borders.west,

@@ -1,7 +1,7 @@
-"""Circles and boxes on the globe, and the distances between places.
+"""Circles and boxes on the globe, and distances between positions.
 
-Guarantees: distances and borders are those of Redis 7.2, which takes the earth for a sphere.
-Leaves to the caller: which functions of angles serve. Commands that store what they find need the exact ones.
+Guarantees: distances and borders are those of Redis 7.2, which treats the earth as a sphere.
+Leaves to the caller: choosing the trigonometric functions. Commands that store their results need the exact ones.
 Reference: the haversine formula; Redis ``geohash_helper.c``.
 """
 
@@ -14,15 +14,15 @@ from typing import Final, NamedTuple
 from kvservice.commands.geo import exact
 
 EARTH_RADIUS_M: Final = 6372797.560856
-"""The mean of its radiuses, as WGS 84 has them."""
+"""The mean radius according to WGS 84."""
 DEGREE: Final = math.pi / 180
 LONGITUDE_MAX: Final = 180.0
 LATITUDE_MAX: Final = 85.05112878
-"""Up to here a map of Mercator's is a square."""
+"""The limit of the Web Mercator projection, at which its map is a square."""
 
 
 class Functions(NamedTuple):
-    """Functions of angles in radians."""
+    """Trigonometric functions, in radians."""
 
     sine: Callable[[float], float]
     cosine: Callable[[float], float]
@@ -34,19 +34,19 @@ EXACT: Final = Functions(exact.sine, exact.cosine, exact.arcsine)
 
 
 class Shape(NamedTuple):
-    """A circle or a box around a place, whose borders belong to it."""
+    """A circle or a box around a centre, including its border."""
 
     is_box: bool
     longitude: float
     latitude: float
     half_width_m: float
     half_height_m: float
-    """Both are the radius of a circle."""
+    """For a circle, half the width and half the height are both the radius."""
     reach_m: float
-    """How far the place that is farthest away is from the middle."""
+    """The distance from the centre to the farthest point."""
 
     def scaled(self, factor: float) -> Shape:
-        """Return a larger or smaller one around the same place."""
+        """Return the shape scaled around its centre."""
         return self._replace(
             half_width_m=self.half_width_m * factor,
             half_height_m=self.half_height_m * factor,
@@ -54,7 +54,7 @@ class Shape(NamedTuple):
         )
 
     def distance_m(self, longitude: float, latitude: float, functions: Functions) -> float | None:
-        """Return how far a place is from the middle; None if it lies outside."""
+        """Return the distance of a position from the centre; None if it lies outside the shape."""
         if self.is_box:
             if distance_between_rows(latitude, self.latitude) > self.half_height_m:
                 return None

@@ -10,7 +10,7 @@ estimate that Redis noted last as 64 bits, lowest byte first, whose top bit says
 A sparse one becomes dense for good when it would take more than hll-sparse-max-bytes, or has a register above 32.
 
 Guarantees: the same bytes as Redis after the same commands. No argument is changed. The compiled module does the same.
-Leaves to the caller: looking whether a string is one at all, and the mark of an estimate that is out of date
+Leaves to the caller: checking that a string is a HyperLogLog, and the flag that marks the cached estimate as stale
 (``hyperloglog``).
 Reference: Flajolet et al. 2007; O. Ertl, "New cardinality estimation algorithms for HyperLogLog sketches", 2017; Redis
 ``hyperloglog.c``; A. Appleby, MurmurHash64A.
@@ -41,20 +41,20 @@ OUT_OF_DATE_AT: Final = HEAD_BYTES - 1
 OUT_OF_DATE: Final = 0x80
 MAGIC: Final = b"HYLL"
 EMPTY: Final = MAGIC + bytes([SPARSE]) + bytes(11) + b"\x7f\xff"
-"""One that has seen nothing."""
+"""An empty HyperLogLog."""
 NO_REGISTERS: Final = bytes(REGISTERS)
 
 SPARSE_VALUE_MAX: Final = 32
 SPARSE_RUN_MAX: Final = 4
 SHORT_ZEROS_MAX: Final = 64
 MERGED_RUNS: Final = 5
-"""How many runs are looked at, after a change, for neighbours that fit into one."""
+"""After a change, this many runs are checked for neighbours that can be merged."""
 ZEROS: Final = 0
 MANY_ZEROS: Final = -1
-"""What ``runs_of`` tells in place of the value of a run of zeros: whether one byte or two stand for it."""
+"""The values that ``runs_of`` yields for a run of zeros, depending on whether it is encoded in one byte or two."""
 
 LONGEST_RUN: Final = 51
-"""Highest register that a hash can give: the 50 bits that do not choose the register, and one behind them."""
+"""The highest value of a register: the 50 hash bits that do not select the register, plus one."""
 ALPHA: Final = 0.721347520444481703680
 """1 / (2 ln 2)."""
 
@@ -65,12 +65,12 @@ _64_BITS: Final = (1 << 64) - 1
 _TOP_BITS: Final = int.from_bytes(b"\x80" * REGISTERS, "little")
 
 _DIGITS: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-"""Base 64 cuts bytes into six bits each, as the dense encoding does, only from the other end."""
+"""Base 64 splits bytes into groups of six bits as the dense encoding does, but from the other end."""
 _VALUES_OF_DIGITS: Final = bytes.maketrans(_DIGITS, bytes(range(64)))
 
 
 def register_of(element: bytes) -> tuple[int, int]:
-    """Return the register of an element, and to which value it raises it."""
+    """Return the register that an element maps to, and the value that it contributes."""
     size = len(element)
     hashed = _HASH_SEED ^ (size * _HASH_FACTOR & _64_BITS)
     for word in unpack_from(f"<{size // 8}Q", element):
@@ -81,27 +81,27 @@ def register_of(element: bytes) -> tuple[int, int]:
         hashed = (hashed ^ int.from_bytes(element[size & -8 :], "little")) * _HASH_FACTOR & _64_BITS
     hashed = (hashed ^ hashed >> _HASH_SHIFT) * _HASH_FACTOR & _64_BITS
     hashed ^= hashed >> _HASH_SHIFT
-    # A bit behind the last one ends a run that nothing else ends.
+    # A sentinel bit above the 50 others ends the run of zeros if all of them are zero.
     rest = hashed >> 14 | 1 << LONGEST_RUN - 1
     return hashed & REGISTERS - 1, (rest & -rest).bit_length()
 
 
 def with_elements(text: Text, args: Sequence[bytes], first: int, sparse_bytes_max: int) -> tuple[bytearray, int]:
-    """Add the arguments from ``first`` on; return the new string and how often a register rose.
+    """Add the arguments from ``first`` on; return the new string and the number of register updates.
 
-    The count is negative if the string is damaged.
+    That number is negative if the string is corrupt.
     """
     return _raised(text, map(register_of, args[first:]), sparse_bytes_max)
 
 
 def with_registers(text: Text, registers: bytes, sparse_bytes_max: int) -> bytearray:
-    """Return a string whose registers are at least as high as these. It is not damaged."""
+    """Return a string whose registers are at least as high as the given ones. ``text`` must not be corrupt."""
     raised, _ = _raised(text, ((at, value) for at, value in enumerate(registers) if value), sparse_bytes_max)
     return raised
 
 
 def united(registers: bytes, text: Text) -> bytes | None:
-    """Return the higher one of each two registers, of which one side is a string; None if that is damaged."""
+    """Return the maximum of each register and the same register of a string; None if the string is corrupt."""
     if text[ENCODING_AT] == DENSE:
         others = b2a_base64(text[: HEAD_BYTES - 1 : -1], newline=False).translate(_VALUES_OF_DIGITS)[::-1]
         return _higher(registers, others)
@@ -125,16 +125,16 @@ def histogram(registers: bytes) -> list[int]:
 
 
 def _higher(left: bytes, right: Text) -> bytes:
-    """Return the higher of each two registers; all at once, in integers of 16,384 bytes."""
+    """Return the maximum of each pair of registers, computed all at once on integers of 16,384 bytes."""
     one, other = int.from_bytes(left, "little"), int.from_bytes(right, "little")
-    # The top bit of a byte is left over where the first one is not lower, and becomes a byte of ones.
+    # After the subtraction a byte keeps its top bit where the left register is not lower; that becomes a mask of ones.
     marks = (one | _TOP_BITS) - other & _TOP_BITS
     mask = (marks << 1) - (marks >> 7)
     return (other ^ (one ^ other) & mask).to_bytes(REGISTERS, "little")
 
 
 def dense(text: Text, registers: bytes) -> bytearray:
-    """Return a dense string with these registers, and the head of another one."""
+    """Return a dense string with these registers and the header of ``text``."""
     digits = registers[::-1].translate(_DIGITS + bytes(256 - len(_DIGITS)))
     return (
         bytearray(text[:ENCODING_AT] + bytes([DENSE]) + text[ENCODING_AT + 1 : HEAD_BYTES]) + a2b_base64(digits)[::-1]
@@ -150,7 +150,7 @@ def runs_of(text: Text) -> Iterator[tuple[int, int]]:
         if byte & 0x80:
             yield (byte >> 2 & 31) + 1, (byte & 3) + 1
         elif byte & 0x40:
-            # A string that was cut there goes on with a zero.
+            # If the string ends in the middle of this opcode, the missing byte counts as zero.
             yield MANY_ZEROS, ((byte & 63) << 8 | (text[at] if at < end else 0)) + 1
             at += 1
         else:
@@ -158,7 +158,7 @@ def runs_of(text: Text) -> Iterator[tuple[int, int]]:
 
 
 def _raised(text: Text, wanted: Iterator[tuple[int, int]], sparse_bytes_max: int) -> tuple[bytearray, int]:
-    """Raise registers to values; return the new string and how many rose, or a negative number if it is damaged."""
+    """Raise registers to values; return the new string and the number of updates, negative if it is corrupt."""
     changes = 0
     if text[ENCODING_AT] == SPARSE:
         runs = _Runs(text, sparse_bytes_max)
@@ -193,8 +193,7 @@ _TOO_LARGE: Final = -2
 
 
 class _Runs:
-    """The runs of a sparse string, to be changed. They are not always the shortest that there could be: what Redis
-    leaves apart stays so here."""
+    """The runs of a sparse string, for editing. Runs that Redis would not merge are not merged here either."""
 
     def __init__(self, text: Text, bytes_max: int) -> None:
         self._head = text[:HEAD_BYTES]
@@ -202,7 +201,7 @@ class _Runs:
         self._size = len(text)
         self._values: list[int] = []
         self._starts: list[int] = [0]
-        """The first register of each run, and the one behind the last run."""
+        """The first register of each run, followed by the end of the last run."""
         for value, run in runs_of(text):
             self._values.append(value)
             self._starts.append(self._starts[-1] + run)
@@ -236,7 +235,7 @@ class _Runs:
         return 1
 
     def _merge(self, at: int) -> None:
-        """Put neighbours of one value into one run where that can have them."""
+        """Merge neighbouring runs of the same value where the result fits into one run."""
         starts, values = self._starts, self._values
         for _ in range(MERGED_RUNS):
             if at + 1 >= len(values):
@@ -262,7 +261,7 @@ class _Runs:
 
 
 def _kind_of(value: int, length: int) -> int:
-    """Return what stands for the value of a run that was cut to a length."""
+    """Return the value of a run that was cut to a length; a run of zeros may change its encoding."""
     if value > 0:
         return value
     return MANY_ZEROS if length > SHORT_ZEROS_MAX else ZEROS
@@ -273,20 +272,20 @@ def _bytes_of(values: Sequence[int]) -> int:
 
 
 def estimated(counts: Sequence[int]) -> int:
-    """Return about how many elements were added, from the histogram of the registers."""
+    """Return the estimated cardinality, from the histogram of the registers."""
     z = REGISTERS * _tau((REGISTERS - counts[LONGEST_RUN]) / REGISTERS)
     for count in counts[LONGEST_RUN - 1 : 0 : -1]:
         z = (z + count) * 0.5
     z += REGISTERS * _sigma(counts[0] / REGISTERS)
     estimate = ALPHA * REGISTERS * REGISTERS / z if z else inf
     if estimate >= 1 << 63:
-        return INT64_MIN  # So x86 answers a number that is too large. No elements have such registers.
+        return INT64_MIN  # What x86 gives on overflow. Only a forged string has such registers.
     whole = int(estimate)
     return whole + (estimate - whole >= 0.5)
 
 
 def _sigma(x: float) -> float:
-    """Return the share of the registers that are zero, as Ertl's function sigma counts it."""
+    """Return Ertl's function sigma, the correction for the registers that are zero."""
     if x == 1:
         return inf
     y, z, before = 1.0, x, -1.0
@@ -299,7 +298,7 @@ def _sigma(x: float) -> float:
 
 
 def _tau(x: float) -> float:
-    """Return the share of the registers that are as high as can be, as Ertl's function tau counts it."""
+    """Return Ertl's function tau, the correction for the registers that have the highest value."""
     if x in (0, 1):
         return 0.0
     y, z, before = 1.0, 1 - x, -1.0

@@ -1,10 +1,10 @@
-"""How Redis would store a set: as numbers in order, as few short members behind each other, or as a hash table.
+"""Tracks the encoding that Redis would use for a set: intset, listpack or hashtable.
 
-A set begins as numbers if its first member is one. The first member that is no number makes it a listpack, in which
-the numbers stand in order. Beyond a limit it becomes a hash table, and stays one.
+A set begins as an intset if its first member is an integer. The first other member turns it into a listpack, in which
+the integers are sorted. Beyond a size limit it becomes a hashtable, and stays one.
 
-Guarantees: ``shown`` returns members in the order in which Redis shows them, except for hash tables, and for members of
-a listpack after a removal among more than 16 (kvservice/structures).
+Guarantees: ``shown`` returns members in the same order as Redis, except for hashtables, and for a listpack of more than
+16 members after a removal (kvservice/structures).
 Reference: redis/src/t_set.c, setTypeCreate, setTypeAddAux and maybeConvertToIntset.
 """
 
@@ -32,7 +32,7 @@ def is_short(limits: EncodingLimits, names: Sequence[bytes]) -> bool:
 
 
 def arranged(limits: EncodingLimits, names: list[bytes]) -> tuple[int, list[bytes]]:
-    """Return the form and order of members, all different, that were added one by one to an empty set."""
+    """Return the encoding and order that result from adding distinct members one by one to an empty set."""
     if len(names) > max(limits.set_max_intset_entries, limits.set_max_listpack_entries):
         return HASHTABLE, names
     word = next((i for i, name in enumerate(names) if type(compact(name)) is not int), len(names))
@@ -45,7 +45,7 @@ def arranged(limits: EncodingLimits, names: list[bytes]) -> tuple[int, list[byte
 
 
 def add(limits: EncodingLimits, members: Set, args: Sequence[bytes], first: int) -> int:
-    """Add the members that a command names from one argument on; return how many are new."""
+    """Add the arguments from position ``first`` on as members; return how many are new."""
     if members.form == HASHTABLE:
         return summed(members.put_all, args, first)
     size, count = len(members), len(args) - first
@@ -75,12 +75,12 @@ def _stays_short(limits: EncodingLimits, members: Set, names: Sequence[bytes]) -
 
 
 def shown(members: Set) -> list[bytes]:
-    """Return all members as Redis shows them."""
+    """Return all members, in the order in which Redis returns them."""
     return sorted(members.items(), key=int) if members.form == INTSET else members.items()
 
 
 def shown_in_pieces(members: Set) -> Iterator[list[bytes]]:
-    """Yield what ``shown`` returns, some members at a time. Numbers come at once: a setting bounds how many."""
+    """Yield what ``shown`` returns, in pieces. An intset comes in one piece, because a setting limits its size."""
     if members.form == INTSET:
         yield shown(members)
     else:

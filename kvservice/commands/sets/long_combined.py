@@ -1,9 +1,9 @@
-"""Intersections, unions and differences of large sets as long replies.
+"""Intersections, unions and differences of large sets, computed in slices while the reply is sent.
 
-Each function returns None where the sets are so small that ``combined`` answers at once.
+Each function returns None if the sets are small enough for the module ``combined`` to answer at once.
 
-Guarantees: the members are those that ``combined`` finds. Members that have to be remembered stand in a packed set,
-because a set of Python holds everybody up each time that it grows.
+Guarantees: the same members as ``combined`` returns. Members that must be remembered are kept in a packed set, because
+a Python set blocks the event loop each time it is resized.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def difference(limits: EncodingLimits, sets: Sequence[Set | None]) -> LongReply 
 
 
 def _left(first: Set, others: list[Set], gone: Set) -> Names:
-    # The smaller sets are put together, so that many of them cost one look for each member of the first.
+    # The smaller sets are merged, so that together they cost one lookup for each member of the first.
     for other in others:
         if len(other) < len(first):
             for names in items_of(other):
@@ -85,7 +85,7 @@ def _left(first: Set, others: list[Set], gone: Set) -> Names:
 
 
 def _arranged(limits: EncodingLimits, pieces: Iterable[list[bytes]]) -> Names:
-    """Yield members, and a small result in the order in which Redis shows it."""
+    """Yield the members; if the result is small, in the order in which Redis returns it."""
     small = max(limits.set_max_intset_entries, limits.set_max_listpack_entries)
     kept: list[bytes] | None = []
     for names in pieces:

@@ -1,7 +1,7 @@
-"""Sorted sets as Redis would store them, small or large, and as it answers them.
+"""Tracks the encoding that Redis would use for a sorted set (listpack or skiplist), and builds range replies.
 
-Guarantees: ``form`` follows the thresholds and never goes back. A small sorted set has no -0, for Redis writes its
-scores as text.
+Guarantees: the encoding follows the configured limits, and a skiplist never becomes a listpack again. A listpack has no
+score -0, because Redis stores its scores as text.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def told(pairs: Sequence[Scored], with_scores: bool) -> list[Reply]:
 
 
 def told_in_pieces(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Pieces:
-    """Yield the members of a range of ranks as a reply has them, some at a time."""
+    """Yield the reply for a range of ranks, in pieces."""
     step = -1 if from_highest else 1
     for span in spans(first, count, backwards=from_highest):
         if with_scores:
@@ -47,18 +47,18 @@ def told_in_pieces(members: SortedSet, first: int, count: int, from_highest: boo
 
 
 def told_later(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Reply:
-    """Return the members of a long range of ranks as a reply."""
+    """Return a reply for a long range of ranks that is built in slices."""
     kind = PairsReply if with_scores else list
     return later(kind, members, lambda copy: told_in_pieces(copy, first, count, from_highest, with_scores))
 
 
 def as_stored(members: SortedSet, scores: list[float]) -> list[float]:
-    """Return scores as a sorted set has them."""
+    """Return scores as this sorted set would store them."""
     return scores if members.form == SKIPLIST else [score + 0.0 for score in scores]
 
 
 def may_grow_large(ctx: Context, members: SortedSet, texts: Sequence[bytes]) -> bool:
-    """Tell whether a small sorted set may be a large one once these members are in it, and has to be watched."""
+    """Tell whether adding these members may convert a listpack to a skiplist, so that each must be checked."""
     size = len(members) + len(texts)
     return members.form == LISTPACK and (_is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, texts))))
 
@@ -74,12 +74,12 @@ def put(ctx: Context, members: SortedSet, member: bytes, score: float, is_new: b
 
 
 def taken(members: SortedSet, first: int, count: int) -> Iterator[list[Scored]]:
-    """Take a range of ranks away and yield it, lowest first, with a pause between two pieces."""
+    """Remove a range of ranks and yield it in pieces, lowest first, so that the caller can pause between them."""
     return (members.take(first, len(piece)) for piece in pieces(range(count)))
 
 
 def gathered(parts: Iterable[list[Scored]]) -> SortedSet:
-    """Return a sorted set of members that are all different, with a pause between two parts."""
+    """Build a sorted set from distinct members, pausing between the parts."""
     members = SortedSet()
     for pairs in paced(parts):
         members.extend(pairs)
@@ -87,9 +87,9 @@ def gathered(parts: Iterable[list[Scored]]) -> SortedSet:
 
 
 def store(ctx: Context, key: bytes, members: SortedSet, event: bytes) -> int:
-    """Put a new sorted set in the place of all that a key had, and tell it; return how many members it has.
+    """Replace a key's value by a sorted set and send the notification; return the number of members.
 
-    Without members the key is gone. A walk over a large sorted set that was there still meets the members that stay.
+    An empty set deletes the key. A ZSCAN in progress over the old value still returns the members that remain.
     """
     size = len(members)
     if not size:

@@ -1,10 +1,10 @@
-"""Sorted sets: ranges by rank, score or text.
+"""Parses ranges of a sorted set: by rank, by score or lexicographic.
 
-Each is a range between two ranks, which takes O(log n) to find: see ``Span``.
+Each is reduced to a range of ranks, which takes O(log n) to find: see ``Span``.
 
-Guarantees: errors are raised before anything changed, in the order in which Redis finds them.
-Leaves to the caller: ranges of text mean something only where the members follow each other by text, as they do if all
-have one score. So it is in Redis.
+Guarantees: errors are raised before anything has changed, in the same order as in Redis.
+Leaves to the caller: as in Redis, a lexicographic range is meaningful only if the members are in lexicographic order,
+as they are when all have the same score.
 Reference: the Redis command pages of ZRANGE and its older forms.
 """
 
@@ -21,9 +21,9 @@ from kvservice.protocol.table import Args
 from kvservice.structures import SortedSet
 
 Span = Callable[[SortedSet], tuple[int, int]]
-"""Returns the rank of the first member of a range, and the rank behind its last one, which may be lower."""
+"""Returns the first rank of a range and its exclusive end. For an empty range the end may be the lower one."""
 SpanOf = Callable[[bytes, bytes], Span]
-"""Reads the two ends of a range, the lower one first. Raises RequestError."""
+"""Parses the two ends of a range, the lower one first. Raises RequestError."""
 NOT_A_TEXT_BOUND: Final = "min or max not valid string range item"
 NO_LIMIT: Final = -1
 
@@ -35,7 +35,7 @@ def by_rank(first: bytes, last: bytes) -> Span:
 
 
 def ranks_between(size: int, start: int, stop: int) -> tuple[int, int]:
-    """Return the ranks of a range by ranks of a sorted set of so many members; hot."""
+    """Return the first rank and the exclusive end of a range by ranks, in a sorted set of this size; hot."""
     begin = max(start + size, 0) if start < 0 else start
     return begin, min(stop + size if stop < 0 else stop, size - 1) + 1
 
@@ -48,13 +48,13 @@ def by_score(lowest: bytes, highest: bytes) -> Span:
 
 
 def by_text(lowest: bytes, highest: bytes) -> Span:
-    """Return a range by texts."""
+    """Return a lexicographic range."""
     low, high = _text_place(lowest, open_mark=b"("), _text_place(highest, open_mark=b"[")
     return lambda members: (low(members), high(members))
 
 
 def _text_place(bound: bytes, open_mark: bytes) -> Callable[[SortedSet], int]:
-    """Return what finds the rank of a bound; with ``open_mark``, a member of this text is in front of it."""
+    """Return a function that finds the rank of a bound. With ``open_mark``, an equal member comes before it."""
     mark, text = bound[:1], bound[1:]
     if mark in (b"(", b"["):
         if mark == open_mark:
@@ -66,7 +66,7 @@ def _text_place(bound: bytes, open_mark: bytes) -> Callable[[SortedSet], int]:
 
 
 def _text_rank(members: SortedSet, text: bytes) -> int:
-    """Return how many members are in front of a text."""
+    """Return how many members sort before a string."""
     last = len(members) - 1
     [(_member, lowest)], [(_member, highest)] = members.range(0, 1), members.range(last, 1)
     if lowest == highest:
@@ -75,18 +75,18 @@ def _text_rank(members: SortedSet, text: bytes) -> int:
 
 
 class Selection(NamedTuple):
-    """What of a sorted set a command asks for."""
+    """The members of a sorted set that a command asks for."""
 
     span: Span
     from_highest: bool
     offset: int
-    """So many members of the range are left out; a negative number leaves all out."""
+    """The number of members of the range to skip; a negative number skips all."""
     limit: int
-    """At most so many are taken; all if negative."""
+    """The most members to return; negative means all."""
     with_scores: bool
 
     def ranks(self, members: SortedSet) -> tuple[int, int]:
-        """Return the rank of the first member that was asked for, lowest first, and how many there are."""
+        """Return the lowest selected rank and the number of selected members."""
         begin, end = self.span(members)
         if self.offset < 0:
             return 0, 0
@@ -102,10 +102,10 @@ class Selection(NamedTuple):
 def selection_of(
     args: Args, first: int, span_of: SpanOf | None = None, from_highest: bool | None = None, is_stored: bool = False
 ) -> Selection:
-    """Read ``min max [options]`` from a position on. Raise RequestError.
+    """Parse ``min max [options]`` from a position on. Raise RequestError.
 
-    What the command's name does not say, options do: BYSCORE or BYLEX without a ``span_of``, REV without
-    ``from_highest``.
+    Options decide what the command's name leaves open: BYSCORE or BYLEX if ``span_of`` is None, and REV if
+    ``from_highest`` is None.
     """
     offset, limit, with_scores = 0, NO_LIMIT, False
     position = first + 2

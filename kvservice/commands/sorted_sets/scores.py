@@ -1,7 +1,7 @@
-"""Scores and bounds as Redis reads them, which is as C's strtod does.
+"""Parses scores and score bounds as Redis does, which uses C's strtod.
 
-Guarantees: the texts of the errors are those of Redis 7.2. A score is never NaN. A score that is too large, or not
-zero but rounded to it, is refused; a bound may be either.
+Guarantees: the error texts of Redis 7.2. A score is never NaN. A score that overflows, or underflows to zero, is
+refused; a bound may do either.
 Leaves to the caller: printing (protocol/encoding, ``format_double``).
 Reference: C11 7.22.1.3; the Redis command pages of ZADD and ZRANGE.
 """
@@ -23,25 +23,25 @@ _INFINITY: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 _DECIMAL: Final = re.compile(rb"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)(?:e[+-]?[0-9]+)?", re.IGNORECASE)
 _HEXADECIMAL: Final = re.compile(rb"[+-]?0x([0-9a-f]+\.?[0-9a-f]*|\.[0-9a-f]+)(?:p[+-]?[0-9]+)?", re.IGNORECASE)
 _SHORT_BYTES: Final = 20
-"""Fewer digits than this are never too large a number."""
+"""A number with fewer digits than this cannot overflow."""
 _BLANKS: Final = b" \t\n\v\f\r"
 
 
 class _Number(NamedTuple):
     value: float
     is_exact: bool
-    """Neither too large nor, though not zero, rounded to it."""
+    """False if the number overflowed, or underflowed to zero."""
 
 
 def score_of(text: bytes, message: str = NOT_A_FLOAT) -> float:
-    """Return the score that ``text`` spells; hot. Raise RequestError."""
+    """Parse a score; hot. Raise RequestError."""
     if text.isdigit() and len(text) < _SHORT_BYTES:
         return float(text)
     try:
         score = float(text)
     except ValueError:
         score = 0.0
-    # What Python reads and Redis does not has other letters: blanks, underscores, nan.
+    # Whatever Python accepts and Redis does not contains other characters: blanks, underscores, nan.
     if score and score - score == 0 and not text.translate(None, _PLAIN):
         return score
     number = _number(text)
@@ -51,7 +51,7 @@ def score_of(text: bytes, message: str = NOT_A_FLOAT) -> float:
 
 
 def bound_of(text: bytes) -> tuple[float, bool]:
-    """Return a bound of a range of scores, and whether the bound itself is left out. Raise RequestError."""
+    """Parse a score bound; return it and whether it is exclusive. Raise RequestError."""
     text = text.partition(b"\0")[0]
     is_open = text.startswith(b"(")
     if is_open:
@@ -65,7 +65,7 @@ def bound_of(text: bytes) -> tuple[float, bool]:
 
 
 def _number(text: bytes) -> _Number | None:
-    """Return the number that ``text`` spells, or None."""
+    """Parse a number, or return None."""
     if _INFINITY.fullmatch(text):
         return _Number(float(text), is_exact=True)
     if match := _DECIMAL.fullmatch(text):

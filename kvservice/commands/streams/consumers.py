@@ -1,10 +1,9 @@
-"""Groups and their consumers as commands look them up and change them.
+"""Looks up and changes consumer groups and their consumers, for the stream commands.
 
-A command that changes groups takes its stream from ``opened`` (kvservice/commands/base/collections), as all do, and
-accounts for it by ``noted`` instead of ``closed``: as in Redis, who watches a key or waits for it is not told of its
-groups.
+A command that changes groups gets its stream from ``opened`` (commands/base/collections) like any other write, but ends
+with ``noted`` instead of ``closed``. As in Redis, a change of groups neither breaks a WATCH nor wakes blocked clients.
 
-Guarantees: errors say what Redis says.
+Guarantees: the error texts of Redis.
 """
 
 from __future__ import annotations
@@ -18,18 +17,18 @@ from kvservice.structures.streams import Consumer, Group
 
 
 def quoted(name: bytes) -> str:
-    """Return a name as errors repeat it: up to its first zero byte."""
+    """Return a name as error texts quote it: up to its first zero byte."""
     return name.partition(b"\0")[0].decode("utf-8", "surrogateescape")
 
 
 def bad_syntax(container: str, args: Args) -> RequestError:
-    """Return the error for a subcommand whose arguments say nothing."""
+    """Return the error for a subcommand with invalid arguments."""
     subcommand = quoted(args[1][:QUOTED_BYTES_MAX])
     return RequestError(f"unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP.")
 
 
 def group_of(stream: Stream | None, key: bytes, name: bytes, behind: str = "") -> Group:
-    """Return a group of the stream at a key. Raise NoGroup, with some words ``behind`` it, if there is none."""
+    """Return a group of the stream at a key. If there is none, raise NoGroup with ``behind`` appended to its text."""
     group = None if stream is None else stream.groups.get(name)
     if group is None:
         raise NoGroup(f"No such key '{quoted(key)}' or consumer group '{quoted(name)}'{behind}")
@@ -37,7 +36,7 @@ def group_of(stream: Stream | None, key: bytes, name: bytes, behind: str = "") -
 
 
 def named_group(stream: Stream, key: bytes, name: bytes) -> Group:
-    """Return a group of a stream that is there. Raise NoGroup."""
+    """Return a group of an existing stream. Raise NoGroup."""
     group = stream.groups.get(name)
     if group is None:
         raise NoGroup(f"No such consumer group '{quoted(name)}' for key name '{quoted(key)}'")
@@ -45,7 +44,7 @@ def named_group(stream: Stream, key: bytes, name: bytes) -> Group:
 
 
 def seen(ctx: Context, key: bytes, stream: Stream, group: Group, name: bytes) -> Consumer:
-    """Return the consumer who asks for something now; one who is new is added."""
+    """Return a consumer, creating it if necessary, and update the time at which it was last seen."""
     now_ms = ctx.clock.now_ms
     consumer = group.consumers.get(name)
     if consumer is None:
@@ -65,6 +64,6 @@ def added(ctx: Context, key: bytes, stream: Stream, group: Group, name: bytes) -
 
 
 def noted(ctx: Context, stream: Stream, cost_before: int, changes: int = 1) -> None:
-    """Account for a stream of ``opened`` whose groups have changed."""
+    """Update the memory accounting of a stream from ``opened`` after its groups have changed."""
     ctx.db.changes += changes
     ctx.db.resized(cost_before, stream.cost)

@@ -1,9 +1,9 @@
-"""Ids of stream entries as clients write them, and entries as they are answered.
+"""Parses and formats the ids of stream entries, and formats entries as replies.
 
-An id is one number (kvservice/structures/streams). Its text is ``milliseconds-sequence``; the sequence may be left out
-where that says enough.
+An id is stored as one integer (kvservice/structures/streams). Its text is ``milliseconds-sequence``; some commands
+allow the sequence to be left out.
 
-Guarantees: the same texts are ids as in Redis 7.2, with the same errors.
+Guarantees: accepts the same ids as Redis 7.2, and gives the same errors.
 Reference: redis/src/t_stream.c, streamGenericParseIDOrReply and streamParseIntervalIDOrReply.
 """
 
@@ -24,13 +24,13 @@ BAD_FIRST: Final = "invalid start ID for the interval"
 BAD_LAST: Final = "invalid end ID for the interval"
 
 DIGITS_MAX: Final = 19
-"""So many digits are a number below 2^64 in any case."""
+"""A number with at most this many digits is always below 2^64."""
 ID_TEXT_BYTES_MAX: Final = 127
 _NUMBER: Final = re.compile(rb"[ \t-\r]*([-+]?)([0-9]+)")
 
 
 def id_of(text: bytes, missing_sequence: int = 0) -> int:
-    """Return the id that a text spells, with that sequence if it names none. Raise RequestError."""
+    """Parse an id; ``missing_sequence`` is used if it has no sequence. Raise RequestError."""
     if text.isdigit() and len(text) <= DIGITS_MAX:
         return int(text) << SEQUENCE_BITS | missing_sequence
     if len(text) > ID_TEXT_BYTES_MAX:
@@ -41,10 +41,10 @@ def id_of(text: bytes, missing_sequence: int = 0) -> int:
 
 
 def number_of(text: bytes) -> int:
-    """Return one part of an id. Raise RequestError."""
+    """Parse one part of an id. Raise RequestError."""
     if text.isdigit() and len(text) <= DIGITS_MAX:
         return int(text)
-    # The rest is what strtoull takes, which Redis asks where its own reader of numbers gives up.
+    # Redis falls back to strtoull where its own parser fails, so accept what that accepts.
     found = _NUMBER.fullmatch(text)
     if found is None:
         raise RequestError(BAD_ID)
@@ -86,18 +86,18 @@ def shown(entry_id: int) -> bytes:
 
 
 def entries_shown(entries: Iterable[tuple[int, list[bytes]]]) -> list[Reply]:
-    """Return entries as commands answer them: each with its id and its texts."""
-    # There may be very many, so ``shown`` is spelled out.
+    """Return entries as a reply: each is its id and a list of its fields and values."""
+    # ``shown`` is inlined, because there may be very many entries.
     return [[b"%d-%d" % (each >> SEQUENCE_BITS, each & SEQUENCE_MAX), cast("Reply", texts)] for each, texts in entries]
 
 
 def answered_in_python(entries: list[tuple[int, bytes]]) -> list[Reply]:
-    """Return entries, each an id and what its texts were packed into, as commands answer them."""
+    """Return stored entries, each an id and its packed fields, as a reply."""
     return entries_shown([(entry_id, texts_in(body)) for entry_id, body in entries])
 
 
 def answered_after_in_python(entries: Entries, known: int, count: int) -> list[Reply]:
-    """Return up to ``count`` entries behind an id as commands answer them."""
+    """Return up to ``count`` entries after an id as a reply."""
     return answered_in_python(entries.between(known + 1, ID_MAX, count))
 
 

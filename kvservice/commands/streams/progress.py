@@ -1,7 +1,7 @@
-"""How far a group has come in its stream: how many entries it has read, and how many it has still to read.
+"""The progress of a consumer group: its counter of entries read, and its lag.
 
-Redis counts what a group reads. The count says nothing any more once an entry was deleted that the group had yet to
-read: then both numbers are unknown until the group stands at a place whose number is certain.
+The counter becomes invalid when an entry is deleted that the group has not read yet. Both numbers are then unknown
+until the group reaches an entry whose position in the stream is certain.
 
 Guarantees: the same numbers as in Redis 7.2 after the same commands.
 Reference: the Redis command page of XINFO GROUPS, "Consumer group lag".
@@ -23,7 +23,7 @@ def lag_of(stream: Stream, group: Group) -> int | None:
 
 
 def note_read(stream: Stream, group: Group, ids: list[int]) -> None:
-    """Let a group have read some entries, in order, that are all new to it. Hot."""
+    """Advance a group over some entries, given in order, that it had not read before; hot."""
     read = group.read
     if read is not None and not _misses_entries(stream, ids[0]):
         group.read = read + len(ids)
@@ -38,6 +38,6 @@ def note_read(stream: Stream, group: Group, ids: list[int]) -> None:
 
 
 def _misses_entries(stream: Stream, entry_id: int) -> bool:
-    """Tell whether an entry may be missing from an id on, because it was deleted."""
+    """Tell whether an entry at or after an id may have been deleted."""
     first = stream.entries.first
     return first is not None and max(first, entry_id) <= stream.deleted_id

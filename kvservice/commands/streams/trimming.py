@@ -1,6 +1,6 @@
-"""What XADD and XTRIM are told besides entries: which id, whether to make a stream, and what to trim.
+"""Parses the options of XADD and XTRIM (id, NOMKSTREAM, MAXLEN, MINID, LIMIT), and trims a stream by them.
 
-Guarantees: the errors of Redis 7.2, in its order. The same entries go as there, also with ``~``.
+Guarantees: the errors of Redis 7.2, in the same order. The same entries are removed as in Redis, also with ``~``.
 Reference: redis/src/t_stream.c, streamParseAddOrTrimArgsOrReply and streamTrim.
 """
 
@@ -22,13 +22,13 @@ LIMIT_WITHOUT_TILDE: Final = "syntax error, LIMIT cannot be used without the spe
 NO_STRATEGY: Final = "syntax error, XTRIM must be called with a trimming strategy"
 
 NODES_TRIMMED_MAX: Final = 100
-"""So many nodes go at once with ``~``, unless LIMIT says otherwise."""
+"""With ``~`` and no LIMIT, one command removes at most this many stream nodes."""
 TRIMMED_USUAL: Final = 10_000
 TRIMMED_MAX: Final = 1_000_000
 
 
 class Options:
-    """The words of an XADD or XTRIM."""
+    """The options of an XADD or XTRIM."""
 
     __slots__ = (
         "entry_id",
@@ -47,13 +47,13 @@ class Options:
         self.entry_id: int | None = None
         """That id; None for ``*``."""
         self.names_sequence = True
-        """Whether that id has a sequence, and not ``*`` for one."""
+        """False if that id has the form ``milliseconds-*``."""
         self.makes_stream = True
         self.length_max: int | None = None
         self.lowest_id: int | None = None
         self.is_approximate = False
         self.limit: int | None = None
-        """Most entries that ``~`` takes away; 0 = all."""
+        """The most entries that ``~`` removes; 0 means no limit."""
         self._read(args, adds)
         self._check(adds)
 
@@ -68,7 +68,7 @@ class Options:
 
     @property
     def trims(self) -> bool:
-        """Whether entries may have to go."""
+        """Whether a trimming strategy was given."""
         return self.length_max is not None or self.lowest_id is not None
 
     def _read(self, args: Args, adds: bool) -> None:
@@ -115,7 +115,7 @@ class Options:
 
 
 def not_negative(text: bytes, option: str) -> int:
-    """Return the number of an option. Raise RequestError."""
+    """Parse the non-negative number of an option. Raise RequestError."""
     number = integer(text)
     if number < 0:
         raise RequestError(f"The {option} argument must be >= 0.")
@@ -123,7 +123,7 @@ def not_negative(text: bytes, option: str) -> int:
 
 
 def trimmed(stream: Stream, options: Options, limits: EncodingLimits) -> int:
-    """Take away what options say; return how many entries that were."""
+    """Trim a stream; return the number of entries removed."""
     entries, lowest_id = stream.entries, options.lowest_id
     if options.is_approximate:
         excess = _in_whole_nodes(stream, options, _limit_of(options, limits))
@@ -136,14 +136,14 @@ def trimmed(stream: Stream, options: Options, limits: EncodingLimits) -> int:
 
 
 def _limit_of(options: Options, limits: EncodingLimits) -> int:
-    """Return how many entries may go at once; 0 = all."""
+    """Return the most entries that one command may remove; 0 means no limit."""
     if options.limit is not None:
         return options.limit
     return min(NODES_TRIMMED_MAX * limits.stream_node_max_entries or TRIMMED_USUAL, TRIMMED_MAX)
 
 
 def _in_whole_nodes(stream: Stream, options: Options, limit: int) -> int:
-    """Return how many entries the nodes have that may go."""
+    """Return the number of entries in the stream nodes that can be removed as a whole."""
     lowest_id = options.lowest_id
     excess = len(stream.entries) - (options.length_max or 0)
     count = 0

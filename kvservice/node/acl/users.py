@@ -173,7 +173,7 @@ class Rights:
         return session.is_early and not (self.default.is_on and self.default.needs_no_password)
 
     def represent(self, session: Session, name: bytes) -> None:
-        """Give a forwarded session the user that it has on its own node. An empty name stands for an unrestricted user."""
+        """Give a forwarded session the user that it has on its own node. An empty name means no restrictions."""
         session.user = name
         if name or session.forbids is not None:
             self._limit(session)
