@@ -1,1 +1,1 @@
-"""Cluster life: how a node comes into a cluster, who belongs to it, and administration."""
+"""The life cycle of a cluster: bootstrap, membership, administration, and the repair of diverged nodes."""

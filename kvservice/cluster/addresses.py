@@ -1,15 +1,15 @@
-"""Where members are reached: what a node says of itself, and what the leader writes down when one has moved.
+"""The addresses that a node advertises, and how the leader updates the configuration when a member has moved.
 
-Cases, on the leader (``Movers.look``, once a second):
+Once a second the leader checks for these cases (``Movers.look``):
 
-A. its own address is not what the configuration has: the others have to know;
-B. a member is reached, and not at the address that the configuration has (replication/peers tries both): it came back
-   at another address;
-C. a member is reached at the address of the configuration, whatever it says of itself: a person wrote that down, and
-   there may be something in between that the member does not know of.
+A. Its own address differs from the one in the configuration. It proposes the new address.
+B. It reaches a member at an address other than the configured one (replication/peers tries both). The member has
+restarted at a new address, and the leader proposes that address.
+C. It reaches a member at the configured address. Nothing changes, whatever the member advertises: an operator chose
+that address, and there may be a proxy in between that the member does not know of.
 
-Guarantees: one change at a time, and none to an address that nobody can connect to.
-Leaves to the caller: telling a move from a copy, and finding members that move at once (kvservice/cluster/copies).
+Guarantees: one change at a time, and never to an address that other nodes cannot dial.
+Leaves to the caller: distinguishing a move from a copy, and finding members that moved together (cluster/copies).
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ class ClientPorts(NamedTuple):
 
 
 def own_addresses(config: Config, ports: ClientPorts, peer: str) -> Addresses:
-    """Return where a node tells others that it is reached."""
+    """Return the addresses that this node advertises."""
 
     def by_tls(chosen: HostPort | None, plain: HostPort | None, bound: HostPort | None) -> str:
         if bound is None:
             return ""
-        # The host that was chosen for the plain port is the name that clients know, and that a certificate has.
+        # Reuse the host advertised for the plaintext port: clients know that name, and the certificate has it.
         return str(advertised(chosen or (plain and HostPort(plain.host, bound.port)), bound, peer))
 
     return Addresses(
@@ -54,9 +54,9 @@ def own_addresses(config: Config, ports: ClientPorts, peer: str) -> Addresses:
 
 
 def advertised(chosen: HostPort | None, bound: HostPort, peer_address: str) -> HostPort:
-    """Return what a node says of a plane that is bound to ``bound``.
+    """Return the address to advertise for a listener that is bound to ``bound``.
 
-    That is ``chosen``, or where it is bound, with the host of its peer address if that is any host.
+    That is ``chosen`` if given, else the bound address, with a wildcard host replaced by that of the peer address.
     """
     if chosen is not None:
         return chosen
@@ -65,7 +65,7 @@ def advertised(chosen: HostPort | None, bound: HostPort, peer_address: str) -> H
 
 
 def can_be_dialed(peer_address: str) -> bool:
-    """Tell whether other nodes can connect to what a node says is its peer address."""
+    """Return whether other nodes can connect to an advertised peer address."""
     try:
         return is_reachable(parse_address(peer_address))
     except ValueError:
@@ -73,14 +73,14 @@ def can_be_dialed(peer_address: str) -> bool:
 
 
 class Movers:
-    """The members that are to be found elsewhere."""
+    """Updates the configured addresses of members that have moved."""
 
     def __init__(self, members: Members, peers: PeerPlane) -> None:
         self._members = members
         self._peers = peers
 
     def look(self, node: Node) -> None:
-        """Propose a change of one address, if this node leads and a member has moved."""
+        """Propose one address change, if this node is the leader and a member has moved."""
         members = self._members
         if not node.is_leader or len(members.configuration.members) < 2:
             return

@@ -1,12 +1,12 @@
-"""Administration: who belongs to the cluster, and who leads it. Carried out on the leader, one change at a time.
+"""Membership changes and leadership transfers. They run on the leader, one at a time.
 
-Order of a replacement: add (a learner, no vote) → it catches up → promote → remove the other one. A change is answered
-when its entry is applied here, so when a majority has it, and when a majority of the new members knows that.
+To replace a member: add a learner → wait until it has caught up → promote it → remove the old member. A call returns
+once its entry is applied on this node and a majority of the new configuration knows that it is committed.
 
-Guarantees: a call that raises NotAppliedError changed nothing; OutcomeUnknownError says that it may have. A removal
-after which no majority would answer is refused unless forced.
-Leaves to the caller: finding the leader (``NotTheLeader`` says where), and decoding (kvservice/grpc/cluster).
-Reference: Raft thesis, chapter 4; section 4.2.1 for catching up before the vote.
+Guarantees: a call that raises NotAppliedError changed nothing; one that raises OutcomeUnknownError may have. A removal
+that would leave no responsive majority is refused unless it is forced.
+Leaves to the caller: finding the leader (``NotTheLeader`` names it), and decoding requests (kvservice/grpc/cluster).
+Reference: Raft thesis, chapter 4; section 4.2.1 on catching up before a promotion.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ COMMIT_SECONDS: Final = 10.0
 TRANSFER_SECONDS: Final = 5.0
 ANSWER_SECONDS: Final = 1.0
 _PASSING: Final = (Refusal.ALREADY_JOINT, Refusal.CHANGE_UNDER_WAY, Refusal.NO_MEMBERS)
-"""Refusals that end by themselves."""
+"""Temporary refusals, which the caller may retry."""
 
 
 class AdministeredNode(Protocol):
@@ -67,22 +67,22 @@ class AdministeredNode(Protocol):
         """Index of the last committed entry."""
 
     def change(self, changes: list[Change], done: Callable[[Exception | None], None]) -> None:
-        """Propose a change of the members; ``done`` is told when it is applied, or what went wrong."""
+        """Propose a membership change. ``done`` is called with None once it is applied, or with the error."""
 
     def propose(self, kind: int, payload: bytes, batch: object) -> int:
         """Append an entry; return its index."""
 
     def transfer(self, to: str) -> None:
-        """Hand the leadership over to a voter."""
+        """Transfer leadership to a voter."""
 
 
 class Administration:
-    """Changes of one cluster, as one node can carry them out."""
+    """Carries out membership changes and leadership transfers on one node."""
 
     def __init__(self, members: Members, node: Callable[[], AdministeredNode]) -> None:
         self._members = members
         self._node = node
-        """The node as it is now: it exists later than the services do."""
+        """A getter, because the Raft node is created after the gRPC services."""
 
     async def add(self, name: str, peer_address: str) -> None:
         """Add a node as a learner, or change the address of a member that has moved."""
@@ -109,7 +109,7 @@ class Administration:
         await self._change(node, Change(ChangeKind.PROMOTE, name))
 
     async def remove(self, name: str, *, is_forced: bool = False) -> None:
-        """Remove a member. The leader itself hands over first, and raises NotTheLeader."""
+        """Remove a member. Asked to remove itself, the leader transfers leadership and raises NotTheLeader."""
         node = self._leading()
         self._require_member(name)
         voters = [voter for voter in self._members.configuration.voters if voter != name]
@@ -119,7 +119,7 @@ class Administration:
         def answering() -> int:
             return sum(voter == self._members.name or self._is_active(node, voter) for voter in voters)
 
-        # A leader that was elected just now has not heard from everybody yet.
+        # Wait briefly: a newly elected leader has not heard from every follower yet.
         if not is_forced and not await _until(lambda: answering() > len(voters) // 2, ANSWER_SECONDS):
             raise QuorumAtRisk(
                 f"without {name}, {answering()} of {len(voters)} voters would answer, and that is no majority; "
@@ -131,7 +131,7 @@ class Administration:
         await self._change(node, Change(ChangeKind.REMOVE, name))
 
     async def transfer(self, to: str) -> str:
-        """Make another voter the leader, the one that is furthest if ``to`` is ""; return its name once it leads."""
+        """Transfer leadership to ``to``, or to the most up-to-date voter if it is ""; return the new leader's name."""
         node = self._leading()
         target = to or furthest_voter(self._members, node.raft.progress)
         if not target:
@@ -142,7 +142,7 @@ class Administration:
         if target == self._members.name:
             return target
         self._require_sound(target)
-        # Commands wait while it lasts, so nobody is tried who does not answer.
+        # Commands wait during a transfer, so do not start one to an unresponsive member.
         if not await _until(lambda: self._is_active(node, target), ANSWER_SECONDS):
             raise TransferFailed(f"{target} does not answer; {self._leads(node)}")
         try:
@@ -180,13 +180,13 @@ class Administration:
             raise ChangeRefused(f"the data of {name} has diverged; repair it first")
 
     def _check_address(self, node: AdministeredNode, name: str, address: str) -> None:
-        """Raise ChangeRefused for an address of another member, or of a member that answers where it is."""
+        """Raise ChangeRefused if another member has the address, or if this member still responds at its old one."""
         members = self._members
         for other in members.configuration.members:
             if other != name and members.addresses_of(other).peer == address:
                 raise ChangeRefused(f"{other} is at {address}: remove it first, or name another address")
         present = members.configuration.addresses.get(name)
-        # What a member says of itself is no mistake of a person's: an IP address gives way to a host name like that.
+        # An address that the member advertises itself is no typo. This is how a host name replaces an IP address.
         if present is None or address == members.said_by(name):
             return
         if name == members.name or self._is_active(node, name):
@@ -199,7 +199,7 @@ class Administration:
         return progress is not None and progress.is_heard
 
     async def _until_caught_up(self, node: AdministeredNode, name: str, seconds: float) -> None:
-        """Wait until a learner has what was committed when the wait began (thesis, 4.2.1: one round of it)."""
+        """Wait until a learner has all that was committed when the wait began (one round of thesis, 4.2.1)."""
         goal = node.commit_index
 
         def has_caught_up() -> bool:
@@ -233,19 +233,19 @@ class Administration:
         await self._until_known(node)
 
     async def _until_known(self, node: AdministeredNode) -> None:
-        """Wait until a majority of the new members knows that the change is committed: a later entry tells them.
+        """Commit a no-op entry, so that a majority of the new members learns that the change is committed.
 
-        Before they know, an election goes by the old members: of two, the one that is left would wait for the other
-        for ever, although a third has just been given a vote.
+        Until they do, elections use the old configuration. If one of two old voters failed, the other would wait for it
+        for ever, although a third voter has just been promoted.
         """
         try:
             index = node.propose(EntryKind.NOOP, b"", Batch())
         except ReplicationError:
-            return  # The change is made, and who leads from here on knows of it, or finds out.
+            return  # The change is committed, and the next leader knows that or will find out.
         await _until(lambda: node.commit_index >= index or not node.is_leader, COMMIT_SECONDS)
 
     def _translated(self, error: Exception) -> RedanError:
-        """Return what the caller is told of an error of the node or of the core."""
+        """Map an error of the Raft node or core to the error that the caller gets."""
         match error:
             case RedanError():
                 return error
@@ -270,7 +270,7 @@ class Administration:
 
 
 def furthest_voter(members: Members, progress: Mapping[str, Progress]) -> str:
-    """Return the other voter that serves, was heard of lately and has most of the log; "" if there is none."""
+    """Return the most up-to-date other voter that responds and is not contained; "" if there is none."""
     candidates = [
         (progress[name].match, progress[name].recent_active, name)
         for name in members.configuration.voters
@@ -280,7 +280,7 @@ def furthest_voter(members: Members, progress: Mapping[str, Progress]) -> str:
 
 
 async def _until(condition: Callable[[], bool], seconds: float) -> bool:
-    """Wait for a condition, looking every POLL_SECONDS; False when the time is up."""
+    """Poll a condition every POLL_SECONDS; return False on timeout."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + seconds
     while not condition():

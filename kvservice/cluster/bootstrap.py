@@ -1,30 +1,30 @@
-"""How a node with an empty data directory comes into a cluster: it founds one, joins one, or returns without its disk.
+"""How a node with an empty data directory enters a cluster: it founds one, joins one, or returns after losing its disk.
 
-Cases, for a node that ``initial_cluster`` names (``decide``), by what the other members answer to Introduce:
+A node listed in ``initial_cluster`` sends Introduce to the other members, and ``decide`` picks a case by the answers:
 
-A. all are fresh, with the same list of members: the cluster is founded. Each of them concludes the same by itself. Its
-   identity is that of the data directory of the smallest name.
-B. some belong to a cluster already, and this node's directory is the one that they saw at the founding: it only came
-   late. It begins like the others did, once it has heard from all: it never voted or acknowledged anything.
-C. some belong to a cluster that has this node as a member, and saw another directory of it: its disk is gone. It begins
-   quarantined, so it neither votes nor counts before it has everything again.
-D. some belong to a cluster that does not have this node as a member: it was removed, or never was one. Refused. So is
-   a second node of a name whose first one answers.
-E. otherwise: wait, and ask again.
+A. All are fresh (in no cluster yet) and have the same member list. Each of them independently founds the same cluster.
+The cluster id is the directory id of the member with the smallest name.
+B. Some are in a cluster already, and recorded this node's present directory at the founding. The node is merely late
+and has never voted or acknowledged anything, so it starts like the others did, once all have answered.
+C. Some are in a cluster that has this node as a member, but recorded another directory for it. The node has lost its
+disk. It starts in quarantine: it neither votes nor counts towards a quorum until it has caught up.
+D. Some are in a cluster that does not have this node as a member. The start is refused. It is also refused if another
+node of the same name answers.
+E. Otherwise the node waits and asks again.
 
-Why B needs all answers: a directory may have been replaced between the questions of two founders, and then only one of
-them knows the present one. If a member does not answer and there is a leader, C is chosen after LATE_SECONDS: always
-safe, and the leader makes an end of it.
+B needs all answers because the directory may have been replaced between the questions of two founders, and then only
+one of them has recorded the present one. If a member stays silent and the others have a leader, the node chooses C
+after LATE_SECONDS. That is always safe, and the leader ends the quarantine.
 
-Why C needs all answers, or LATE_SECONDS: this node may have answered a leader that does not answer now. It must not
-acknowledge anything to a leader of an earlier term; the term of the others is the least that it begins with, and after
-so long a leader that they do not know of has stepped down for want of a majority.
+C needs all answers, or LATE_SECONDS, because this node may have answered a leader that is silent now, and must not
+acknowledge anything to a leader of an earlier term. It starts at the highest term of the others. After LATE_SECONDS, a
+leader that they do not know of has stepped down for lack of a quorum.
 
-A node that is told to ``join`` asks members to add it as a learner, and begins quarantined too: it cannot know whether
-a node of its name was a member before.
+A node started with ``join`` asks the members to add it as a learner. It starts in quarantine too, because it cannot
+know whether a node of its name was a member before.
 
 Guarantees: nothing here votes, acknowledges or writes. A cluster is never founded twice from the same directories.
-Leaves to the caller: writing the charter durably before the node takes part, and answering Introduce meanwhile.
+Leaves to the caller: making the cluster metadata durable before the node takes part, and answering Introduce meanwhile.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ from replication.feature_level import NEWEST_LEVEL
 POLL_SECONDS: Final = 0.1
 ASK_SECONDS: Final = 2.0
 LATE_SECONDS: Final = 5.0
-"""How long a member that does not answer is waited for, if the others have a leader."""
+"""How long to wait for a silent member before starting in quarantine."""
 REMIND_SECONDS: Final = 5.0
-"""Between two lines in the log about what is waited for."""
+"""Interval between log lines that say which members the node is waiting for."""
 
 log = Log("cluster")
 
@@ -57,15 +57,15 @@ _FINAL: Final = (
     grpc.StatusCode.INVALID_ARGUMENT,
     grpc.StatusCode.UNAUTHENTICATED,
 )
-"""How a node refuses one that asks to join; asking again would get the same answer."""
+"""Status codes of a refused Join that a retry would not change."""
 
 
 class BootstrapRefused(Exception):  # noqa: N818 - it says what happened
-    """The settings do not fit what the other nodes say; waiting would change nothing."""
+    """The settings contradict what the other nodes report, so waiting would not help."""
 
 
 class Asker(Protocol):
-    """Asks other nodes (replication/peers)."""
+    """Sends Introduce and Join to other nodes (replication/peers)."""
 
     async def introduce(
         self, address: str, request: raft_pb2.IntroduceRequest, timeout_seconds: float
@@ -84,21 +84,21 @@ class Newcomer(NamedTuple):
     """Identity of its data directory; random."""
     peer_address: str
     may_found: bool = True
-    """False if there was something in the directory that could not be read: then others have to know it."""
+    """False if the directory held unreadable data. The node may then only return to an existing cluster."""
     objection: str = ""
-    """Why its settings fit no new cluster of several members. It may still come back to one that exists."""
+    """Why its settings forbid founding a cluster of several members. It may still return to an existing one."""
 
 
 class Answer(NamedTuple):
-    """What another node said of itself."""
+    """Another node's answer to Introduce."""
 
     name: str
     is_fresh: bool
     directory_id: str
-    """Only of a fresh one."""
+    """Set only by a fresh node."""
     cluster_id: str
     configuration: Configuration
-    """Of a fresh one: what its settings say."""
+    """From a fresh node, this is its ``initial_cluster``."""
     founders: Mapping[str, str]
     leader: str
     commit_index: int
@@ -106,7 +106,7 @@ class Answer(NamedTuple):
 
 
 def answer_of(response: raft_pb2.IntroduceResponse) -> Answer:
-    """Return an answer in our own terms. Raises ValueError if its configuration cannot be read."""
+    """Convert a protobuf response. Raises ValueError if its configuration cannot be decoded."""
     configuration = membership.decode(response.configuration) if response.configuration else Configuration(())
     return Answer(
         response.name,
@@ -124,24 +124,27 @@ def answer_of(response: raft_pb2.IntroduceResponse) -> Answer:
 def decide(
     newcomer: Newcomer, first: Configuration, answers: Mapping[str, Answer | None], *, waited_seconds: float
 ) -> ClusterMeta | None:
-    """Return how a node of ``initial_cluster`` begins, None to ask again.
+    """Return the metadata that a node of ``initial_cluster`` starts with, or None to ask again.
 
     ``first`` is the configuration of the settings; ``answers`` has all other members, None for one that has not
     answered. Raises BootstrapRefused.
     """
     heard = [answer for answer in answers.values() if answer is not None]
     settled = [answer for answer in heard if not answer.is_fresh]
+    # One member that is in a cluster proves that the cluster exists, so this node must not found one.
     if settled:
         is_complete = len(heard) == len(answers)
         return _follow(newcomer, first, settled, is_complete=is_complete, waited_seconds=waited_seconds)
     if newcomer.objection and newcomer.may_found:
         raise BootstrapRefused(newcomer.objection)
+    # Founders that disagree about the members would count different majorities.
     for answer in heard:
         if answer.configuration != first:
             raise BootstrapRefused(
                 f"{answer.name} was started with another initial_cluster ({_members_of(answer.configuration)}) than "
                 f"this node ({_members_of(first)})"
             )
+    # Any silent member may already be in a cluster, so founding needs an answer from all of them.
     if len(heard) < len(answers) or not newcomer.may_found:
         return None
     founders = {answer.name: answer.directory_id for answer in heard} | {newcomer.name: newcomer.directory_id}
@@ -151,11 +154,12 @@ def decide(
 def _follow(
     newcomer: Newcomer, first: Configuration, settled: Sequence[Answer], *, is_complete: bool, waited_seconds: float
 ) -> ClusterMeta | None:
-    """Return how a node begins beside others that are in a cluster already: cases B to E."""
+    """Decide cases B to E, in which some of the other members are already in a cluster."""
     newest = max(settled, key=lambda answer: answer.commit_index)
     if len({answer.cluster_id for answer in settled}) > 1:
         named = ", ".join(f"{answer.name} to {answer.cluster_id}" for answer in settled)
         raise BootstrapRefused(f"the members belong to different clusters: {named}")
+    # Case D. An answer without a leader may show an outdated configuration, so it is no reason to refuse yet.
     if newcomer.name not in newest.configuration.members:
         if newest.leader:
             raise BootstrapRefused(
@@ -170,11 +174,15 @@ def _follow(
         raise BootstrapRefused(
             f"the cluster was founded by {', '.join(newest.founders)}, and initial_cluster names {_members_of(first)}"
         )
+    # Case B: every member has answered, and none has recorded another directory for this node.
     if is_founder and is_complete:
         return ClusterMeta(newest.cluster_id, first, 0, newest.founders)
+    # Case E: a founder waits for the missing answers, since they may spare it the quarantine. Any other node waits for
+    # them to learn the highest term.
     is_late = waited_seconds >= LATE_SECONDS and (newest.leader or not is_founder)
     if not is_late and (is_founder or not is_complete):
         return None
+    # Case C.
     term = max(answer.term for answer in settled)
     return ClusterMeta(newest.cluster_id, newest.configuration, 0, newest.founders, is_quarantined=True, term=term)
 
@@ -184,7 +192,7 @@ def _members_of(configuration: Configuration) -> str:
 
 
 async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> ClusterMeta:
-    """Ask the other members of ``initial_cluster`` until it is clear how to begin. Raises BootstrapRefused."""
+    """Poll the other members of ``initial_cluster`` until ``decide`` has a result. Raises BootstrapRefused."""
     others = {name: address for name, address in first.addresses.items() if name != newcomer.name}
     answers: dict[str, Answer | None] = dict.fromkeys(others)
     if not others and newcomer.may_found:
@@ -193,7 +201,7 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
     began = reminded = loop.time()
     problems: dict[str, str] = {}
     while True:
-        # An answer counts only in the round in which it came: a node that was fresh may belong to a cluster by now.
+        # Use only the answers of this attempt: a node that was fresh before may be in a cluster by now.
         asked = await asyncio.gather(*(_ask(asker, newcomer, name, others[name], problems) for name in others))
         answers.update(asked)
         cluster_meta = decide(newcomer, first, answers, waited_seconds=loop.time() - began)
@@ -208,7 +216,7 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
 
 
 async def _refuse_twin(asker: Asker, newcomer: Newcomer, *configurations: Configuration) -> None:
-    """Raise BootstrapRefused if another node of this name answers where this one is expected: it would vote twice."""
+    """Raise BootstrapRefused if another node of this name answers at its address: one member would vote twice."""
     places = (configuration.addresses.get(newcomer.name, "") for configuration in configurations)
     for address in dict.fromkeys(filter(None, places)):
         _, found = await _ask(asker, newcomer, newcomer.name, address, {})
@@ -235,7 +243,7 @@ async def _ask(
 
 
 async def join(newcomer: Newcomer, addresses: Sequence[str], asker: Asker) -> ClusterMeta:
-    """Ask members, and the leader that they name, until this node is one of them. Raises BootstrapRefused."""
+    """Ask the members, following redirects to the leader, until this node is added. Raises BootstrapRefused."""
     request = raft_pb2.JoinRequest(name=newcomer.name, peer_address=newcomer.peer_address, feature_level=NEWEST_LEVEL)
     queue = list(addresses)
     loop = asyncio.get_running_loop()

@@ -1,9 +1,9 @@
-"""A caller of ClusterService that finds its way: to an endpoint that answers, and from there to the leader.
+"""A client of ClusterService that tries several endpoints and follows redirects to the leader.
 
-Guarantees: an endpoint that does not answer is passed over; a node that is not the leader is left for the one that it
-names; all within one time limit. While nobody leads, an election is waited for, LEADER_SECONDS at most. Every call may
-be repeated: adding, promoting and handing over twice is the same as once, and removing twice says that the member is
-gone. That nothing was changed is said without a reserve only if it is true of every attempt.
+Guarantees: unresponsive endpoints are skipped and redirects are followed, all within one timeout. Without a leader, a
+call waits up to LEADER_SECONDS for an election. Every call is safe to retry: add, promote and transfer are idempotent,
+and a second remove reports that the member is gone. An error claims that nothing was changed, without a caveat, only if
+that is true of every attempt.
 Leaves to the caller: printing, and exit codes (cli/ctl).
 """
 
@@ -26,11 +26,11 @@ from redan.repair.v1 import repair_pb2
 
 NOT_LEADER: Final = NotLeader.reason
 PAUSE_SECONDS: Final = 0.1
-"""Before everybody is asked once more, while there is no leader."""
+"""Pause before all endpoints are tried again."""
 LEADER_SECONDS: Final = 5.0
-"""How long those who answer may know of no leader: ten elections, and leader_wait_ms, at the defaults."""
+"""How long to retry while no node knows a leader. At the defaults this is ten elections, and equals leader_wait_ms."""
 PROBE_SECONDS: Final = 2.0
-"""How long one endpoint gets when there are others."""
+"""Timeout for one endpoint when there are others to try."""
 _METHODS: Final = {
     **cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name,
     **repair_pb2.DESCRIPTOR.services_by_name["RepairService"].methods_by_name,
@@ -38,16 +38,16 @@ _METHODS: Final = {
 
 
 class CallFailed(Exception):  # noqa: N818 - it says what happened
-    """No endpoint carried the call out; the text is for people."""
+    """No endpoint carried out the call. The text is meant for the operator."""
 
     def __init__(self, text: str, reason: str = "") -> None:
         self.reason = reason
-        """The reason of the ErrorInfo, "" if nobody answered at all."""
+        """The reason in the ErrorInfo; "" if no node answered."""
         super().__init__(text)
 
 
 def _plain_channel(endpoint: str) -> grpc.Channel:
-    # No proxy of the environment stands between a person and a node.
+    # Connect directly, ignoring the proxy variables of the environment.
     return grpc.insecure_channel(endpoint, options=[("grpc.enable_http_proxy", 0)])
 
 
@@ -81,7 +81,7 @@ class ClusterClient:
             return call(request, timeout=timeout_seconds, metadata=self._metadata)
 
     def call_long(self, method: str, request: Message) -> Any:
-        """Make one call that may take all of the time, at the first endpoint that answers. Raises CallFailed."""
+        """Make a single call, with the full timeout, at the first endpoint that answers. Raises CallFailed."""
         for endpoint in self._endpoints:
             try:
                 if endpoint != self._endpoints[-1]:
@@ -108,7 +108,7 @@ class ClusterClient:
                 continue
             endpoint = waiting.popleft()
             try:
-                # An endpoint may be a host that swallows packets; of a single one it is better to wait for the answer.
+                # An endpoint may silently drop packets, so only the last one in the queue gets the full timeout.
                 return self.ask(endpoint, method, request, left if not waiting else min(left, PROBE_SECONDS))
             except grpc.RpcError as error:
                 problem, elsewhere = explained(endpoint, error)
@@ -128,19 +128,19 @@ class ClusterClient:
 
 
 def _may_pass(error: Any, problem: CallFailed) -> bool:
-    """Tell whether another endpoint, or the same one a little later, may answer otherwise."""
+    """Return whether a retry, here or at another endpoint, may succeed."""
     if problem.reason in (NOT_LEADER, "LOADING", "SHUTTING_DOWN", "CHANGE_IN_PROGRESS"):
         return True
     return error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED) and not problem.reason
 
 
 def _may_have_happened(error: Any, problem: CallFailed) -> bool:
-    """Tell whether a node may have got a call, and never said what became of it."""
+    """Return whether a node may have received the call without reporting its outcome."""
     return not problem.reason and "failed to connect" not in (error.details() or "")
 
 
 def explained(endpoint: str, error: Any) -> tuple[CallFailed, str]:
-    """Return what to tell a person of an error, and where to ask instead, if the error says so."""
+    """Return the error to show to the operator, and the leader's address if the error is a redirect."""
     status = rpc_status.from_call(error)
     for detail in status.details if status is not None else ():
         if detail.Is(error_details_pb2.ErrorInfo.DESCRIPTOR):

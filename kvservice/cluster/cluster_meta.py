@@ -1,7 +1,7 @@
-"""What a node has to know of its cluster before its log can be read; kept in META of the data directory.
+"""What a node must know about its cluster before it can read its log. Stored in the META file of the data directory.
 
-Guarantees: cluster, configuration and founders are written once, when the node comes into a cluster, and change only
-when its disk has lost something or a person has made a cluster of one out of it. ``latest`` follows the members.
+Guarantees: cluster id, configuration and founders are written when the node enters a cluster. They change only if the
+disk loses data or an operator recovers the node as a single-node cluster. ``latest`` follows membership changes.
 Layout: msgpack array of version, cluster_id, configuration (replication/core/membership), index, founders,
 is_quarantined, term, latest (a configuration).
 """
@@ -21,20 +21,20 @@ VERSION = 1
 
 
 class ClusterMeta(NamedTuple):
-    """How a node belongs to its cluster."""
+    """A node's cluster metadata."""
 
     cluster_id: str
     configuration: Configuration
-    """The members as of entry ``index``: what counts until the log or a later snapshot says otherwise."""
-    index: int = 0  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
+    """The members as of entry ``index``. It applies until the log or a later snapshot has a newer configuration."""
+    index: int = 0  # a log index; tuple.index is never needed
     founders: Mapping[str, str] = MappingProxyType({})
-    """By name, the identity of the data directory that each first member had when the cluster was founded."""
+    """The directory id that each initial member had when the cluster was founded, by member name."""
     is_quarantined: bool = False
-    """The log begins empty although this node may have acknowledged entries: it votes once it has caught up."""
+    """The log starts empty although this node may have acknowledged entries. It votes only after catching up."""
     term: int = 0
-    """The node may have answered in this term: it takes part in no earlier one."""
+    """The node may have answered in this term, so it takes part in no earlier one."""
     latest: Configuration = Configuration(())
-    """The members as they were last known; who is asked when the log cannot be read."""
+    """The last known members. If the log is unreadable, they show whether other nodes can restore the data."""
 
 
 _Fields = tuple[int, str, bytes, int, dict[str, str], bool, int, bytes]
@@ -42,7 +42,7 @@ _DECODER = msgspec.msgpack.Decoder(_Fields)
 
 
 def encode(cluster_meta: ClusterMeta) -> bytes:
-    """Return the bytes of a charter."""
+    """Serialize cluster metadata."""
     cluster_id, configuration, index, founders, is_quarantined, term, latest = cluster_meta
     fields: _Fields = (
         VERSION,
@@ -58,7 +58,7 @@ def encode(cluster_meta: ClusterMeta) -> bytes:
 
 
 def decode(encoded: bytes) -> ClusterMeta:
-    """Return the charter that ``encode`` wrote. Raises ValueError on anything else."""
+    """Deserialize what ``encode`` wrote. Raises ValueError on anything else."""
     try:
         version, cluster_id, configuration, index, founders, is_quarantined, term, latest = _DECODER.decode(encoded)
     except msgspec.MsgspecError as error:

@@ -1,12 +1,12 @@
-"""In which keys the members differ: what `redan ctl diff` shows.
+"""Finds the keys in which members differ, for `redan ctl diff`.
 
-Writes go on meanwhile, so all members have to look at the same entry. They are given a moment of the log's time that
-is a little ahead, and each begins a walk before the first entry of that time; if none comes, at the last entry. Each
-says which entry that was, and the question is repeated if they did not meet.
+Writes continue meanwhile, so all members must scan their state as of the same entry. They are given a log timestamp
+slightly in the future. Each starts its scan just before it applies the first entry at or after that timestamp, or at
+its last entry if none arrives. Each reports the index it used, and the request is repeated if the indexes differ.
 
-Guarantees: keys are compared only between states of one entry. It needs no leader, and works on a node that has
-stopped serving. A member walks once at a time, in slices of about 1 ms.
-Leaves to the caller: the right to see keys and values.
+Guarantees: keys are compared only between states at the same index. The comparison needs no leader, and works on a
+contained node. A member runs one scan at a time, in slices of about 1 ms.
+Leaves to the caller: checking the permission to see keys and values.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from replication.node import Node
 
 TOPIC: Final = "key digests"
 LEADS_MS: Final = (200, 500, 1500, 4000)
-"""How far ahead the moment is, at each attempt."""
+"""How far in the future the timestamp lies, for each attempt."""
 IDLE_SECONDS: Final = 0.2
-"""If no entry has come so long after the moment, none is on its way."""
+"""If no entry arrives this long after the timestamp, the cluster is taken to be idle."""
 BEHIND_SECONDS: Final = 10.0
-"""What a member that is behind gets to reach the moment."""
+"""How long a lagging member may take to reach the timestamp."""
 WALK_SECONDS: Final = 3600.0
 """For hundreds of millions of keys; the operator's own deadline usually comes first."""
 SLICE_KEYS: Final = 200
@@ -45,7 +45,7 @@ POLL_SECONDS: Final = 0.01
 
 
 class Question(Struct, frozen=True):
-    """What a member is asked."""
+    """A request for a member's digests: of all buckets, or of each key in the given buckets."""
 
     stamp_ms: int
     lead_ms: int
@@ -53,7 +53,7 @@ class Question(Struct, frozen=True):
 
 
 class Answer(Struct, frozen=True):
-    """The state of a member behind one entry."""
+    """The digests of a member's state after one entry."""
 
     index: int
     tables: dict[str, int]
@@ -68,14 +68,14 @@ class Differences(NamedTuple):
     members: list[str]
     not_compared: list[str]
     keys: list[dict[str, KeyDigest]]
-    """For each key that differs, what the members that have it hold."""
+    """For each key that differs, its digest on each member that has the key."""
     has_more: bool
     tables: list[str]
-    """The kinds of state beside keys that differ."""
+    """The names of the replicated tables (state other than keys) that differ."""
 
 
 class Comparison:
-    """Asks the members, and answers them."""
+    """Requests key digests from the members, and answers their requests."""
 
     def __init__(self, service: Service, node: Node, peers: PeerPlane) -> None:
         self._service = service
@@ -84,7 +84,7 @@ class Comparison:
         self._is_walking = False
         peers.servicer.topics[TOPIC] = self._answer
 
-    # -- asking -------------------------------------------------------------------------------------------------------
+    # -- asking --------------------------------------------------------------------------------------------------------
 
     async def differences(self, keys_max: int) -> Differences:
         """Compare the members that answer. Raises RepairRefused if there are several and no two could be compared."""
@@ -114,7 +114,7 @@ class Comparison:
         return Differences(first.index, sorted(answers), not_compared, keys[:keys_max], has_more, tables)
 
     async def _ask_all(self, members: Sequence[str], buckets: list[int]) -> dict[str, Answer]:
-        """Return the answers of the most members that looked at the same entry."""
+        """Return the largest set of answers that are for the same index."""
         met: dict[str, Answer] = {}
         for lead_ms in LEADS_MS:
             question = msgpack.encode(Question(self._node.now_ms + lead_ms, lead_ms, buckets))
@@ -142,10 +142,10 @@ class Comparison:
                 )
         return None
 
-    # -- answering ----------------------------------------------------------------------------------------------------
+    # -- answering -----------------------------------------------------------------------------------------------------
 
     async def _answer(self, content: bytes) -> bytes:
-        """Return an Answer; nothing if this node cannot give one now."""
+        """Return an encoded Answer, or empty bytes if this node cannot scan now."""
         try:
             question = msgpack.decode(content, type=Question)
         except DecodeError:
@@ -195,7 +195,7 @@ class _Walk:
         return self._walk is not None
 
     def begin(self) -> None:
-        """Keep the state as it is now, unless that was done; call between entries."""
+        """Pin the current state, unless it is pinned already. Call between entries."""
         machine = self._machine
         if self._walk is None:
             self._walk = SnapshotWalk(machine.databases)
@@ -208,7 +208,7 @@ class _Walk:
             self._found = Answer(machine.index, {name: digest % (1 << 64) for name, digest in tables.items()})
 
     async def answer(self, node: Node) -> bytes:
-        """Walk; give up if the state is to be replaced, which waits for this."""
+        """Scan the keys. Give up if the state is about to be replaced, because the replacement waits for this scan."""
         if self._walk is None:
             return b""
         digests = KeyDigests(self._stamp_ms, self._buckets)

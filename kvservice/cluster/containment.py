@@ -1,15 +1,16 @@
-"""A node whose state differs from the one that counts (cluster/standing) serves nobody, until it agrees again.
+"""Containment: a node whose state has diverged (cluster/standing) stops serving until it agrees with the others again.
 
-A contained node refuses data commands, sends away the clients that wait or listen, is not ready, hands leadership over
-and leaves elections to others. It goes on voting, storing the log and applying it: its state may be the right one.
+A contained node refuses data commands, drops blocked and subscribed clients, reports that it is not ready, transfers
+leadership and leaves elections to others. It keeps voting, storing the log and applying it, because its state may turn
+out to be the correct one.
 
-Nodes tell each other a `Status` with each digest. It also carries what a repair needs (cluster/repair).
+Nodes send each other a `Status` with each digest. It also coordinates repairs (cluster/repair).
 
-Guarantees: containment is durable before it begins, and a restart does not end it; only a comparison does. A node is
-believed to have answered no write since the digests were last equal only if that is certain: after a kill, everything
-in its log counts as answered.
-Leaves to the caller: carrying digests, calling ``look`` once a second and ``hand_over`` as time passes. There is no
-clock, socket or event loop here, so the simulator runs it as it is.
+Guarantees: containment is durable before it takes effect. A restart does not end it; only matching digests do. A node
+claims to have acknowledged no write since the digests last matched only if that is certain: after a kill, every entry
+in its log counts as acknowledged.
+Leaves to the caller: transporting digests, calling ``look`` once a second and ``hand_over`` on ticks. There is no
+clock, socket or event loop here, so the simulator runs this code unchanged.
 """
 
 from __future__ import annotations
@@ -38,30 +39,30 @@ from replication.node import Node
 from replication.wire import StateDigest
 
 NO_DIGEST: Final = StateDigest(0, 0)
-"""Told by a node that has computed none since its start, or since its state was replaced: nothing to compare with."""
+"""Sent by a node that has computed no digest since it started or since its state was replaced."""
 SILENT_LOOKS: Final = 5
-"""A peer that has told nothing for so many seconds does not answer."""
+"""A peer that has sent no digest for this many seconds counts as unresponsive."""
 LEADER_LOOKS: Final = 4
-"""For so many seconds a node that differs from the leader waits to learn whether it is the leader that is alone."""
+"""Seconds that a node which differs from the leader waits, in case the leader turns out to be the outlier."""
 WAITING_LOOKS: Final = 3
-"""After so many seconds, clients whose wait could not be ended through the log are disconnected."""
+"""Blocked clients that could not be released through the log are disconnected after this many seconds."""
 
 log = Log("cluster")
 
 
 class Status(Struct, frozen=True, omit_defaults=True):
-    """What a node tells the others. Unknown fields are ignored, so versions may differ."""
+    """The containment and repair status that a node broadcasts. Unknown fields are ignored, so versions may differ."""
 
     is_contained: bool = False
     is_repairing: bool = False
     wants_state_of: str = ""
-    """The member that is to send it a snapshot now."""
+    """The member from which this node is requesting a snapshot."""
     order: tuple[str, str] | None = None
-    """What an operator has asked of this node: the member that is to be repaired next, and the trusted one."""
+    """An operator's request that this node coordinates: the member to repair next, and the trusted member."""
 
 
 class Containment:
-    """That of one node."""
+    """Decides when this node stops and resumes serving, and tracks the status of its peers."""
 
     def __init__(
         self,
@@ -73,11 +74,11 @@ class Containment:
         other_refusal: Callable[[], RedanError | None],
         on_failed: Callable[[StorageError], None],
     ) -> None:
-        # found: the record of the last run. other_refusal: why clients are not served although the state is sound.
+        # found: the record of the previous run. other_refusal: any other reason to refuse clients.
         self.name = node.raft.name
         self.status = Status()
         self.statuses: dict[str, Status] = {}
-        """What each peer told last; without those of a version that tells nothing."""
+        """The last status of each peer, except for peers whose version sends none."""
         self.standing = Standing.UNKNOWN
         self._service = service
         self._divergence = service.divergence
@@ -87,27 +88,28 @@ class Containment:
         self._on_failed = on_failed
         self._looks = 0
         self._heard_at: dict[str, int] = {}
-        """The look after which each peer told something last."""
+        """The value of ``_looks`` when each peer last sent a digest."""
         self._changed_at = 0
-        """The look after which ``standing`` became what it is."""
+        """The value of ``_looks`` when ``standing`` last changed."""
         self._contained_at = 0
         self._index_told = 0
-        """Index of the last applied entry at the last look."""
+        """The applied index at the previous check."""
         is_certain = found.answered_no_write and (found.is_contained or found.last_index == node.last_index)
         self._answered_index = 0 if is_certain else node.last_index
-        """No write behind this entry was answered here for another leader, or in an earlier run."""
+        """No write after this index was acknowledged here, whether as a follower or in an earlier run."""
         self._has_answered = False
-        """Whether one was since that index was noted."""
+        """Whether a write was acknowledged since ``_answered_index`` was last updated."""
         service.runner.on_write_answered = self._write_answered
         if found.is_contained:
             self._begin("it differed before the restart")
 
-    # -- what the nodes tell each other -------------------------------------------------------------------------------
+    # -- exchanging digests and status ---------------------------------------------------------------------------------
 
     def look(self) -> None:
-        """Let a second pass: compare what was ahead of this node, and act on it."""
+        """Compare the peer digests that were ahead of this node, and act on the result. Call once a second."""
         machine = self._service.machine
         self._looks += 1
+        # An idle cluster may never reach the next regular checkpoint, so make one at the current index.
         if machine.index == self._index_told and not machine.is_paused:
             machine.digests.mark(machine.index)
         self._index_told = machine.index
@@ -120,13 +122,13 @@ class Containment:
                 self.remember()
 
     def digest(self) -> StateDigest:
-        """Return what the others are to be told."""
+        """Return the digest and status to broadcast."""
         newest = self._service.machine.digests.checkpoint()
         digest = StateDigest(*newest) if newest is not None else NO_DIGEST
         return digest._replace(containment=msgpack.encode(self.status))
 
     def heard(self, peer: str, digest: StateDigest) -> None:
-        """Take what a member tells."""
+        """Process the digest and status that a member has sent."""
         self._heard_at[peer] = self._looks
         try:
             self.statuses[peer] = msgpack.decode(digest.containment, type=Status)
@@ -136,25 +138,25 @@ class Containment:
         self._judge()
 
     def hears(self, member: str) -> bool:
-        """Tell whether a member has told something in the last seconds; this node hears itself."""
+        """Return whether a member has sent a digest in the last few seconds. Always true of this node."""
         heard_at = self._heard_at.get(member)
         return member == self.name or (heard_at is not None and self._looks - heard_at <= SILENT_LOOKS)
 
     def status_of(self, member: str) -> Status | None:
-        """Return what a member says; None if it does not answer, or runs a version that says nothing."""
+        """Return a member's status; None if it is unresponsive or its version sends none."""
         if member == self.name:
             return self.status
         return self.statuses.get(member) if self.hears(member) else None
 
     def is_contained(self, member: str) -> bool:
-        """Tell whether a member has stopped serving, by what it said last."""
+        """Return whether a member is contained, according to its last status."""
         status = self.status if member == self.name else self.statuses.get(member)
         return status is not None and status.is_contained
 
-    # -- which writes were answered -----------------------------------------------------------------------------------
+    # -- which writes were answered ------------------------------------------------------------------------------------
 
     def _write_answered(self, call: Call | None) -> None:
-        # Sending the waiting clients away answers nobody's write.
+        # Releasing the blocked clients (``_send_away``) acknowledges no client's write.
         if call is None or call.commands[0][0] != UNWAIT_NODE:
             self._has_answered = True
 
@@ -165,8 +167,9 @@ class Containment:
 
     @property
     def may_have_answered(self) -> bool:
-        """Whether this node may have answered a write since its digest was last that of a majority, or still may."""
+        """Whether this node may have acknowledged a write since its digest last matched a majority, or still may."""
         service, node = self._service, self._node
+        # A call in flight may still be acknowledged from this node's state.
         if service.forwarder.calls_pending or service.router.calls_open or node.proposals_pending or self._has_waits:
             return True
         self._note_answers()
@@ -174,21 +177,21 @@ class Containment:
         return answered_index > last_equal_index(self.name, node.configuration, self._divergence)
 
     def state_repaired(self) -> None:
-        """Learn that the state is that of another node now. No automatic repair undoes that before it has agreed."""
+        """Record that the state was replaced by another node's. No automatic repair follows until it has matched."""
         self._answered_index = self._node.last_index
         self.standing = Standing.UNKNOWN
 
     def remember(self) -> None:
-        """Make durable that this node is contained, and whether it may be repaired automatically after a restart."""
+        """Persist that this node is contained, and whether it may be repaired automatically after a restart."""
         self._write(Record(is_contained=True, answered_no_write=not self.may_have_answered))
 
     def stopped(self) -> None:
-        """Learn that the node has stopped cleanly: it answers nothing more, and its next run may know so."""
+        """On a clean stop, record for the next run that no write was acknowledged since the digests last matched."""
         if not self.status.is_contained and self._node.raft.peers and not self.may_have_answered:
             self._write(Record(answered_no_write=True, last_index=self._node.last_index))
 
     def _write(self, record: Record) -> bool:
-        """Write the record without leaving this turn, which happens a few times in the life of a node."""
+        """Write the record, blocking the event loop. This happens only a few times in the life of a node."""
         try:
             self._files.write(record)
         except StorageError as error:
@@ -197,14 +200,16 @@ class Containment:
             return False
         return True
 
-    # -- beginning and ending -----------------------------------------------------------------------------------------
+    # -- beginning and ending ------------------------------------------------------------------------------------------
 
     def _judge(self) -> None:
         node, is_contained = self._node, self.status.is_contained
+        # While the state is being replaced, its digests say nothing about the state that will serve.
         if node.is_stopped or node.is_restoring or self.status.is_repairing:
             return
         standing = Standing.UNKNOWN
         if is_contained or self._divergence.differs_since:
+            # A contained leader's state is itself in doubt, so it cannot break a tie.
             leader = node.leader_id
             serving_leader = None if leader is None or self.is_contained(leader) else leader
             standing = standing_of(self.name, node.configuration, self._divergence, serving_leader)
@@ -212,13 +217,15 @@ class Containment:
             self.standing, self._changed_at = standing, self._looks
         if standing is Standing.DIFFERS_FROM_MAJORITY:
             self.contain("it differs from a majority")
+        # The digests that would put the leader in the minority may still be on their way, hence the delay.
         elif standing is Standing.DIFFERS_FROM_LEADER and self._looks - self._changed_at >= LEADER_LOOKS:
             self.contain("it differs from the leader, and no majority is known to agree")
+        # Clear the record first: if the disk fails, the node must not resume serving.
         elif standing is Standing.AGREES and is_contained and self._write(Record()):
             self._end()
 
     def contain(self, reason: str) -> None:
-        """Stop serving, unless that has happened."""
+        """Stop serving, unless this node is contained already."""
         if not self.status.is_contained and self._write(Record(is_contained=True)):
             self._begin(reason)
             self._send_away()
@@ -230,7 +237,7 @@ class Containment:
         self.status = replace(self.status, is_contained=True)
         self._contained_at = self._looks
         self._node.raft.is_contained = True
-        # They leave their queues by commands, which are refused from the next line on.
+        # Lock waiters leave their queues by sending commands, so do this before commands are refused.
         service.lock_calls.send_away(refusal)
         self._divergence.refusal = refusal
         if not isinstance(service.refusal, (Loading, ShuttingDown)):
@@ -252,10 +259,10 @@ class Containment:
         return self._service.watching.life in self._service.machine.tables.of(BlockedClientTable).lives
 
     def _send_away(self) -> None:
-        """End what would tell clients of this node's state without their asking again."""
+        """Drop blocked, subscribed and tracking clients, which would get data from this node without a new request."""
         service = self._service
         if self._has_waits:
-            # Past admission, which refuses everything. The clients ask again then, and get the refusal.
+            # Bypass admission, which refuses everything now. The released clients retry, and are refused.
             command = [UNWAIT_NODE, service.watching.life, b"%d" % NEVER_MS]
             row = service.table.find_any(UNWAIT_NODE)
             assert row is not None
@@ -272,7 +279,7 @@ class Containment:
                 session.close(after_replies=False)
 
     def hand_over(self) -> None:
-        """Offer leadership to the voter that serves and has most of the log, if this node is contained and leads."""
+        """If this node is a contained leader, transfer leadership to the most up-to-date voter that still serves."""
         node = self._node
         if not self.status.is_contained or not node.is_leader or node.raft.transferee is not None:
             return

@@ -1,20 +1,20 @@
-"""Whether a data directory has moved or was copied, decided before its node says anything to the other members.
+"""Detects whether a data directory was moved or copied, before its node takes part in the cluster.
 
-A copy has the name, the cluster and the secret of a member. If it took part, that member would vote twice and forget
-what it has acknowledged. A node refuses to start in these cases:
+A copy has the name, cluster id and secret of a member. If it took part, that member could vote twice and lose entries
+that it has acknowledged. A node refuses to start in these cases:
 
-A. another process of its name answers at the address that the log has for it, or that the other members have;
-B. it is at a new address, and a member knows that it had entries which this directory lacks;
-C. it is at a new address, ``initial_cluster`` has new addresses for all others too, and one of them still runs at its
-   old address. The whole cluster was copied, and the original of this node is only down.
+A. Another process of its name answers at the address that its own log, or another member, has for it.
+B. It is at a new address, and a member knows that it once had entries which this directory lacks.
+C. It is at a new address, ``initial_cluster`` has new addresses for all other members too, and one of them still runs
+at its old address. The whole cluster was copied, and the original of this node just happens to be down.
 
-Otherwise a node at a new address has moved. It dials members that have left their addresses too where
-``initial_cluster`` says, so a cluster that has moved as a whole forms again, and never calls the old addresses.
+Otherwise a node at a new address has moved. If other members have left their addresses too, it dials them at their
+``initial_cluster`` addresses. So a cluster that has moved as a whole forms again, and never calls the old addresses.
 
-Guarantees: it works beside members of earlier versions, except for B. A node that listens on the very address that the
-log has for it asks nobody. Nothing is written.
-Leaves to the caller: refusing a second process that has come past this (replication/peer_servicer). A copy that lacks
-nothing, of a member that is down, cannot be told from a move. Nor can copies that reach none of the originals.
+Guarantees: except for B, the checks work with members of earlier versions. A node that is bound to exactly the address
+in its log contacts no other node. Nothing is written.
+Leaves to the caller: refusing a second process that passes these checks (replication/peer_servicer). An up-to-date copy
+of a member that is down cannot be distinguished from a move. Nor can copies that reach none of the originals.
 """
 
 from __future__ import annotations
@@ -40,21 +40,22 @@ log = Log("cluster")
 
 
 class _Patience(NamedTuple):
-    """How long a node waits for another process of its name."""
+    """Timeouts for probing another process of this node's name."""
 
     answer_seconds: float
     silent_seconds: float
-    """If the address takes connections meanwhile: the process may be paused or very busy."""
+    """Further wait if the address accepts connections but does not answer: the process may be paused or very busy."""
 
 
 _AT_OLD_ADDRESS: Final = _Patience(ASK_SECONDS, 30.0)
 _AT_OWN_ADDRESS: Final = _Patience(0.25, 5.0)
-"""Short, because a restart waits for it where the address does not lead back, as when the name of a new pod still has
-the old IP address."""
+"""Short, because it delays every restart at which the address does not lead back to this process, as when the DNS name
+of a new pod still resolves to the old IP address.
+"""
 
 
 async def refuse_copy(config: Config, plane: PeerPlane, opened: Opened) -> None:
-    """Raise BootstrapRefused if this node runs on a copy; if it has moved, tell its links who has moved with it."""
+    """Raise BootstrapRefused if this node runs on a copy. If it has moved, redirect links to peers that moved too."""
     history = [
         opened.cluster_meta.configuration,
         opened.raft.configuration,
@@ -65,8 +66,10 @@ async def refuse_copy(config: Config, plane: PeerPlane, opened: Opened) -> None:
     if name not in written or len(written) < 2:
         return
     old = written.pop(name)
+    # This process holds the configured address itself, so no other process can answer there.
     if old == plane.bound_address:
         return
+    # The advertised address has not changed, but it may be a name that leads to another process.
     if own in (old, ""):
         await _refuse_other_process(plane, old, _AT_OWN_ADDRESS)
         return
@@ -80,7 +83,7 @@ async def refuse_copy(config: Config, plane: PeerPlane, opened: Opened) -> None:
 
     known = {place for configuration in history for place in configuration.addresses.items()}
     listed = {member.name: str(member.address) for member in config.initial_cluster if member.name in written}
-    # `redan ctl add` is how an operator says that this one node moves, whatever its flags have for the others.
+    # With `redan ctl add` an operator declares that only this node moves, whatever its flags list for the others.
     if listed and known.isdisjoint(listed.items()) and own not in known_by_others:
         await _refuse_second_cluster(plane, answers, written, listed)
     gone = {member for member in listed if member not in answers and listed[member] != written[member]}
@@ -88,7 +91,7 @@ async def refuse_copy(config: Config, plane: PeerPlane, opened: Opened) -> None:
 
 
 def _address_in(answer: IntroduceResponse, name: str) -> str:
-    """Return the address that the node which answered has for a member; empty if it has none."""
+    """Return the address that the answering node has for a member; empty if it has none."""
     try:
         return answer_of(answer).configuration.addresses.get(name, "")
     except ValueError:
@@ -124,7 +127,7 @@ def _refuse_stale(name: str, last_index: int, answers: Mapping[str, IntroduceRes
 async def _refuse_second_cluster(
     plane: PeerPlane, answers: Mapping[str, IntroduceResponse], written: Mapping[str, str], listed: Mapping[str, str]
 ) -> None:
-    """Case C. A member that answers at both addresses has only got another name."""
+    """Case C. A member that answers at both addresses is the same process under another host name."""
     name = plane.identity.name
     at_listed = await _ask_each(plane, {member: listed[member] for member in answers if member in listed})
     for member, answer in answers.items():
@@ -149,7 +152,7 @@ async def _ask(plane: PeerPlane, name: str, address: str, timeout_seconds: float
 
 
 async def _takes_connections(address: str, timeout_seconds: float) -> bool:
-    """Tell a process that is silent from a machine that is gone: the kernel accepts connections for the former."""
+    """Distinguish a silent process from a machine that is gone: the kernel accepts connections for the former."""
     try:
         place = parse_address(address)
         async with asyncio.timeout(timeout_seconds):

@@ -1,17 +1,17 @@
-"""When the cluster begins to use what a newer version can read (replication/feature_level).
+"""Raises the cluster's feature level once all members support a newer one (replication/feature_level).
 
-The leader raises the feature level by an entry, once every other member, voter or learner, has said in its greeting
-that it can read more. What a member said counts until it says something else, also while it is away.
+The leader raises the level with a log entry, once every other member, voter or learner, has announced support in its
+greeting. A member's announcement stays valid until its next one, even while the member is down.
 
-A node that starts waits before it serves (``settle``), so that the first command of a client finds the newest level:
+A starting node waits before it serves (``settle``), so that a client's first command already finds the newest level:
 
-A. the only member raises it by itself;
-B. the members of a new cluster, or of one whose last member was just renewed, wait for their leader to do so;
-C. who hears of a member that cannot read it has nothing to wait for, nor who hears that the cluster has it;
-D. who hears of nobody waits for SETTLE_SECONDS.
+A. A sole member raises the level itself.
+B. Members of a new cluster, or of one whose last member was just upgraded, wait for the leader to raise it.
+C. A node stops waiting when it learns that a member does not support the level, or that the cluster has reached it.
+D. A node that hears from no peer waits for SETTLE_SECONDS.
 
 Guarantees: the level never falls. An entry that only some members could read is never proposed.
-Leaves to the caller: looking whenever somebody greeted, leads, or has become a member.
+Leaves to the caller: calling ``look`` after a greeting, a leader change or a membership change.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ log = Log("cluster")
 
 
 class Levels:
-    """The feature level, as one node looks after it."""
+    """Watches the feature level on one node, and raises it if the node is the leader."""
 
     def __init__(self, service: Service, said_by: Callable[[str], int], own: int = NEWEST_LEVEL) -> None:
-        # said_by: the level that another member last said it can read; 0 if it has said nothing since this node began.
-        # own: what this node can read.
+        # said_by: the level that a peer last announced; 0 if it has not greeted since this node started. own: the
+        # newest level that this node supports.
         self._service = service
         self._said_by = said_by
         self._own = own
@@ -47,7 +47,7 @@ class Levels:
         self._seen = OLDEST_LEVEL
 
     def look(self, node: Node) -> None:
-        """Raise the level, if this node leads and every member can read more than the cluster uses."""
+        """Raise the level, if this node is the leader and every member supports a higher one."""
         reached = self._service.machine.tables.level
         if reached != self._seen:
             self._seen = reached
@@ -58,11 +58,11 @@ class Levels:
             self._service.ask(0, [raising(readable)], self._answered)
 
     def _answered(self, _replies: list[Reply]) -> None:
-        # Refused, it is tried again at the next look.
+        # If the entry was refused, the next check proposes it again.
         self._is_asked = False
 
     async def settle(self, node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
-        """Wait until the level is the newest, if that is to be expected; see above."""
+        """Wait for the newest level, if it can be expected; see the module header."""
         until = scheduler.now() + SETTLE_SECONDS
         self.look(node)
         while self._service.machine.level < self._own and not node.is_stopped:

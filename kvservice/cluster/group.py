@@ -1,11 +1,11 @@
-"""The consensus group as this node runs it: opened, ticked, restored from what others send, handed over, closed.
+"""Runs this node's part of the Raft group: startup, ticks, digest exchange, leadership handover and shutdown.
 
-Order: ``open`` (charter → log → snapshot → core → peers attached → started) → ``replay`` → the node serves →
+Order: ``open`` (cluster metadata → log → snapshot → core → peers attached → started) → ``replay`` → the node serves →
 ``hand_over`` → ``close``.
 
-Guarantees: in quarantine that has just begun nothing is said to anybody before it is durable. Who leads, and the end of
-a quarantine, are logged.
-Leaves to the caller: binding the planes before, answering clients, and what a failing disk means for the process.
+Guarantees: a new quarantine is durable before any Raft message is sent. Leader changes and the end of a quarantine are
+logged.
+Leaves to the caller: binding the ports beforehand, answering clients, and stopping the process after a disk failure.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ HAND_OVER_SECONDS: Final = 2.0
 """For the successor to catch up and win: three elections at the default timeout."""
 POLL_SECONDS: Final = 0.005
 DIGEST_TICKS: Final = 100
-"""Peers are told of our state, and compared with it, once a second."""
+"""Nodes exchange and compare state digests once a second."""
 
 log = Log("cluster")
 
 
 class Repairs(NamedTuple):
-    """What an operator works with when members have diverged."""
+    """The operator's tools for members that have diverged."""
 
     comparison: Comparison
     repair: Repair
@@ -88,11 +88,11 @@ class RaftGroup:
         crash_point: CrashPoint,
         on_failed: Callable[[StorageError], None],
     ) -> None:
-        # on_failed: told, once or more often, that the node has stopped for want of its disk.
+        # on_failed: called, possibly more than once, when a disk error has stopped the node.
         self.node: Node | None = None
         self.wal: Wal | None = None
         self.is_unreadable = False
-        """Whether META could not be read, so that this directory founds nothing."""
+        """Whether META was unreadable, in which case this directory must not found a cluster."""
         self._config = config
         self._directory = directory
         self._disk = disk
@@ -129,10 +129,10 @@ class RaftGroup:
         peers.identity.cluster_level = lambda: service.machine.level
         self._on_durable: Callable[[int], None] = lambda _token: None
 
-    # -- opening ------------------------------------------------------------------------------------------------------
+    # -- opening -------------------------------------------------------------------------------------------------------
 
     async def open(self, log_opened: Callable[[], None]) -> None:
-        """Read the directory, take part in the group; ``log_opened`` is told when INFO and /metrics can read the log.
+        """Read the directory and start the Raft node. ``log_opened`` is called once INFO and /metrics can read the log.
 
         Raises BootstrapRefused, StorageError, OSError.
         """
@@ -238,11 +238,11 @@ class RaftGroup:
         self._peers.take_repairs(receiver, repair.wants)
         self.repairs = Repairs(Comparison(service, node, self._peers), repair)
 
-    # -- what it is ---------------------------------------------------------------------------------------------------
+    # -- what it is ----------------------------------------------------------------------------------------------------
 
     @property
     def is_stopped(self) -> bool:
-        """Whether it takes no part any more."""
+        """Whether the node has stopped taking part in the group."""
         return self.node is None or self.node.is_stopped
 
     def reasons_not_ready(self) -> list[str]:
@@ -256,13 +256,13 @@ class RaftGroup:
 
     @property
     def refusal(self) -> RedanError | None:
-        """What clients are told instead of being served, once the log is read; None in the ordinary course."""
+        """The error that clients get instead of service, once the log is read; normally None."""
         return self._replica.refusal
 
-    # -- running ------------------------------------------------------------------------------------------------------
+    # -- running -------------------------------------------------------------------------------------------------------
 
     def _passed(self, ticks: int) -> int:
-        """Do what goes by the node's ticks; return within how many there is more."""
+        """Do the periodic work that follows the Raft ticks; return the number of ticks until more is due."""
         node = self.node
         assert node is not None
         seen = node.leader_id, node.term
@@ -287,7 +287,7 @@ class RaftGroup:
         return self._ticks_to_digest
 
     def _met(self, peer: Introduction) -> None:
-        """Learn what a node says of itself at the beginning of a stream."""
+        """Process the greeting that a peer sends at the start of a stream."""
         machine = self._service.machine
         machine.level_told = max(machine.level_told, peer.cluster_level)
         if self.node is not None:
@@ -298,7 +298,7 @@ class RaftGroup:
         return introduction.feature_level if introduction is not None else 0
 
     def _exchange_digests(self) -> None:
-        """Compare checkpoints of the others that were ahead of us, act on it, and tell them our newest."""
+        """Compare the peer checkpoints that were ahead of this node, act on the result, and broadcast our newest."""
         assert self.repairs is not None
         self._replica.containment.look()
         self.repairs.repair.look()
@@ -306,7 +306,7 @@ class RaftGroup:
         self._tell()
 
     def _tell(self) -> None:
-        # Without a checkpoint too: it is all that nodes which follow hear of each other (kvservice/cluster/liveness).
+        # Send even without a checkpoint: followers receive nothing else from each other (cluster/liveness).
         self._peers.peers.send_digest(self._replica.containment.digest()._replace(report=self._report))
 
     async def _ask_whether_removed(self) -> None:
@@ -322,7 +322,7 @@ class RaftGroup:
             status = containment.status
             containment.heard(peer, digest)
             if containment.status != status:
-                # At once, so that nobody offers leadership to a node that has just stopped serving.
+                # Broadcast at once, so that no peer transfers leadership to a node that has just stopped serving.
                 self._tell()
             self.repairs.repair.look()
             self._peers.on_report(peer, digest.report)
@@ -338,7 +338,7 @@ class RaftGroup:
 
     def _snapshot_useless(self, path: Path | None, reason: str) -> None:
         """Take a snapshot for a peer that needs one, in place of the damaged one at ``path`` if there is one."""
-        # While one is being written there is nothing to do: the peer asks once more when it is there.
+        # If a snapshot is being written, do nothing: the peer asks again and gets that one.
         if not self._is_replacing_snapshot and not self.snapshots.in_progress:
             self._is_replacing_snapshot = True
             self._spawn(self._replace_snapshot(path, reason))
@@ -359,10 +359,10 @@ class RaftGroup:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # -- closing ------------------------------------------------------------------------------------------------------
+    # -- closing -------------------------------------------------------------------------------------------------------
 
     async def hand_over(self) -> None:
-        """Make the voter that is furthest the leader, if this node leads; for HAND_OVER_SECONDS at most."""
+        """If this node is the leader, transfer leadership to the most up-to-date voter, within HAND_OVER_SECONDS."""
         node = self.node
         if node is None or not node.is_leader:
             return
@@ -381,7 +381,7 @@ class RaftGroup:
         log.info(Event.LEADERSHIP_HANDED_OVER, leader=node.leader_id or "", term=node.term)
 
     def stop(self) -> None:
-        """Take part no more: nothing is proposed, answered or counted from here on."""
+        """Stop taking part in the group: nothing is proposed, answered or ticked from here on."""
         self._ticks.stop()
         if self.node is not None:
             self.node.stop()
@@ -406,5 +406,5 @@ class RaftGroup:
 
 
 def _steady_clock_ms() -> int:
-    """Return the time since the machine started, its sleep included; nobody sets this clock."""
+    """Return the milliseconds since boot, including time suspended. This clock cannot be set."""
     return clock_gettime_ns(CLOCK_BOOTTIME) // 1_000_000

@@ -1,8 +1,8 @@
-"""Who belongs to the cluster, and where each member is reached, as one node knows it.
+"""The members of the cluster and their addresses, as one node knows them.
 
-Guarantees: the names and peer addresses are those of the last configuration that this node has applied; addresses for
-clients are what a member said of itself when it last met this node, and "" before that.
-Leaves to the caller: telling it of configurations and of nodes met (process/server).
+Guarantees: names and peer addresses come from the last configuration that this node has applied. Client addresses come
+from each member's last greeting, and are "" before the first one.
+Leaves to the caller: reporting configurations and greetings (cluster/peer_plane).
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Addresses(NamedTuple):
     grpc_tls: str = ""
 
     def for_caller(self, *, is_tls: bool) -> Addresses:
-        """Return the addresses that a caller can use: one that came by TLS goes on by TLS."""
+        """Return the addresses for a caller: a caller that connected with TLS gets the TLS addresses."""
         return self._replace(resp=self.resp_tls, grpc=self.grpc_tls) if is_tls else self
 
 
@@ -53,15 +53,15 @@ class Members:
         """Identity of the cluster; "" while the node is in none."""
         self.configuration = Configuration(())
         self.configuration_index = 0
-        """Index of its entry; 0 if it is the first one."""
+        """Index of the configuration's log entry; 0 for the initial configuration."""
         self.problems: dict[str, str] = {}
         """Why members cannot be reached from here, by name."""
         self.is_contained: Callable[[str], bool] = lambda _name: False
-        """Tells whether a member has stopped serving because its state differs (cluster/containment)."""
+        """Returns whether a member has stopped serving because its state has diverged (cluster/containment)."""
         self._met: dict[str, Addresses] = {}
 
     def configuration_changed(self, configuration: Configuration, index: int) -> None:
-        """Take over a configuration that was applied; forget nodes that belong to it no more."""
+        """Adopt an applied configuration, and forget nodes that are not in it."""
         self.configuration = configuration
         self.configuration_index = index
         present = set(configuration.members)
@@ -69,7 +69,7 @@ class Members:
         self.problems = {name: problem for name, problem in self.problems.items() if name in present}
 
     def met(self, name: str, addresses: Addresses) -> None:
-        """Remember where a member says it is reached; empty plain addresses leave what is known."""
+        """Record the addresses that a member advertises. An empty plaintext address keeps the known one."""
         if name == self.name or name not in self.configuration.members:
             return
         known = self._met.get(name, Addresses(""))
@@ -83,7 +83,7 @@ class Members:
         return known._replace(peer=self.configuration.addresses.get(name) or known.peer)
 
     def said_by(self, name: str) -> str:
-        """Return the peer address that a member last told of itself; "" if it has told none."""
+        """Return the peer address that a member last advertised; "" if there is none."""
         return (self.own if name == self.name else self._met.get(name, Addresses(""))).peer
 
     @property

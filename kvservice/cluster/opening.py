@@ -1,18 +1,19 @@
-"""From a locked data directory to a consensus core: what the directory is, which cluster it belongs to, what it holds.
+"""Opens a locked data directory: finds out which cluster it belongs to, and builds the Raft core from its contents.
 
-Cases of a directory (``cluster_meta_of``):
+``cluster_meta_of`` distinguishes four cases:
 
-A. it has a charter: the node comes back;
-B. it has a log and no charter: it was written by version 0.1, a cluster of this node alone;
-C. it has a snapshot and neither: a backup that was put there; this node alone founds a cluster on it;
-D. it is empty: kvservice/cluster/bootstrap decides.
+A. The directory has cluster metadata: the node is restarting.
+B. It has a log but no metadata: version 0.1 wrote it, and it is a single-node cluster.
+C. It has only a snapshot: an operator put a backup there, and this node founds a single-node cluster from it.
+D. It is empty: cluster/bootstrap decides.
 
-Damage (``open_group``): what cannot be read is moved aside, and the node begins anew in quarantine, if it knows other
-members who can give it everything again. Where it knows nobody, the damage is raised: nothing is guessed. A damaged
-snapshot that an older one and the log stand in for is moved aside, and that is all.
+If ``open_group`` finds damage and the node knows other members that can restore its data, it moves the unreadable files
+aside and starts empty, in quarantine. If it knows no other member, it raises the error and guesses nothing. A damaged
+snapshot that an older snapshot and the log can replace is just moved aside.
 
-Guarantees: the charter, and after damage the quarantine, are durable before anything else is done. Nothing is deleted.
-Leaves to the caller: answering other nodes meanwhile (kvservice/cluster/peer_plane), and the exit code.
+Guarantees: the cluster metadata, and after damage the quarantine, are durable before anything else is done. Nothing is
+deleted.
+Leaves to the caller: answering other nodes meanwhile (cluster/peer_plane), and the exit code.
 """
 
 from __future__ import annotations
@@ -51,26 +52,26 @@ from replication.storage import LogEnd, Storage
 
 TICK_MS: Final = 10
 REPAIRS_MAX: Final = 3
-"""META, log and snapshots may each turn out to be damaged; a fourth time is no damage but a defect."""
+"""META, log and snapshots may each turn out to be damaged. A fourth failure points to a bug."""
 
 log = Log("cluster")
 
 
 class Opening(NamedTuple):
-    """What a directory is opened with. The simulator has its own for those with a default."""
+    """The inputs for opening a directory. The simulator overrides the fields that have defaults."""
 
     config: Config
     directory: DataDir
     disk: Disk
     scheduler: Scheduler = EVENT_LOOP
     settings: Settings | None = None
-    """Of the consensus core; without them they follow from ``config``."""
+    """Settings of the Raft core; by default they are derived from ``config``."""
     chance: Callable[[int], int] | None = None
     new_storage: Callable[[Wal], Storage] = Storage
 
 
 class Opened(NamedTuple):
-    """What a node is made of."""
+    """The parts from which the Raft node is built."""
 
     wal: Wal
     storage: Storage
@@ -90,7 +91,7 @@ def open_directory(config: Config, disk: Disk) -> tuple[DataDir, bool]:
     except Damaged as damage:
         if len(config.initial_cluster) < 2 and not config.join:
             raise
-        # Without META nothing says what this node has acknowledged: it is as good as a disk that is gone.
+        # Without META it is unknown what this node has acknowledged, so treat the disk as lost.
         moved = set_aside(config.data_dir, disk, ["META", "wal", "snapshots"], _label())
         log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
         directory = _open(config, disk)
@@ -109,7 +110,7 @@ def _open(config: Config, disk: Disk) -> DataDir:
 
 
 def stored_cluster_meta(directory: DataDir) -> ClusterMeta | None:
-    """Return the charter that a directory has, if any. Raises Damaged."""
+    """Return the cluster metadata stored in a directory, if any. Raises Damaged."""
     if not directory.cluster_meta:
         return None
     try:
@@ -121,7 +122,7 @@ def stored_cluster_meta(directory: DataDir) -> ClusterMeta | None:
 async def cluster_meta_of(
     config: Config, directory: DataDir, disk: Disk, plane: PeerPlane, *, is_unreadable: bool
 ) -> ClusterMeta:
-    """Return how this node belongs to its cluster; durable. Raises BootstrapRefused, StorageError."""
+    """Return this node's cluster metadata, creating it durably if needed. Raises BootstrapRefused, StorageError."""
     if (found := stored_cluster_meta(directory)) is not None:
         members = ", ".join((found.latest if found.latest.members else found.configuration).members)
         log.info(Event.CLUSTER_ENTERED, how="came back", cluster=found.cluster_id, members=members)
@@ -154,7 +155,7 @@ async def cluster_meta_of(
 
 
 def _objection_to(config: Config) -> str:
-    """Return why a cluster of several members cannot keep what the settings promise; nothing if it can."""
+    """Return why the settings do not suit a cluster of several members; "" if they do."""
     if config.value_bytes_max <= CLUSTER_VALUE_BYTES_MAX:
         return ""
     asked, carried = format_size(config.value_bytes_max), format_size(CLUSTER_VALUE_BYTES_MAX)
@@ -164,9 +165,9 @@ def _objection_to(config: Config) -> str:
 async def open_group(
     opening: Opening, new_machine: Callable[[], Machine], cluster_meta: ClusterMeta
 ) -> tuple[Opened, Machine]:
-    """Read what the directory holds; return it with the machine that the snapshot was loaded into.
+    """Read the directory; return its contents and the state machine that the snapshot was loaded into.
 
-    Raises Damaged if nobody can repair what is damaged, and other errors of storage.
+    Raises Damaged if no other member can replace the damaged data, and other storage errors.
     """
     for _ in range(REPAIRS_MAX):
         machine = new_machine()
@@ -201,6 +202,7 @@ async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterM
     configuration = cluster_meta.configuration
     if meta is not None and meta.configuration and meta.last_index > cluster_meta.index:
         configuration = membership.decode(meta.configuration)
+    # The metadata can be ahead of the log after a data loss. A vote from an earlier term does not carry over.
     if cluster_meta.is_quarantined or end.hard_state.term < cluster_meta.term:
         had = end.hard_state
         vote = had.vote if had.term >= cluster_meta.term else ""
@@ -216,7 +218,7 @@ async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterM
 
 
 async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damaged) -> ClusterMeta:
-    """Move what is damaged aside; return the charter of a node in quarantine. Raises the damage if nobody can help."""
+    """Move the damaged data aside and return metadata for a quarantine. Re-raise if there is no other member."""
     config, directory, disk, scheduler = opening.config, opening.directory, opening.disk, opening.scheduler
     members = {
         *cluster_meta.latest.members,
@@ -232,7 +234,7 @@ async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damag
         is_quarantined=True,
         term=max(cluster_meta.term, salvaged.hard_state.term),
     )
-    # First it is said that the log begins anew: if that is cut short, the damage is found and moved once more.
+    # Record the fresh start first. After a crash in between, the next start finds the damage and moves it again.
     await scheduler.in_thread(directory.write_cluster_meta, meta_format.encode(anew), log_created=False)
     moved = await scheduler.in_thread(directory.set_aside, ["wal", "snapshots"], _label())
     log.error(Event.DAMAGE_SET_ASIDE, error=str(damage), moved=", ".join(map(str, moved)))
@@ -240,7 +242,7 @@ async def _begin_anew(opening: Opening, cluster_meta: ClusterMeta, damage: Damag
 
 
 def set_aside_snapshots(directory: DataDir, paths: Sequence[Path], reason: str) -> None:
-    """Move damaged snapshots away, so that nobody begins with them. Blocks; raises DiskFailed."""
+    """Move damaged snapshots aside, so that no node loads them. Blocks; raises DiskFailed."""
     moved = directory.set_aside([f"{path.parent.name}/{path.name}" for path in paths], _label())
     log.error(Event.DAMAGE_SET_ASIDE, error=reason, moved=", ".join(map(str, moved)))
 

@@ -1,6 +1,7 @@
-"""The state of a whole cluster as `redan ctl status` shows it: every member asked, at one time.
+"""Collects the state of the whole cluster for `redan ctl status`, by querying all members in parallel.
 
-Guarantees: a member that does not answer is a row and a problem, and delays the others by PROBE_SECONDS at most.
+Guarantees: an unresponsive member still gets a row and is listed as a problem. It delays the result by at most
+PROBE_SECONDS.
 Leaves to the caller: printing.
 """
 
@@ -37,18 +38,18 @@ HEADINGS: Final = (
 
 
 class Overview(NamedTuple):
-    """What was found."""
+    """The collected state of the cluster."""
 
     cluster_id: str
     leader: str
     nodes: dict[str, Any]
-    """By name the StatusResponse of each member, None of one that did not answer."""
+    """The StatusResponse of each member by name; None for a member that did not answer."""
     members: dict[str, Any]
     peers: dict[str, Any]
-    """By name, how the leader sees the others."""
+    """The leader's view of each other member, by name."""
     problems: list[str]
     verdict: cluster_pb2.Verdict | None = None
-    """The leader's, or that of another member; None if all that answer run a version that has none."""
+    """The leader's health verdict, or else another member's; None if no answering member's version has one."""
 
     def verdict_lines(self) -> list[str]:
         """Return the verdict and the alarms, to be printed below the table."""
@@ -68,7 +69,7 @@ class Overview(NamedTuple):
     def _row(self, name: str) -> tuple[str, ...]:
         state, peer, member = self.nodes[name], self.peers.get(name), self.members.get(name)
         lag = digest = "-"
-        # Of a member that the leader does not hear of, old findings are no news; that it diverged stays true.
+        # The leader's data about an unresponsive member is stale, except for the fact that it has diverged.
         if peer is not None and peer.active:
             lag = str(peer.lag_entries)
         if peer is not None and (peer.active or peer.digest == cluster_pb2.DIGEST_STATE_DIVERGED):
@@ -95,7 +96,7 @@ class Overview(NamedTuple):
         )
 
     def as_json(self) -> dict[str, Any]:
-        """Return the same for programs."""
+        """Return the overview as JSON data."""
         return {
             "cluster_id": self.cluster_id,
             "leader": self.leader,
@@ -146,7 +147,7 @@ def digest_name(digest: Any) -> str:
 
 
 def overview(client: ClusterClient, endpoints: Sequence[str]) -> Overview:
-    """Ask an endpoint for the members, and then every member for itself. Raises CallFailed if no endpoint answers."""
+    """Get the member list from an endpoint, then query every member. Raises CallFailed if no endpoint answers."""
     first = client.call("Status", cluster_pb2.StatusRequest())
     members = {member.name: member for member in first.members}
     nodes: dict[str, Any] = {name: first if name == first.node else None for name in members}

@@ -1,11 +1,11 @@
-"""The plane between nodes, assembled: who this node says it is, what it answers to others, and its links to them.
+"""Assembles the peer-to-peer side of a node: its identity, the server for its peers, and its links to them.
 
-Order: ``start`` binds and answers Introduce, also while the node has no cluster → ``enter`` once the charter is durable
-→ ``attach`` once the log is read: from here on peers reach the node → ``stop``.
+Order: ``start`` binds the port and answers Introduce, even before the node is in a cluster → ``enter`` once the cluster
+metadata is durable → ``attach`` once the log is read, after which peers reach the Raft node → ``stop``.
 
-Guarantees: an address that cannot be had is an OSError. A node that asks to join under the name of a member that lives
-elsewhere is refused.
-Leaves to the caller: the decision how to begin (kvservice/cluster/bootstrap), and what happens to messages.
+Guarantees: a failure to bind raises OSError. A node that asks to join under the name of a live member at another
+address is refused.
+Leaves to the caller: choosing how to enter a cluster (cluster/bootstrap), and processing Raft messages.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ if TYPE_CHECKING:
     from replication.node import Node
 
 REFUSED_NAMES_MAX: Final = 128
-"""Names of callers that were refused and are remembered: twice the members that a cluster can have."""
+"""How many refused callers are remembered: twice the maximum number of members."""
 REFUSED_LINES_MAX: Final = 128
-"""Lines about refused callers in REFUSED_SECONDS: one for each name; whoever invents names fills no disk with them."""
+"""Log lines about refused callers per REFUSED_SECONDS, so that a caller who invents names cannot fill the disk."""
 REFUSED_SECONDS: Final = 60.0
 
 log = Log("peers")
@@ -68,12 +68,13 @@ _EVENTS: Final = {
 
 
 class PeerPlane:
-    """What other nodes see of this one, and it of them."""
+    """This node's peer server and its links to the other members."""
 
     def __init__(
         self, config: Config, members: Members, snapshots: Path, disk: Disk, directory_id: str, incarnation: int
     ) -> None:
-        # snapshots: their directory. directory_id: random, of this data directory. incarnation: greater at each start.
+        # snapshots: the snapshot directory. directory_id: the random id of the data directory. incarnation: increases
+        # with each start.
         self._config = config
         self._members = members
         self._snapshots = snapshots
@@ -85,13 +86,13 @@ class PeerPlane:
         self._repair_receiver: SnapshotReceiver | None = None
         self._snapshots_sent = 0
         self.first = Configuration(())
-        """What the settings say of the first members; told to others that found a cluster."""
+        """The initial configuration from the settings, which is sent to the other founders."""
         self.on_met: Callable[[Introduction], None] = lambda _introduction: None
-        """Told what a node says of itself, whenever a stream from or to it begins."""
+        """Called with a peer's greeting whenever a stream to or from it opens."""
         self.on_useless_snapshot: Callable[[Path | None, str], None] = lambda _path, _reason: None
-        """Told which snapshot is damaged and how, or with None that there is none for a peer that needs one."""
+        """Called with the path and fault of a damaged snapshot, or with None if a peer needs one and none exists."""
         self.own_report: Callable[[], bytes] = bytes
-        """Returns what this node tells the others about its health, once a second (kvservice/health)."""
+        """Returns the health report that this node broadcasts once a second (kvservice/health)."""
         self.on_report: Callable[[str, bytes], None] = lambda _member, _report: None
         options = PeerOptions(snapshot_bytes_per_second=config.snapshot_transfer_bytes_per_second)
         tls = peer_tls(config)
@@ -101,9 +102,9 @@ class PeerPlane:
         secret = ClusterSecret(config.cluster_secret) if config.cluster_secret else None
         self.dialer = Dialer(options, tls, name=config.name, secret=secret)
         self._refused: dict[str, str] = {}
-        """Why callers were refused that were not let in since, by the name that they gave."""
+        """The reason for each caller's last refusal, by the name it gave, until it is accepted."""
         self._refused_lines = 0
-        """Lines about them, since the moment below."""
+        """Log lines about refusals since ``_refused_since_s``."""
         self._refused_since_s = 0.0
         self.servicer = PeerServicer(
             self.identity,
@@ -125,20 +126,19 @@ class PeerPlane:
         )
         self.peers = Peers(self.identity, self.dialer, sender, hears=self.servicer.hears, on_event=self._happened)
         self.hearing = PeerLiveness(self._has_stream)
-        """Whether other members are there."""
 
-    # -- life ---------------------------------------------------------------------------------------------------------
+    # -- life ----------------------------------------------------------------------------------------------------------
 
     async def start(self, ports: ClientPorts) -> None:
-        """Bind and answer Introduce; the other planes are bound there. Raises OSError."""
-        # Before anybody can ask, and once more when the system has chosen a port.
+        """Bind the peer port and answer Introduce. ``ports`` are the bound client ports. Raises OSError."""
+        # Advertise before the first request can arrive, and again once the kernel has chosen the port.
         self._advertise(ports)
         await self._server.start(await grpc_addresses("peer_addr", self._config.peer_addr))
         self._advertise(ports)
         log.info(Event.LISTENING, plane="peer", address=self._server.address)
 
     def _advertise(self, ports: ClientPorts) -> None:
-        """Settle where this node says it is reached."""
+        """Compute the addresses that this node advertises."""
         config = self._config
         listed = {member.name: str(member.address) for member in config.initial_cluster}
         peer = str(config.advertise_peer_addr or listed.get(config.name) or self._server.address)
@@ -161,7 +161,7 @@ class PeerPlane:
         return Newcomer(self._config.name, self._directory_id, self._members.own.peer, may_found)
 
     def enter(self, cluster_meta: ClusterMeta) -> None:
-        """Belong to a cluster; its charter is durable."""
+        """Enter a cluster. Its metadata must be durable already."""
         self._cluster_meta = cluster_meta
         self._members.cluster_id = self.identity.cluster_id = cluster_meta.cluster_id
 
@@ -185,7 +185,7 @@ class PeerPlane:
         self._receiver.for_repair = lambda sender: receiver if is_wanted(sender) else None
 
     def configuration_changed(self, configuration: Configuration, index: int) -> None:
-        """Take over who the members are."""
+        """Adopt a new configuration."""
         before = self._members.configuration
         self._members.configuration_changed(configuration, index)
         self.hearing.keep(configuration.members)
@@ -210,7 +210,7 @@ class PeerPlane:
             if receiver is not None:
                 await receiver.stop()
 
-    # -- what others ask ----------------------------------------------------------------------------------------------
+    # -- what others ask -----------------------------------------------------------------------------------------------
 
     def _introduce(self, request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
         identity, cluster_meta, node = self.identity, self._cluster_meta, self._node
@@ -233,6 +233,7 @@ class PeerPlane:
             response.commit_index = node.commit_index
             response.leader = node.leader_id or ""
             progress = node.raft.progress.get(request.name)
+            # The highest index that the caller is known to have had, which exposes a stale copy (cluster/copies).
             response.asker_index = max(progress.match if progress else 0, self.hearing.index_of(request.name))
         return response
 
@@ -280,7 +281,7 @@ class PeerPlane:
         return raft_pb2.JoinResponse(cluster_id=self._members.cluster_id, leader=leader, leader_address=address)
 
     def traffic(self) -> PeerTraffic:
-        """Return what has gone between this node and others to replicate, and what waits."""
+        """Return the counters of replication traffic and the number of bytes queued."""
         links = self.peers.links.values()
         return PeerTraffic(
             self.servicer.bytes_received + (self._receiver.bytes_received if self._receiver is not None else 0),
@@ -292,10 +293,10 @@ class PeerPlane:
             self.peers.messages_sent,
         )
 
-    # -- where others are ---------------------------------------------------------------------------------------------
+    # -- where others are ----------------------------------------------------------------------------------------------
 
     def reached(self) -> dict[str, str]:
-        """Return where members are reached, by name; without those that are not."""
+        """Return the address of each member that has an open link, by name."""
         links = self.peers.links.items()
         return {name: link.target for name, link in links if link.is_open and name in self._members}
 
@@ -303,10 +304,10 @@ class PeerPlane:
         link = self.peers.links.get(peer)
         return (link is not None and link.is_open) or self.servicer.hears(peer)
 
-    # -- what this node asks ------------------------------------------------------------------------------------------
+    # -- what this node asks -------------------------------------------------------------------------------------------
 
     async def is_removed(self) -> bool:
-        """Ask the other members whether this node was removed behind its back: who is removed is told nothing more."""
+        """Ask the other members whether this node was removed. A removed node is sent nothing, so it has to ask."""
         members = self._members
         request = raft_pb2.IntroduceRequest(cluster_id=members.cluster_id, name=members.name)
         for name, address in members.configuration.addresses.items():
@@ -316,14 +317,14 @@ class PeerPlane:
                 answer = answer_of(await self.peers.introduce(address, request, ASK_SECONDS))
             except (grpc.aio.AioRpcError, OSError, ValueError):
                 continue
-            # Somebody who knows less may not have heard yet that this node was added.
+            # Ignore a lagging member: it may not have learned yet that this node was added.
             least = members.configuration_index + (members.name in members)
             is_late = answer.cluster_id == members.cluster_id and answer.commit_index >= least
             if is_late and answer.leader and members.name not in answer.configuration.members:
                 return True
         return False
 
-    # -- what happens -------------------------------------------------------------------------------------------------
+    # -- what happens --------------------------------------------------------------------------------------------------
 
     def _greeted(self, introduction: Introduction) -> None:
         self._refused.pop(introduction.name, None)
@@ -335,7 +336,7 @@ class PeerPlane:
         self.on_met(introduction)
 
     def _hear_promise(self, node: LeasedNode, peer: Introduction) -> None:
-        """Tell the node whether a peer honours leases, and for how long; say it once if not long enough for its own."""
+        """Pass on whether and how long a peer honours read leases. Warn once if that is too short for this node's."""
         if node.promised(peer.name, peer.election_timeout_ms if peer.read_mode == "lease" else 0):
             log.warning(
                 Event.LEASE_NOT_HONOURED,
@@ -347,7 +348,7 @@ class PeerPlane:
             )
 
     def _log_refusal(self, name: str, address: str, text: str) -> None:
-        """Say who was not let in and why, once for each reason: a peer tries again every second."""
+        """Log a refused caller once per reason, since a peer retries every second."""
         if self._refused.pop(name, "") != text:
             if (now_s := monotonic()) >= self._refused_since_s + REFUSED_SECONDS:
                 self._refused_since_s, self._refused_lines = now_s, 0

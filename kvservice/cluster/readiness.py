@@ -1,8 +1,8 @@
-"""Whether clients should be sent to a node, by what its consensus knows: for the readiness probe.
+"""The part of the readiness probe that depends on the Raft state.
 
-Guarantees: a node that knows no leader, or is more than LAG_ENTRIES_MAX entries behind it, says so; one that the leader
-has not told yet how far it is counts as behind. Each reason ends by itself once its cause has ended.
-Leaves to the caller: whether the node is a member, drains, or has lost its disk.
+Guarantees: a node is not ready if it knows no leader or lags by more than LAG_ENTRIES_MAX entries. A node that has not
+yet received the leader's commit index counts as lagging. Each reason disappears with its cause.
+Leaves to the caller: checking membership, draining and disk failure.
 """
 
 from __future__ import annotations
@@ -12,8 +12,9 @@ from typing import Final
 from replication.node import Node
 
 LAG_ENTRIES_MAX: Final = 1000
-"""Far more than a follower that keeps up is behind: what travels within one heartbeat, some 40 entries at 400 a second,
-about the most seen of three nodes on two cores. One that was away for three seconds of that is behind."""
+"""Far above the lag of a healthy follower, which is one heartbeat interval's worth: some 40 entries at 400 a second,
+about the highest rate of three nodes on two cores. A follower that was down for three seconds at that rate exceeds it.
+"""
 
 
 def reasons_of(node: Node | None) -> list[str]:
@@ -22,7 +23,7 @@ def reasons_of(node: Node | None) -> list[str]:
         return ["no leader"]
     reasons = []
     if node.leader_id is None:
-        # What an earlier leader said is no measure, and nobody is there to catch up with.
+        # Do not report lag: there is no leader to catch up with, and the last one's commit index is stale.
         reasons.append("no leader")
     else:
         lag = node.lag_entries

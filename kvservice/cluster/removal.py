@@ -1,12 +1,12 @@
-"""Whether this node was removed from its cluster, and what follows from it.
+"""Detects that this node was removed from its cluster, and stops it from serving.
 
-Nobody speaks to a node that was removed, and perhaps not even the news of its removal came in time: so a node that
-knows no leader asks the other members, every ASK_TICKS, whether they have one without it. A configuration without this
-node is no proof: one that joins passes through those of times when it was no member.
+No member sends anything to a removed node, which may never have received the entry that removed it. So a node without a
+leader asks the other members, every ASK_TICKS, whether they have a leader and a configuration without it. Applying such
+a configuration proves nothing: a joining node replays configurations from before it was added.
 
-Guarantees: a removed node says so in its log, refuses data commands at once instead of letting clients wait for
-a leader, is not ready, and stands for no election. All of that ends when a leader speaks to it again.
-Leaves to the caller: telling how time passes, and the asking itself (kvservice/cluster/peer_plane).
+Guarantees: a removed node logs the fact, refuses data commands at once instead of waiting for a leader, is not ready,
+and does not campaign. All of that ends when a leader contacts it again.
+Leaves to the caller: reporting ticks, and asking the members (cluster/peer_plane).
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ log = Log("cluster")
 
 
 class Removal:
-    """What one node knows of its own removal."""
+    """Tracks whether this node was removed."""
 
     def __init__(self, service: Service, members: Members, ask: Callable[[], None]) -> None:
-        # ask: begin to ask the other members; `answered` is called with what they say.
+        # ask: starts asking the other members; the result arrives through `answered`.
         self._service = service
         self._members = members
         self._ask = ask
@@ -42,16 +42,16 @@ class Removal:
 
     @property
     def is_removed(self) -> bool:
-        """Whether the node belongs to its cluster no more."""
+        """Whether the node is no longer a member."""
         return self._is_removed
 
     @property
     def refusal(self) -> Removed | None:
-        """What data commands are answered, None while they are run."""
+        """The error for data commands; None unless the node was removed."""
         return self._refusal if self._is_removed else None
 
     def passed(self, node: Node, ticks: int) -> None:
-        """Learn that so many times 10 ms have passed."""
+        """Advance by this many ticks of 10 ms."""
         if node.leader_id is not None:
             self._leaderless_ticks = 0
             if self._is_removed and self._members.name in self._members:
@@ -63,7 +63,7 @@ class Removal:
             self._ask()
 
     def answered(self, node: Node, *, is_removed: bool) -> None:
-        """Learn what the other members say; it counts if there is still no leader."""
+        """Process the members' answer. It is ignored if a leader has appeared meanwhile."""
         if is_removed and node.leader_id is None:
             node.raft.is_removed = True
             self._leave()

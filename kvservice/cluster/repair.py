@@ -1,18 +1,18 @@
-"""The repair of a node that has diverged: it loads the state of another member, and keeps its term, vote and log.
+"""Repairs a diverged node: it loads the state of another member, and keeps its own term, vote and log.
 
-Order: the node is contained → it takes a last snapshot of its own → it says whose state it wants → that member takes a
-snapshot and sends it → the node stops applying → the files are exchanged (cluster/repair_files) → the snapshot is
-loaded, and the entries behind it are applied once more from the node's own log → it goes on applying. It serves again
-when a comparison has shown that it agrees (cluster/containment).
+Order: the node is contained → it takes a last snapshot of its own → it requests the state of a source member → the
+source takes a snapshot and sends it → the node stops applying → the files are swapped (cluster/repair_files) → the node
+loads the snapshot and reapplies the later entries from its own log → it resumes applying. It serves again once its
+digest matches (cluster/containment).
 
-A majority can be wrong, and then the odd node may be the only one that knows what clients were told. So a node repairs
-itself only if every member runs a version of REPAIR_LEVEL, all other voters agree, and it has answered no write since
-the digests were last equal. Otherwise an operator names the member to trust (``trust``).
+A majority can be wrong, and the outlier may then be the only node that has what clients were told. So a node repairs
+itself only if the cluster is at REPAIR_LEVEL, all other voters agree, and it has acknowledged no write since the
+digests last matched. Otherwise an operator names the member to trust (``trust``).
 
-Guarantees: one node at a time is repaired. A repair that is given up has changed nothing. It needs no leader, so it
-also works where every node is contained.
-Leaves to the caller: taking and carrying snapshots (`Courier`), and calling ``look`` once a second. It waits only
-through a `Scheduler`, so the simulator runs it as it is.
+Guarantees: one node is repaired at a time. An abandoned repair has changed nothing. A repair needs no leader, so it
+also works when every node is contained.
+Leaves to the caller: taking and sending snapshots (`Courier`), and calling ``look`` once a second. This code
+waits only through a `Scheduler`, so the simulator runs it unchanged.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from replication.core.messages import InstallSnapshot
 from replication.node import Node
 
 REPAIR_LEVEL: Final = 3
-"""Earlier versions diverge when they restart, often two in the same way: their majority shows nothing."""
+"""Earlier versions can diverge on a restart, often two nodes in the same way, so their majority proves nothing."""
 POLL_SECONDS: Final = 0.05
 RESEND_SECONDS: Final = 2.0
-"""Before a state is sent to the same member again: it has said by then whether it still wants it."""
+"""Pause before a snapshot is sent again. By then the receiver has reported whether it still needs one."""
 RESEND_SECONDS_MAX: Final = 60.0
 """The pause doubles: a receiver with a full disk must not keep the source taking snapshots."""
 SETTLE_SECONDS: Final = 2.0 * SILENT_LOOKS
@@ -48,20 +48,20 @@ log = Log("repair")
 
 
 class Courier(Protocol):
-    """What a repair needs of the world."""
+    """The snapshot and network operations that a repair needs."""
 
     def tell(self) -> None:
-        """Tell the others this node's digest and status now."""
+        """Broadcast this node's digest and status now."""
 
     async def take_snapshot(self) -> bool:
-        """Take a snapshot of the state as it is now; tell whether it was written."""
+        """Snapshot the current state; return whether the snapshot was written."""
 
     async def send_snapshot(self, peer: str) -> None:
         """Send the newest snapshot for a repair; return when it has arrived or the attempt has failed."""
 
 
 class Outcome(NamedTuple):
-    """What came of an operator's choice."""
+    """The result of a repair that an operator requested."""
 
     repaired: list[str]
     left: dict[str, str]
@@ -69,11 +69,11 @@ class Outcome(NamedTuple):
 
 
 class GivenUp(Exception):  # noqa: N818 - it says what happened
-    """A repair ends before it has changed anything; the text says why."""
+    """A repair was abandoned before it changed anything. The text gives the reason."""
 
 
 class Repair:
-    """One node's part in repairs: as the one that is repaired, as the source, and as the one that an operator asks."""
+    """A node's three roles in repairs: target, source, and coordinator of an operator's request."""
 
     def __init__(
         self,
@@ -98,13 +98,13 @@ class Repair:
         self._spawn = spawn
         self._on_failed = on_failed
         self._received: list[InstallSnapshot] = []
-        """The snapshot that was waited for, until the repair takes it."""
+        """The requested snapshot, from its arrival until the repair takes it."""
         self._is_sending = False
         self._is_asked = False
         """Whether an operator's call is under way here."""
 
     def _statuses(self) -> dict[str, Status]:
-        """Return what the members that answer say, this node included."""
+        """Return the status of each responsive member, including this node."""
         told = {member: self._containment.status_of(member) for member in self._node.configuration.members}
         return {member: status for member, status in told.items() if status is not None}
 
@@ -113,7 +113,7 @@ class Repair:
         self._courier.tell()
 
     def look(self) -> None:
-        """Begin what is due: sending this node's state to a member that wants it, or loading that of another."""
+        """Start any work that is due: sending this node's state to a member, or repairing this node."""
         node, containment = self._node, self._containment
         if node.is_stopped or node.is_restoring or not node.is_replayed or containment.status.is_repairing:
             return
@@ -122,9 +122,11 @@ class Repair:
             if status.wants_state_of == self._name and not self._is_sending:
                 self._is_sending = True
                 self._spawn(self._send(member))
+        # Repair one node at a time.
         if any(status.is_repairing for status in statuses.values()):
             return
         orders = [status.order for status in statuses.values() if status.order is not None]
+        # An operator's request takes precedence, and none of the conditions of an automatic repair apply to it.
         for target, source in orders:
             if target == self._name and source in self._divergence.differs_since:
                 self._begin(source, is_automatic=False)
@@ -138,7 +140,7 @@ class Repair:
         return [peer for peer in self._node.raft.peers if configuration.is_voter(peer)]
 
     def obstacle(self) -> str:
-        """Return why this contained node does not repair itself; nothing if it may."""
+        """Return why this contained node may not repair itself; "" if it may."""
         containment, divergence, voters = self._containment, self._divergence, self._other_voters()
         if self._service.machine.tables.level < REPAIR_LEVEL:
             return "not every member runs a version that repairs"
@@ -154,7 +156,7 @@ class Repair:
             return "it may have answered writes since the digests were last equal"
         return ""
 
-    # -- as the source ------------------------------------------------------------------------------------------------
+    # -- as the source -------------------------------------------------------------------------------------------------
 
     async def _send(self, peer: str) -> None:
         def is_wanted() -> bool:
@@ -171,14 +173,14 @@ class Repair:
         finally:
             self._is_sending = False
 
-    # -- as the one that is repaired ----------------------------------------------------------------------------------
+    # -- as the target -------------------------------------------------------------------------------------------------
 
     def wants(self, sender: str) -> bool:
-        """Tell whether this node waits for a snapshot of that member."""
+        """Return whether this node is waiting for a snapshot from ``sender``."""
         return sender == self._containment.status.wants_state_of
 
     def received(self, sender: str, snapshot: InstallSnapshot) -> None:
-        """Learn that a snapshot is complete and durable in the directory for repairs."""
+        """Record that a received snapshot is complete and durable in the repair directory."""
         if self.wants(sender):
             self._received = [snapshot]
             self._say(wants_state_of="")
@@ -203,22 +205,26 @@ class Repair:
                 await self._scheduler.sleep(POLL_SECONDS)
 
         try:
-            # What is about to be replaced is evidence, and may be the only record of what clients were told.
+            # Save the old state first: it is evidence, and may be the only record of what clients were told.
             if not await self._courier.take_snapshot():
                 raise GivenUp("this node's own state could not be saved")
             await self._scheduler.in_thread(replica.repair_files.clear_received)
+            # Keep the log from being purged: the entries after the source's snapshot have to be applied again.
             node.keeps_log, self._received = True, []
             self._say(wants_state_of=source)
             await until(lambda: bool(self._received))
             snapshot = self._received.pop()
+            # Catch up with the snapshot before pausing, so that the repair does not move the applied index.
             await until(lambda: node.applied_index >= snapshot.last_index and replica.hold())
             try:
                 await until(lambda: replica.is_settled or node.has_newer_snapshot)
+                # Reapplying needs this node's log to continue exactly where the received snapshot ends.
                 if node.has_newer_snapshot or node.raft.log.term_of(snapshot.last_index) != snapshot.last_term:
                     raise GivenUp(f"this node's log does not reach back to the state of {source}")
             except GivenUp:
                 replica.go_on()
                 raise
+            # The point of no return: from here on the repair finishes, or a disk error stops the node.
             kept = await replica.replace_by_repair(snapshot)
             self._containment.state_repaired()
             log.warning(Event.REPAIR_FINISHED, source=source, index=snapshot.last_index, kept=str(kept))
@@ -240,19 +246,19 @@ class Repair:
         if source not in statuses:
             return f"{source} does not answer"
         for member, status in statuses.items():
-            # Of two that began in the same second, the first by name goes on.
+            # If two nodes began in the same second, the one with the smaller name continues.
             if status.is_repairing and (member < self._name or member == source):
                 return f"{member} is being repaired"
             if is_automatic and status.order is not None and status.order[1] == self._name:
                 return "an operator trusts this node"
         return self.obstacle() if is_automatic else ""
 
-    # -- as the one that an operator asks -----------------------------------------------------------------------------
+    # -- as the coordinator --------------------------------------------------------------------------------------------
 
     async def trust(self, trusted: str) -> Outcome:
-        """Have every member that differs from ``trusted`` load its state, one after the other.
+        """Repair, one after the other, every member whose state differs from that of ``trusted``.
 
-        If this is cancelled, the repair that is under way goes on, and no further one begins.
+        If this call is cancelled, the running repair continues and no further one starts.
         Raises UnknownMember, RepairRefused, ChangeInProgress.
         """
         members = self._node.configuration.members
@@ -304,7 +310,7 @@ class Repair:
         return self._divergence.between(one, other).agreement
 
     def _unable(self, member: str) -> str:
-        """Return why a member can take no part in a repair; nothing if it can."""
+        """Return why a member cannot take part in a repair; "" if it can."""
         if not self._containment.hears(member):
             return "does not answer"
         return "runs a version without repairs" if self._containment.status_of(member) is None else ""

@@ -1,4 +1,4 @@
-"""What containment and repair keep in the data directory.
+"""The files that containment and repair keep in the data directory.
 
 Layout:
 
@@ -36,39 +36,40 @@ KEPT: Final = "diverged"
 
 
 class Installation(Struct, frozen=True):
-    """A received snapshot that is taking the place of the node's own."""
+    """A received snapshot that is replacing the node's own snapshots."""
 
     name: str
     replaces_up_to: int
-    """The last index that an own snapshot can have. One that the leader sends meanwhile is newer, and stays."""
+    """The highest index of a snapshot to replace. One that the leader sends meanwhile is newer, and stays."""
     kept_in: str
     """The directory below KEPT for the old ones."""
 
 
 class Record(Struct, frozen=True, omit_defaults=True):
-    """What a node has to know of its last run."""
+    """The containment state that survives a restart."""
 
     is_contained: bool = False
     answered_no_write: bool = False
-    """Since its digest was last equal to that of a majority. Written only while the node can answer no further one."""
+    """No write was acknowledged since the digest last matched a majority. Set only when no more can be."""
     last_index: int = 0
-    """Of the log at a clean stop: an earlier version that ran in between does not know this file."""
+    """The last log index at a clean stop. It reveals a run in between by an earlier version, which ignores this file.
+    """
     installation: Installation | None = None
 
 
 class RepairFiles:
-    """Those of one data directory."""
+    """Reads and writes the containment record and the repair snapshots of one data directory."""
 
     def __init__(self, directory: DataDir, disk: Disk, crash_point: CrashPoint) -> None:
         self.record = Record()
-        """As it is on disk."""
+        """The record that is on disk."""
         self.received = directory.path / RECEIVED
         self._directory = directory
         self._disk = disk
         self._crash_point = crash_point
 
     def open(self) -> Record:
-        """Finish an installation that was cut short; return the record of the last run."""
+        """Finish an interrupted installation; return the record of the previous run."""
         disk, path = self._disk, self._directory.path
         if RECORD not in disk.listdir(path):
             return self.record
@@ -83,7 +84,7 @@ class RepairFiles:
             self.clear_received()
             remove_partial_snapshots(self.received, disk)
         else:
-            # This run is going to answer writes, and may be killed.
+            # Clear the record: this run will acknowledge writes, and may be killed before it can record that.
             self.write(Record())
         return found
 
@@ -100,13 +101,13 @@ class RepairFiles:
         self.record = record
 
     def clear_received(self) -> None:
-        """Make the directory for a received snapshot, without one that an earlier attempt left."""
+        """Create the directory for a received snapshot, and empty it of earlier attempts."""
         self._disk.make_dirs(self.received)
         for file in list_snapshots(self.received, self._disk):
             self._disk.unlink(file.path)
 
     def install(self, name: str, replaces_up_to: int) -> Path:
-        """Put a received snapshot in place of the node's own; return the directory in which those are now."""
+        """Replace the node's snapshots with a received one; return the directory that now holds the old ones."""
         disk, kept = self._disk, self._directory.path / KEPT
         disk.make_dirs(kept)
         number = 1 + max([int(each) for each in disk.listdir(kept) if each.isdecimal()], default=0)
@@ -119,6 +120,7 @@ class RepairFiles:
         disk, snapshots = self._disk, self._directory.snapshots
         kept = self._directory.path / KEPT / installation.kept_in
         disk.make_dirs(self.received)
+        # If the received file is gone, an earlier run has already moved it into place.
         if installation.name in disk.listdir(self.received):
             disk.make_dirs(kept)
             for file in list_snapshots(snapshots, disk):

@@ -1,9 +1,9 @@
-"""Snapshots for repairs on their way between real nodes: the `Courier` of cluster/repair.
+"""The `Courier` of a real node (see cluster/repair).
 
-They travel like those of a leader (replication/snapshot_stream): checked, resumed, and limited in rate. They arrive in
-a directory of their own, so that no start takes one for the node's own before the repair has decided so.
+Repair snapshots are sent like a leader's (replication/snapshot_stream): checksummed, resumable and rate-limited. They
+arrive in a separate directory, so that a restart does not load one before the repair has decided to install it.
 
-Guarantees: a transfer that fails changes nothing on either side.
+Guarantees: a failed transfer changes nothing on either side.
 Leaves to the caller: receiving (cluster/peer_plane), and ``stop``.
 """
 
@@ -24,7 +24,7 @@ log = Log("repair")
 
 
 class RepairTransfers:
-    """Those of one node."""
+    """Takes snapshots for repairs and sends them to peers."""
 
     def __init__(
         self,
@@ -42,15 +42,15 @@ class RepairTransfers:
         self._sender = SnapshotSender(directory.snapshots, disk, peers.identity, peers.dialer, is_repair=True)
 
     def tell(self) -> None:
-        """Tell the others this node's digest and status now."""
+        """Broadcast this node's digest and status now."""
         self._tell()
 
     async def take_snapshot(self) -> bool:
-        """Take a snapshot of the state as it is now; tell whether it was written."""
+        """Snapshot the current state; return whether the snapshot was written."""
         return await self._snapshots.save_now()
 
     async def send_snapshot(self, peer: str) -> None:
-        """Send the newest snapshot; a failure is logged, and the peer goes on asking."""
+        """Send the newest snapshot. A failure is only logged, since the peer keeps asking."""
         node = self._node
         message = InstallSnapshot(node.term, self._snapshots.taken_index, 0, node.configuration)
         try:

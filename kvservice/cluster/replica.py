@@ -1,13 +1,13 @@
-"""This node's copy of the replicated state: read from its directory, replayed, and replaced by received snapshots.
+"""Loads this node's replicated state from disk, replays the log, and installs received snapshots.
 
-Order: ``open`` (log → snapshot → core → quarantine) → the caller makes the node → ``attach`` → ``replay``.
+Order: ``open`` (log → snapshot → core → quarantine) → the caller creates the Raft node → ``attach`` → ``replay``.
 
-A real node (cluster/group) and a simulated one (simulation/process) both start through this class, so it waits only
+Real nodes (cluster/group) and simulated ones (simulation/process) both start through this class, so it waits only
 through its `Scheduler` and does not use asyncio.
 
-Guarantees: a quarantine that has just begun is durable before ``open`` returns. The charter follows the members. A node
-that was contained is so again before it serves, and a repair that was cut short is finished before a snapshot is read.
-Leaves to the caller: the threads of the log, the network, ticks, and taking snapshots.
+Guarantees: a new quarantine is durable before ``open`` returns. The cluster metadata follows membership changes. A node
+that was contained is contained again before it serves. An interrupted repair is finished before a snapshot is read.
+Leaves to the caller: the log's threads, the network, ticks, and taking snapshots.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from replication.node import FETCH_BYTES_MAX, Node
 from replication.ports import CrashPoint
 
 FIRST_TOKEN: Final = 0
-"""Of what is written before there is a node, whose own begin at 1."""
+"""The write token of the append made before the Raft node exists. The node's own tokens start at 1."""
 POLL_SECONDS: Final = 0.001
 
 log = Log("cluster")
 
 
 class SnapshotTaker(Protocol):
-    """Who takes this node's own snapshots (snapshots/taking)."""
+    """Takes this node's own snapshots (snapshots/taking)."""
 
     is_suspended: bool
     last_index: int
@@ -56,7 +56,7 @@ class SnapshotTaker(Protocol):
 
 
 class Replica:
-    """The state of one node, from its start on."""
+    """Loads the state of one node, and replaces it when a snapshot arrives."""
 
     def __init__(
         self,
@@ -68,15 +68,15 @@ class Replica:
         other_refusal: Callable[[], RedanError | None],
         crash_point: CrashPoint = no_crash,
     ) -> None:
-        # spawn: runs a coroutine beside other work. on_failed: the node has stopped for want of its disk.
-        # other_refusal: why clients are not served although the state is loaded.
+        # spawn: runs a coroutine in the background. on_failed: called when a disk error has stopped the node.
+        # other_refusal: any reason to refuse clients although the state is loaded.
         self._opening = opening
         self._service = service
         self._spawn = spawn
         self._on_failed = on_failed
         self._other_refusal = other_refusal
         self._loading = Loading()
-        """What clients are told while a received snapshot is loaded."""
+        """The error that clients get while a received snapshot is loading."""
         self._is_writing_charter = False
         self._node: Node | None = None
         self._crash_point = crash_point
@@ -111,13 +111,13 @@ class Replica:
             log.warning(Event.QUARANTINE_BEGUN, term=opened.end.hard_state.term)
             opened.storage.append(opened.end.hard_state, [], 0, FIRST_TOKEN)
             await until_durable()
-            # The log itself says so now.
+            # The log now records the quarantine, so the metadata no longer has to.
             self._cluster_meta = opened.cluster_meta._replace(is_quarantined=False)
             await self._write_charter()
         return opened
 
     def attach(self, node: Node, snapshots: SnapshotTaker) -> None:
-        """Serve through the node that was made of what ``open`` returned; call before the node starts."""
+        """Connect the Raft node that was built from the result of ``open``. Call before the node starts."""
         service = self._service
         self._node = service.node = node
         self._snapshots = snapshots
@@ -148,11 +148,11 @@ class Replica:
 
     @property
     def refusal(self) -> RedanError | None:
-        """What clients are told instead of being served, once the log is read; None in the ordinary course."""
+        """The error that clients get instead of service, once the log is read; normally None."""
         is_loading = self._node is not None and self._node.is_restoring
         return self._service.divergence.refusal or (self._loading if is_loading else self._other_refusal())
 
-    # -- the charter --------------------------------------------------------------------------------------------------
+    # -- cluster metadata ----------------------------------------------------------------------------------------------
 
     def _configuration_changed(self, configuration: Configuration) -> None:
         self._service.divergence.keep(configuration.members)
@@ -161,7 +161,7 @@ class Replica:
             self._spawn(self._write_charter())
 
     async def _write_charter(self) -> None:
-        """Write the charter; a write that is under way goes on with the newer one instead."""
+        """Write the cluster metadata. If a write is running already, it picks up the newer value afterwards."""
         if self._is_writing_charter:
             return
         self._is_writing_charter = True
@@ -176,17 +176,17 @@ class Replica:
         finally:
             self._is_writing_charter = False
 
-    # -- received snapshots -------------------------------------------------------------------------------------------
+    # -- received snapshots --------------------------------------------------------------------------------------------
 
     def _restore(self, snapshot: InstallSnapshot) -> None:
         log.info(Event.SNAPSHOT_RECEIVED, index=snapshot.last_index, term=snapshot.last_term)
         self._spawn(self._load_received(snapshot))
 
     async def _load_received(self, snapshot: InstallSnapshot) -> None:
-        """Put the state of a received snapshot in place of the present one, while clients are told to wait.
+        """Replace the state with a received snapshot. Clients get LOADING meanwhile.
 
-        Their commands are not passed on: a node may come to lead while it loads, and would decide about memory and the
-        length of values by the keys of before; DEBUG DIGEST would answer for them.
+        Their commands are not forwarded: the node may become leader while it loads, and would then check memory and
+        value sizes against the old keys. DEBUG DIGEST would report the old keys too.
         """
         service, node, opening = self._service, self._node, self._opening
         assert node is not None
@@ -210,10 +210,10 @@ class Replica:
             service.refusal = service.divergence.refusal or self._other_refusal()
         node.restored()
 
-    # -- repairs (cluster/repair) -------------------------------------------------------------------------------------
+    # -- repairs (cluster/repair) --------------------------------------------------------------------------------------
 
     def hold(self) -> bool:
-        """Apply no entry and begin no snapshot until ``go_on``; False, and nothing is held, if that cannot be now."""
+        """Pause applying entries and taking snapshots until ``go_on``. Return False if that is not possible now."""
         assert self._node is not None
         if not self._node.hold():
             return False
@@ -227,7 +227,7 @@ class Replica:
         return not self._snapshots.in_progress and self._node.raft.log.durable >= self._service.machine.index
 
     async def replace_by_repair(self, snapshot: InstallSnapshot) -> Path:
-        """Replace the held state by that of another node, brought to the same entry. Raises StorageError.
+        """Replace the paused state with another node's, replayed up to the same index. Raises StorageError.
 
         Returns the directory with the old snapshots.
         """
@@ -238,12 +238,13 @@ class Replica:
         kept = await opening.scheduler.in_thread(self.repair_files.install, path.name, machine.index)
         self._snapshots.last_index = snapshot.last_index
         await recovery.free_keys(machine, opening.scheduler)
-        # Beside the service's machine, so that nobody is told a second time of what these entries do.
+        # Replay into a separate state machine, so that clients are not notified of these entries a second time.
         twin = ReloadedMachine(self.new_machine())
         await recovery.load_file(path, opening.disk, twin.machine, opening.scheduler)
         twin.loaded()
         while twin.machine.index < machine.index:
             found = await self._read(twin.machine.index + 1, machine.index)
+            # The leader has sent a newer snapshot, which replaces the state anyway.
             if node.has_newer_snapshot:
                 return kept
             if isinstance(found, StorageError):
@@ -267,7 +268,7 @@ class Replica:
         return results[0]
 
     def go_on(self) -> None:
-        """End what ``hold`` began."""
+        """Resume after ``hold``."""
         assert self._node is not None
         self._snapshots.is_suspended = False
         self._node.restored()

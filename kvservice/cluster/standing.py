@@ -1,11 +1,11 @@
-"""Where a node stands among the states of its cluster, by the digests that it has compared. Pure.
+"""Decides from the compared digests whether this node has the authoritative state. Pure.
 
-The state that counts is that of a majority of the voters. Where no majority is known to agree (two nodes, three
-different states, a voter that is down) it is the leader's, because that is what clients have been told.
+The authoritative state is that of a majority of the voters. If no majority is known to agree (two nodes, three
+different states, a voter that is down), it is the leader's, because that is what clients have been told.
 
-Guarantees: peers of an earlier version count like any other, since only their digests are needed. That two nodes were
-equal counts only if it was found at or behind the newest difference.
-Leaves to the caller: what a node does about it (cluster/containment).
+Guarantees: peers of an earlier version count like any other, since only their digests are needed. A match between two
+nodes counts only if it is at or after the newest difference.
+Leaves to the caller: acting on the result (cluster/containment).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from replication.core.quorum import committed_index, is_granted
 
 
 class Standing(Enum):
-    """How one node's state compares with the state that counts."""
+    """How one node's state compares with the authoritative state."""
 
     UNKNOWN = auto()
     AGREES = auto()
@@ -27,7 +27,7 @@ class Standing(Enum):
 
 
 def standing_of(name: str, configuration: Configuration, divergence: Divergence, leader: str | None) -> Standing:
-    """Return where the node ``name`` stands. ``leader`` is None unless one leads and serves."""
+    """Return the standing of the node ``name``. ``leader`` is None unless there is a leader that serves."""
     voters, outgoing = configuration.voters, configuration.outgoing
     differing = [peer for peer in divergence.differs_since if configuration.is_voter(peer)]
     for one in differing:
@@ -42,13 +42,13 @@ def standing_of(name: str, configuration: Configuration, divergence: Divergence,
 
 
 def agree_since_difference(divergence: Divergence, one: str, other: str) -> bool:
-    """Tell whether two peers that both differ from this node were equal at an entry at which it differed already."""
+    """Return whether two peers that differ from this node matched each other at an index where it already differed."""
     found, since = divergence.between(one, other), divergence.differs_since
     return found.agreement is Agreement.EQUAL and found.index >= min(since[one], since[other])
 
 
 def last_equal_index(name: str, configuration: Configuration, divergence: Divergence) -> int:
-    """Return the last entry at which this node's digest is known to have been that of a majority; 0 if none is."""
+    """Return the last index at which this node's digest is known to have matched a majority; 0 if there is none."""
     equal_until = dict.fromkeys(configuration.members, 0) | divergence.equal_until
     equal_until[name] = max(equal_until.values(), default=0)
     return committed_index(configuration.voters, equal_until, configuration.outgoing)

@@ -1,17 +1,17 @@
-"""The pulse of the consensus core: a tick every 10 ms, where it matters; an idle node sleeps through those that count.
+"""Drives the Raft core with a tick every 10 ms. An idle node sleeps through ticks and counts them afterwards.
 
-After a tick the node says within how many one has to come in time, and until then the timer sleeps. Whatever happens
-to the node before (``Node.on_event``) finds the ticks counted that went by. Where one thing follows the other, the next
-tick is called for itself again, so that a busy node pays for one question every 10 ms and not for each event.
+After a tick, the node reports how many ticks remain until one has an effect, and the timer sleeps that long. If an
+event reaches the node earlier (``Node.on_event``), the elapsed ticks are counted first. A busy node goes back to a
+timer for every tick, so it pays for one check every 10 ms instead of one per event.
 
-Guarantees: ticks that were due while the loop was busy for a moment are made up for, so timers keep their length; after
-a standstill of LATE_SECONDS or more there is one tick and no more, because the time went by for this process alone: its
-peers spoke meanwhile, and what they said is still to be read. A standstill is logged. One that ends within a sleep is
-not seen; so who follows is awake for the last LISTENING_TICKS before it would miss its leader. A leader's sleep ends
-with a heartbeat, which others wait for: what it slept counts also if the timer came late.
-Nothing is made up for where reads rest on leases: what a follower promised by a heartbeat that it has just read would
-end that much early. The leader's side of it is measured by a clock.
-Leaves to the caller: what else goes by these ticks.
+Guarantees: ticks that were missed while the event loop was briefly busy are made up, so timeouts keep their length.
+After a stall of LATE_SECONDS or more, which is logged, only one tick is counted: the peers kept sending meanwhile, and
+their messages are still unread. A stall that ends within a sleep goes unnoticed, so a follower stays awake for the last
+LISTENING_TICKS before its election timeout. A leader's sleep ends with a heartbeat that followers wait for, so its
+slept ticks count even if the timer was late.
+With read leases no ticks are made up, because that would shorten the promise that a follower makes on a heartbeat it
+has only just read. The leader measures its side of the lease with a clock.
+Leaves to the caller: any other periodic work.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from replication.node import Node
 
 TICK_SECONDS: Final = 0.01
 LATE_SECONDS: Final = 0.1
-"""A heartbeat interval: less is no reason for an election, so it may be made up for."""
+"""One heartbeat interval. A shorter stall causes no election, so its ticks may be made up."""
 EARLY_SECONDS: Final = 0.002
-"""The loop's timers have steps of 1 ms, and may come so much before their time."""
+"""The event loop's timers have a resolution of 1 ms, and may fire this much early."""
 LISTENING_TICKS: Final = 20
 """Two heartbeats, and the difference between the shortest and the longest election timeout."""
 EVENTS_A_TICK: Final = 4
-"""Who is woken more often within a tick is busy. The answers to a heartbeat come together, and are no load."""
+"""A node that is woken more often within one tick is busy. The replies to one heartbeat stay below this."""
 
 LEADER: Final = Role.LEADER
 
@@ -40,7 +40,7 @@ log = Log("cluster")
 
 
 class Ticks:
-    """Lets time pass for a node, and for what is told of it: ``passed`` gets the ticks, and says when it wants more."""
+    """Ticks a Raft node. ``passed`` is called with the elapsed ticks, and returns after how many to call it again."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, passed: Callable[[int], int], *, has_leases: bool = False
@@ -53,13 +53,13 @@ class Ticks:
         """The moment up to which ticks are counted."""
         self._due = 0.0
         self._untold = 0
-        """Ticks that the node has counted, and ``passed`` has not been told."""
+        """Ticks that the node has counted but that were not yet reported to ``passed``."""
         self._events = 0
         """How often it was woken since the last tick that it counted."""
         self._wanted = 1
-        """After how many ``passed`` wants to be told."""
+        """After how many ticks to call ``passed`` again."""
         self._leader: str | None = None
-        """Who led when it was told last: another one is news."""
+        """The leader at the last call of ``passed``. A change is reported at the next tick."""
         self._timer: asyncio.TimerHandle | None = None
 
     def start(self, node: Node) -> None:
@@ -84,7 +84,7 @@ class Ticks:
         self._timer = self._loop.call_later(max(0.0, self._due - self._loop.time()), self._turn)
 
     def _turn(self) -> None:
-        """Count what has gone by, do what goes by it, and sleep until a tick is due."""
+        """Count the elapsed ticks, report them to ``passed``, and sleep until the next tick is due."""
         node = self._node
         if node is None:
             return
@@ -113,7 +113,7 @@ class Ticks:
         node.on_event = self._woken
 
     def _woken(self) -> None:
-        """Count what has gone by before something happens to the node; look afterwards how long it may sleep."""
+        """Count the elapsed ticks before the node handles an event, and recompute the sleep afterwards."""
         node = self._node
         assert node is not None
         node.on_event = None
@@ -138,7 +138,7 @@ class Ticks:
         late = now - due
         if late >= LATE_SECONDS or (late > 0 and self._has_leases):
             slept = round((due - self._counted_to) / TICK_SECONDS)
-            # The timer may still come, after what was here first.
+            # An event may have got here before the overdue timer, which must not count the same time again.
             self._counted_to = self._due = now
             if late < LATE_SECONDS:
                 return slept

@@ -1,7 +1,7 @@
-"""The cluster as INFO, CLUSTER, ROLE, WAIT and /metrics show it: put together from what the parts of the node know.
+"""A read-only view of the cluster for INFO, CLUSTER, ROLE, WAIT and /metrics.
 
-Guarantees: what is shown was true a moment ago on this node; only a leader knows exactly how far others are.
-Leaves to the caller: the forms of Redis (kvservice/commands).
+Guarantees: the values were true on this node a moment ago. Only the leader knows the exact progress of other members.
+Leaves to the caller: formatting the Redis replies (kvservice/node/commands).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class GroupView:
 
     @property
     def role(self) -> str:
-        """What the node is: leader, follower, candidate or learner."""
+        """The node's role: leader, follower, candidate or learner."""
         node = self._service.node
         if self._members.is_learner:
             return "learner"
@@ -38,13 +38,13 @@ class GroupView:
 
     @property
     def is_quarantined(self) -> bool:
-        """Whether the node lost what it had acknowledged, and has no say until it has caught up."""
+        """Whether the node may have lost acknowledged entries, and does not vote until it has caught up."""
         node = self._service.node
         return not isinstance(node, StartingNode) and node.raft.is_quarantined
 
     @property
     def is_removed(self) -> bool:
-        """Whether the node belongs to its cluster no more, and refuses commands on data."""
+        """Whether the node is no longer a member, and refuses data commands."""
         return isinstance(self._service.refusal, Removed)
 
     @property
@@ -55,21 +55,21 @@ class GroupView:
 
     @property
     def agreement(self) -> str:
-        """What comparing states with all others gave: equal, diverged or unknown; of a removed node unknown."""
+        """The result of comparing digests with all peers: equal, diverged or unknown. Unknown on a removed node."""
         return Agreement.UNKNOWN.value if self.is_removed else self._service.divergence.agreement.value
 
     def agreement_with(self, name: str) -> str:
-        """What comparing states with one other member gave: equal, diverged or unknown."""
+        """The result of comparing digests with one member: equal, diverged or unknown."""
         return self._service.divergence.with_peer(name).agreement.value
 
     @property
     def checkpoint(self) -> tuple[int, int] | None:
-        """Index and digest of the newest state that others are told."""
+        """Index and digest of the newest checkpoint that is sent to peers."""
         return self._service.machine.digests.checkpoint()
 
     @property
     def requests_remembered(self) -> int:
-        """Writes with a request id whose first answers are kept."""
+        """The number of replies kept for request-id deduplication."""
         return len(self._service.machine.once)
 
     def members(self) -> list[MemberView]:
@@ -81,7 +81,7 @@ class GroupView:
         return rows or [MemberView(self._members.name, True, own.resp, own.peer, own.resp_tls)]
 
     def sighting(self, name: str) -> Sighting:
-        """Return what this node knows of another member by itself, whether it leads or not."""
+        """Return this node's own view of another member's liveness and progress."""
         node = self._service.node
         if isinstance(node, StartingNode):
             return Sighting(False, 0)
@@ -94,7 +94,7 @@ class GroupView:
         return Sighting(self._hearing.hears(name), index)
 
     def peers(self) -> list[PeerView]:
-        """Return how far the other members are, by name, if this node leads; nothing else."""
+        """Return the replication progress of the other members, sorted by name; empty except on the leader."""
         node = self._service.node
         if isinstance(node, StartingNode) or not node.is_leader:
             return []
