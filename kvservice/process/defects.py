@@ -1,11 +1,11 @@
-"""Exceptions that nobody foresaw and that reach the event loop.
+"""Handles unexpected exceptions that reach the event loop.
 
-Guarantees: each is in the log with its trace. One that came through the consensus driver stops the node at once: its
-order of persist, send, apply and answer was cut short, so what it would do next could be wrong, and the other nodes do
-better without it. So does one that cut short a long entry, which stays half applied, or the code that holds the calls
-of many clients: these would wait for ever, and now lose their connections.
-A connection that ends by an error of the network is no defect, and is logged by the library that has it.
-Leaves to the caller: what stopping means (process/server). Defects of commands never come here: they are answered.
+Guarantees: each is logged with its traceback. One that passed through the Raft driver stops the node at once: the
+sequence of persist, send, apply and answer was interrupted, so the node's next action could be wrong. The node also
+stops if the exception left a long entry half applied, or interrupted the code that holds the calls of many clients.
+Those clients would otherwise wait for ever, and are disconnected instead.
+A connection that ends with a network error is not a bug, and goes to the event loop's default handler.
+Leaves to the caller: stopping (process/server). Exceptions in commands never get here; they become error replies.
 Reference: asyncio, ``loop.set_exception_handler``, for the keys of a context.
 """
 
@@ -25,7 +25,7 @@ CORE: Final = (
     "kvservice.dispatch.forwarding.forwarder",
     "kvservice.dispatch.scripts.scheduler",
 )
-"""Modules whose calls must not be cut short."""
+"""Modules whose calls must not be interrupted."""
 
 log = Log("server")
 
@@ -39,7 +39,7 @@ def watch_loop(loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None]) -
             loop.default_exception_handler(context)
             return
         is_broken = error is not None and "future" not in context and is_of_core(error)
-        # A future that nobody asked for its exception has been dropped: whoever dropped it did not need it.
+        # An exception that was never retrieved from a future is only logged: no code was waiting for that result.
         log.error(Event.DEFECT_FOUND, text=context.get("message", ""), error=repr(error), exc_info=error)
         if is_broken:
             on_broken()
@@ -48,5 +48,5 @@ def watch_loop(loop: asyncio.AbstractEventLoop, on_broken: Callable[[], None]) -
 
 
 def is_of_core(error: BaseException) -> bool:
-    """Tell whether an exception came through a module whose calls must not be cut short."""
+    """Return whether an exception passed through a module whose calls must not be interrupted."""
     return any(str(frame.f_globals.get("__name__", "")).startswith(CORE) for frame, _ in walk_tb(error.__traceback__))

@@ -1,11 +1,10 @@
-"""Garbage collection of a process that holds millions of keys.
+"""Garbage collector settings for a process that holds millions of keys.
 
-Strings, integers and the slots' dicts of them hold no reference that could form a cycle; CPython stops tracking such
-dicts by itself. What remains is kept out of the collector's way, so that a full collection stays below a millisecond.
+Strings, integers and the per-slot dicts of them cannot form reference cycles, and CPython stops tracking such dicts.
+The other long-lived objects are frozen, so that a full collection stays below a millisecond.
 
-Each call of grpc.aio leaves a cycle, of a closure in its search for the handler that names itself. With a young
-generation of 50,000 they were collected 36,000 objects at a time, every 12,000 calls, and that took 27 to 110 ms, on
-all nodes of a cluster at once.
+Each grpc.aio call leaves a cycle behind: a self-referencing closure in its handler lookup. So the young generation is
+kept small. With a threshold of 50,000, collecting those cycles takes 27 to 110 ms, on all nodes at once.
 """
 
 from __future__ import annotations
@@ -14,17 +13,18 @@ import gc
 from typing import Final
 
 YOUNG_THRESHOLD: Final = 4_000
-"""Allocations between collections of the young generation. One turn of the loop makes thousands of short lists, which
-are looked at in vain; what calls of gRPC leave, some thousand objects, takes a few ms."""
+"""Allocations between young collections. A lower value would needlessly scan the thousands of short lists of one
+event-loop turn. At this value, collecting the cycles of gRPC calls takes a few ms.
+"""
 MIDDLE_THRESHOLD: Final = 20
-"""Collections of the young between those of what survived one."""
+"""Young collections between two collections of the middle generation."""
 FULL_THRESHOLD: Final = 100
-"""The same of these, between full ones."""
+"""Middle collections between two full ones."""
 NEVER: Final = 2**31 - 1
 
 
 def suspend() -> None:
-    """Collect nothing while a data set is loaded: all of it is there to stay."""
+    """Disable collection while a data set is loaded, since none of it is garbage."""
     gc.disable()
 
 
@@ -36,5 +36,5 @@ def settle() -> None:
 
 
 def allow_full(is_allowed: bool) -> None:
-    """Let full collections happen, or put them off: one would walk over all of a long reply that is being made."""
+    """Allow or postpone full collections. One would traverse the whole of a long reply that is being built."""
     gc.set_threshold(YOUNG_THRESHOLD, MIDDLE_THRESHOLD, FULL_THRESHOLD if is_allowed else NEVER)

@@ -1,11 +1,11 @@
-"""What the node does by itself, ten times a second: time for due deadlines, removal of expired keys, samples, limits.
+"""Periodic work, ten times a second: advancing log time, removing expired keys, sampling statistics, checking limits.
 
-A node that has had nothing to do for SETTLED_TICKS rests: it looks once in REST_SECONDS, or when the next deadline that
-it knows has passed. The next command wakes it before it is run, so whatever that sets or holds up is seen as ever. On a
-node that follows, entries of others wake it at the next look: their expired keys go that much later there.
+After SETTLED_TICKS without work a node goes idle: it ticks once per REST_SECONDS, or at the next known expiry time. The
+next command wakes it before that command runs, so the command's effects get the usual attention. On a follower,
+replicated entries wake it only at the next tick, so their keys may be removed that much later after they expire.
 
-Guarantees: each tick does bounded work; no command can observe that expired keys are removed (only DBSIZE counts).
-Rates have settled before it rests.
+Guarantees: each tick does bounded work. No command but DBSIZE can observe when expired keys are removed. Rates have
+settled before the node goes idle.
 Leaves to the caller: nothing; it runs from ``start`` until ``stop``.
 Reference: Redis ``serverCron`` and its hz of 10.
 """
@@ -33,23 +33,24 @@ TICK_SECONDS: Final = 0.1
 REST_TICKS: Final = 10
 REST_SECONDS: Final = REST_TICKS * TICK_SECONDS
 SETTLED_TICKS: Final = max(RATE_SAMPLES, SHARDS)
-"""After so many without work all rates are those of rest, and shards with more or fewer keys were measured."""
+"""After this many ticks without work, all rates have settled and every changed slot range has been measured."""
 RESTS_A_SAMPLE: Final = 5
-"""The rates of a resting node hardly change, and sampling them is a quarter of its tick."""
+"""An idle node samples only on every fifth tick: its rates hardly change, and sampling is a quarter of a tick's cost.
+"""
 CLOCK_STEP_SECONDS: Final = 0.25
-"""From here on a change of the wall clock is a step and no drift: it happened within one tick."""
+"""A larger change of the wall clock within one tick is a step and not drift."""
 IDLE_SECONDS: Final = 0.95
-"""Between looks for idle connections: once a second, whether it rests or not."""
+"""Interval of the check for idle connections: about once a second, even on an idle node."""
 EXPIRE_KEYS: Final = 200
-"""Keys removed at most before the clock is looked at: about 0.2 ms, unless their values are large."""
+"""Maximum keys removed between two reads of the clock: about 0.2 ms, unless their values are large."""
 EXPIRE_SLICE_NS: Final = 500_000
-"""Fewer keys are removed at a time from when that has taken longer."""
+"""If a slice takes longer than this, the following slices remove fewer keys."""
 EXPIRE_SECONDS: Final = 0.002
 """Time for removal in one turn; more follows in the next turns of the loop until all is done."""
 
 
 class Housekeeping:
-    """The ticker of a node."""
+    """Runs a node's periodic work."""
 
     def __init__(self, service: Service, listener: Listener, loop: asyncio.AbstractEventLoop) -> None:
         self._service = service
@@ -61,7 +62,7 @@ class Housekeeping:
         self._idle_due_s = 0.0
         """When to look for idle connections."""
         self._expire_keys = EXPIRE_KEYS
-        """Keys to remove before the clock is looked at, by how long the last ones took."""
+        """Keys to remove per slice, adapted to the duration of the last slice."""
         self._work_seen = (0, 0, 0)
         """Commands, entries and expired keys at the last tick."""
         self._idle_ticks = 0
@@ -69,11 +70,11 @@ class Housekeeping:
         self._shards_due = SHARDS * ROUNDS_UNSEEN
         self._measured_s = 0.0
         self._clock_offset_s = 0.0
-        """Wall clock less the loop's steady clock, at the last tick."""
+        """Wall clock minus the event loop's monotonic clock, at the last tick."""
         self.each_tick: list[Callable[[], None]] = []
         """Further work of a tick: snapshots that are due, memory accounting."""
         self.late: Callable[[float], None] = lambda _seconds: None
-        """Told how late each tick came."""
+        """Called with the delay of each tick."""
 
     def start(self) -> None:
         """Begin ticking."""
@@ -82,14 +83,14 @@ class Housekeeping:
         self._wait(TICK_SECONDS)
 
     def stop(self) -> None:
-        """Tick no more."""
+        """Stop ticking."""
         self._service.on_submit = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def wake(self) -> None:
-        """Look ten times a second from now on, until there was nothing to do for a while."""
+        """Return to ten ticks a second, until the node is idle again."""
         self._idle_ticks = 0
         if self._service.on_submit is not None:
             self._service.on_submit = None
@@ -113,7 +114,7 @@ class Housekeeping:
         self._service.on_submit = self.wake if seconds > TICK_SECONDS else None
 
     def _rest_seconds(self) -> float:
-        """Return when to look again: after a tick while there is work, or was lately."""
+        """Return the seconds until the next tick: TICK_SECONDS unless the node is idle."""
         service, machine = self._service, self._service.machine
         work = service.stats.commands_processed, machine.index, service.stats.expired_keys
         if work != self._work_seen or service.stats.over_limit_now_ms or service.stats.is_cron_paused:
@@ -151,7 +152,7 @@ class Housekeeping:
             self._listener.close_idle(now_s)
 
     def _measure_memory(self, now_s: float) -> None:
-        """Measure a shard for each tick that has gone by, until all are known as they are since there was work."""
+        """Measure one slot range per elapsed tick, until all have been measured since the last work."""
         ticks = max(1, min(REST_TICKS, round((now_s - self._measured_s) / TICK_SECONDS)))
         self._measured_s = now_s
         for _ in range(min(ticks, self._shards_due)):
@@ -159,14 +160,14 @@ class Housekeeping:
             self._service.machine.memory.refresh_shard()
 
     def _watch_clock(self, now_s: float) -> None:
-        """Log a wall clock that was set: deadlines come early or late by as much."""
+        """Log a step of the wall clock, which makes keys expire that much earlier or later."""
         offset_s = time() - now_s
         if abs(offset_s - self._clock_offset_s) > CLOCK_STEP_SECONDS:
             log.warning(Event.CLOCK_STEPPED, seconds=round(offset_s - self._clock_offset_s, 3))
         self._clock_offset_s = offset_s
 
     def _move_time_if_due(self) -> None:
-        """Propose an empty entry when a deadline has passed by the clock: only the log moves time."""
+        """Propose an empty entry once an expiry time has passed by the wall clock, since only the log advances time."""
         machine = self._service.machine
         now_ms = self._service.runner.wall_clock_ms()
         for database in machine.databases:
@@ -176,7 +177,7 @@ class Housekeeping:
                 return
 
     def _expire(self) -> None:
-        """Remove keys whose deadline the log has passed, in slices; the rest in later turns."""
+        """Remove keys that have expired by log time, in slices. What does not fit continues in the next turn."""
         service = self._service
         machine = service.machine
         started_ns = perf_counter_ns()

@@ -1,6 +1,6 @@
-"""The planes beside RESP: client gRPC and admin HTTP, started and stopped together.
+"""Starts and stops the two client-facing servers other than RESP: gRPC and admin HTTP.
 
-Guarantees: both answer from the start, also while the node loads: probes and metrics with the truth, gRPC with LOADING.
+Guarantees: both answer even while the node loads. Probes and metrics report the real state, and gRPC returns LOADING.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Planes:
         self.registry.register(CallMetrics(self._api.gate))
 
     async def start(self) -> None:
-        """Bind both; raises OSError if an address cannot be had."""
+        """Bind both servers. Raises OSError if an address is unavailable."""
         await self._admin.start()
         tls, tls_address = self._service.this_node.client_tls, self._service.config.admin_tls_addr
         if tls is not None and tls_address is not None:
@@ -44,11 +44,11 @@ class Planes:
 
     @property
     def grpc_tls_address(self) -> HostPort | None:
-        """Where they reach it by TLS, if they do."""
+        """The gRPC address with TLS, if there is one."""
         return self._api.tls_address
 
     def log_opened(self) -> None:
-        """Let metrics show log and consensus, which exist now."""
+        """Register the log and Raft metrics, now that both exist."""
         add_log_metrics(self.registry, self._service.this_node)
 
     async def stop_api(self) -> None:

@@ -1,15 +1,15 @@
-"""One node as a process: assembled, started, drained, stopped.
+"""The node process: assembles the parts, starts them, drains and stops.
 
-Order of a start: data directory locked → ports bound (LOADING is answered from here on, and other nodes learn who this
-is) → cluster founded, joined or found again → log opened → snapshot → replay → clients are served → ready, once a
-leader is known. Order of a stop (SIGTERM, SIGINT, SHUTDOWN): readiness off → ``shutdown_delay_seconds`` → leadership
-handed over → listeners closed → what runs is finished → snapshot → log sealed → replies have left → directory unlocked.
-What runs and who reads is waited for until ``shutdown_timeout_seconds`` after the delay.
+Startup: data directory locked → ports bound (from here on clients get LOADING, and peers can identify the node) →
+cluster founded, joined or re-entered → log opened → snapshot → replay → clients served → ready, once a leader is known.
+Shutdown (SIGTERM, SIGINT, SHUTDOWN): readiness off → ``shutdown_delay_seconds`` → leadership transferred → listeners
+closed → running calls finished → snapshot → log sealed → replies sent → directory unlocked. After the delay, running
+calls and slow readers get ``shutdown_timeout_seconds``.
 
-Guarantees: exit code 0 after a clean stop, 1 if a port cannot be had or anything unforeseen happens, 2 if the settings
-do not fit the data or the other nodes, 3 if the data directory is damaged, in use, of another format, or a write to it
-failed. Nothing is acknowledged after a disk error, or after a defect that cut the consensus driver short.
-Leaves to the caller: settings (settings/sources).
+Guarantees: the exit code is 0 after a clean stop; 1 if a port is unavailable or after an unexpected error; 2 if the
+settings do not match the data or the other nodes; 3 if the data directory is damaged, in use or of another format, or a
+write to it failed. Nothing is acknowledged after a disk error, or after a bug has interrupted the Raft driver.
+Leaves to the caller: reading the settings (settings/sources).
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ DRAIN_POLL_SECONDS: Final = 0.005
 REAP_KEYS: Final = 5000
 """Keys of a flushed database that are freed in one turn: about 1 ms."""
 REAP_BYTES: Final = 8 * 1024 * 1024
-"""Or as many as have so much memory: giving the pages of the longest back to the system takes some ms."""
+"""A turn also frees at most this much memory: returning the pages of large values to the system takes a few ms."""
 REAP_SECONDS: Final = 0.004
 
 log = Log("server")
@@ -100,7 +100,7 @@ def run(config: Config) -> int:
 
 
 class Server:
-    """The parts of a node and their life."""
+    """Owns the parts of a node, and starts and stops them."""
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -112,9 +112,9 @@ class Server:
         self._disk_failure: StorageError | None = None
         self._reaped_values = LongValues()
         self._is_reaping = False
-        """Whether memory of flushed databases is to be given back."""
+        """Whether lazy freeing is in progress."""
         self._has_failed = False
-        """Whether nothing may be acknowledged, snapshotted or sealed any more."""
+        """Whether a fatal error occurred, after which nothing may be acknowledged, snapshotted or sealed."""
 
     async def serve(self) -> int:
         """Run the node; return the exit code."""
@@ -142,7 +142,7 @@ class Server:
         log.info(Event.NODE_STOPPED, exit_code=self._exit_code)
         return self._exit_code
 
-    # -- starting -----------------------------------------------------------------------------------------------------
+    # -- starting ------------------------------------------------------------------------------------------------------
 
     def _assemble(self, directory: DataDir) -> None:
         config, loop = self.config, self.loop
@@ -198,7 +198,7 @@ class Server:
         self.lag.start()
 
     async def _has_recovered(self) -> bool:
-        """Recover, unless told to stop before it is done; the log then stays as a kill would leave it."""
+        """Recover; return False if a stop comes first. The log then stays as a kill would leave it."""
         recovering = asyncio.ensure_future(self._recover())
         stopping = asyncio.ensure_future(self._stop.wait())
         await asyncio.wait({recovering, stopping}, return_when=asyncio.FIRST_COMPLETED)
@@ -219,7 +219,7 @@ class Server:
         await self.group.replay()
 
     async def _close_planes(self) -> None:
-        """Close whatever listens; harmless where nothing does."""
+        """Close all servers, including those that never started."""
         self.user_files.stop()
         self.lag.stop()
         self.group.stop()
@@ -252,13 +252,13 @@ class Server:
         self.lag.stop()
         self.housekeeping.start()
         self.is_started = True
-        # Not only once there is a leader: `systemctl start` would hang until a majority runs.
+        # Do not wait for a leader: `systemctl start` would hang until a majority runs.
         systemd.notify("READY=1")
         gc_policy.settle()
         self._announce()
 
     def _announce(self) -> None:
-        """Log once that clients may come."""
+        """Log, once, that the node is ready."""
         if self._is_announced:
             return
         if self.reasons_not_ready():
@@ -278,7 +278,7 @@ class Server:
             self._reap()
 
     def _reap(self) -> None:
-        """Free what was dropped, a slice a turn, and give its memory back to the system."""
+        """Lazily free dropped data, one slice per turn, and return its memory to the system."""
         retired = list(filter(has_waste, self.machine.databases))
         if retired:
             key_bytes = max(each.retired_key_bytes for each in retired)
@@ -294,7 +294,7 @@ class Server:
         set_level(self.config.log_level)
         log.info(Event.SETTINGS_CHANGED, fields=sorted(fields))
 
-    # -- health (admin plane) -----------------------------------------------------------------------------------------
+    # -- health (admin plane) ------------------------------------------------------------------------------------------
 
     def reasons_not_ready(self) -> list[str]:
         """Return why clients should not be sent here; empty when they should."""
@@ -309,10 +309,10 @@ class Server:
             reasons.append("disk failed")
         return reasons
 
-    # -- stopping -----------------------------------------------------------------------------------------------------
+    # -- stopping ------------------------------------------------------------------------------------------------------
 
     def _disk_failed(self, error: StorageError) -> None:
-        """Stop at once: nothing that waits is ever acknowledged."""
+        """Stop at once, without acknowledging any pending write."""
         if self._disk_failure is not None:
             return
         self._disk_failure = error
@@ -321,7 +321,7 @@ class Server:
         self._end_at_once()
 
     def _broken(self) -> None:
-        """Stop at once after a defect in the consensus driver: what it would say next could be wrong."""
+        """Stop at once after a bug in the Raft driver, whose next message could be wrong."""
         self._exit_code = self._exit_code or EXIT_FAILURE
         self._end_at_once()
 

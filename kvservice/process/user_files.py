@@ -1,13 +1,13 @@
-"""The two files with users: the operator's ``aclfile``, and the node's own copy ``USERS`` in its data directory.
+"""Manages the two files that hold ACL users: the operator's ``aclfile``, and the node's copy ``USERS``.
 
-Users live in the log, but a node answers callers before it has read the log. So it keeps a copy of the newest users
-that it has seen, and asks callers by that copy until the log has come as far.
+Users are replicated through the log, but a node must authenticate clients before it has read the log. So it keeps a
+copy of the newest users in its data directory, and uses that copy until the applied log has caught up with it.
 
-``USERS`` also says what the aclfile held when this node last read it. Only a change of the file replaces the users of
-the cluster. So neither a restart nor a failover brings back what an old file says, or undoes ACL SETUSER.
+``USERS`` also has a fingerprint of the aclfile as this node last read it. Only a change of that file replaces the
+cluster's users. So neither a restart nor a failover brings back an old file's users, or undoes ACL SETUSER.
 
-Guarantees: an aclfile that cannot be used stops a start, and changes nothing while the node runs.
-Layout of ``USERS``: the fields of ``Kept`` in MessagePack. It may be deleted.
+Guarantees: an invalid aclfile prevents a start, and changes nothing on a running node.
+Layout of ``USERS``: the fields of ``Kept`` in MessagePack. The file may be deleted.
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ from kvservice.state_machine.tables.users import Rules, UserTable, fingerprint
 KEPT_NAME: Final = "USERS"
 LOOK_SECONDS: Final = 1.0
 POLL_SECONDS: Final = 0.02
-"""Between two looks while the node waits for its log."""
+"""Polling interval while the node waits for its log."""
 APPLIED_SECONDS: Final = 2.0
 """For this node to apply what the leader has confirmed."""
 AHEAD_SECONDS: Final = 5.0
-"""A copy that is still ahead of the log so long after the node caught up belongs to a log that was lost."""
+"""If the copy is still ahead of the log this long after the node has caught up, it came from a log that was lost."""
 
 log = Log("users")
 
@@ -82,14 +82,14 @@ class UserFiles:
                 rights.expect(users)
 
     def start(self) -> None:
-        """Begin to keep the copy and to watch the aclfile."""
+        """Start maintaining the copy and watching the aclfile."""
         self._spawn(self._keep())
         self._spawn(self._forget_lost_copy())
         if self._aclfile is not None:
             self._spawn(self._watch(self._aclfile))
 
     def stop(self) -> None:
-        """End that."""
+        """Cancel the background tasks."""
         for task in self._tasks:
             task.cancel()
 
@@ -98,7 +98,7 @@ class UserFiles:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    # -- the node's copy ----------------------------------------------------------------------------------------------
+    # -- the node's copy -----------------------------------------------------------------------------------------------
 
     def _is_caught_up(self) -> bool:
         self._has_caught_up = self._has_caught_up or (self._is_ready() and self._service.node.lag_entries == 0)
@@ -122,7 +122,7 @@ class UserFiles:
                 except OSError as error:
                     log.warning(Event.USERS_NOT_KEPT, error=str(error))
 
-    # -- the aclfile --------------------------------------------------------------------------------------------------
+    # -- the aclfile ---------------------------------------------------------------------------------------------------
 
     async def _watch(self, path: Path) -> None:
         while not self._is_ready():  # noqa: ASYNC110 - readiness has no event
@@ -136,7 +136,7 @@ class UserFiles:
                     if self._at_start is not None:
                         await self._propose(self._at_start, IF_NEW)
                     elif done != stamp == before:
-                        # The file has rested for a second, so an editor is not in the middle of writing it.
+                        # The file has not changed for a second, so no editor is in the middle of writing it.
                         await self._load_changed(path)
                         done, said = stamp, ""
             except (BadUserFile, RedanError) as error:
@@ -238,7 +238,7 @@ async def _stamp_of(path: Path) -> tuple[int, ...]:
 
 
 async def _replace(path: Path, content: bytes) -> None:
-    """Replace a file in one step by one that only this user can read."""
+    """Atomically replace a file with one that only its owner can read."""
     temporary = path.with_name(f"{path.name}.tmp")
     async with aiofiles.open(temporary, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
         await file.write(content)

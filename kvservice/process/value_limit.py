@@ -1,10 +1,10 @@
-"""The warning that `value_bytes_max` promises more than a cluster carries.
+"""Warns when `value_bytes_max` is larger than the values that a cluster can replicate.
 
-A new cluster refuses such a setting (cluster/opening), and so does CONFIG SET on a member. A node of a cluster that
-exists only warns: an upgrade or a new disk must not keep it from starting.
+A new cluster refuses such a setting (cluster/opening), and so does CONFIG SET on a member. A node of an existing
+cluster only warns, because an upgrade or a new disk must not keep it from starting.
 
-Guarantees: the node says it once each time it becomes true: at the start, or with a second voter.
-Leaves to the caller: calling ``look`` now and then. Commands that are too long are refused in dispatch/admission.
+Guarantees: one warning each time the condition becomes true: at startup, or when a second voter is added.
+Leaves to the caller: calling ``look`` periodically. dispatch/admission refuses commands that are too long.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ log = Log("server")
 
 
 class ValueLimit:
-    """Compares the setting of one node with what its cluster carries."""
+    """Compares this node's `value_bytes_max` with the cluster's limit."""
 
     def __init__(self, config: Config, service: Service) -> None:
         self._config = config

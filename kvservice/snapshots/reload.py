@@ -1,16 +1,16 @@
-"""DEBUG RELOAD on a node that goes on working: a snapshot, loaded into a second keyspace, compared, and taken over.
+"""DEBUG RELOAD on a running node: take a snapshot, load it into a second keyspace, compare the two, and switch over.
 
-Order: snapshot begins, and with it every entry that is applied is noted → the file is loaded into the second keyspace →
-what was noted is applied there, and from then on each entry as it comes → slot by slot both are compared → in one turn
-in which both stand at the same entry, the loaded keys take the place of the old ones.
+Order: the snapshot starts, and applied entries are buffered from then on → the file is loaded into the second keyspace
+→ the buffered entries are applied to it, and then each new entry → the keyspaces are compared slot by slot → in one
+event-loop turn in which both are at the same index, the loaded keys replace the old ones.
 
-So what serves afterwards came from the disk, no acknowledged write is missing, and no caller has waited.
+So the data served afterwards came from disk, no acknowledged write is missing, and no client had to wait.
 
-Guarantees: the keys are exchanged only if every live one has the same value, inner form and deadline, and the digests
-of both histories are equal; else nothing changes and the difference is told.
-Leaves to the caller: room in memory for the keys twice.
-Bounds: entries of NOTED_BYTES_MAX while the file is written and loaded; beyond that the reload gives up.
-Reference: Redis DEBUG RELOAD, which stops the server for the time.
+Guarantees: the keys are replaced only if every live key has the same value, encoding and expiry time, and the history
+digests match. Otherwise nothing changes and the reply names the difference.
+Leaves to the caller: enough memory for two copies of the keys.
+Bounds: the reload fails if more than NOTED_BYTES_MAX of entries arrive while the file is written and loaded.
+Reference: Redis DEBUG RELOAD, which blocks the server while it runs.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from replication.core.messages import Entry, EntryKind
 NOTED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Two seconds of a disk that writes 128 MB/s."""
 ENTRY_BYTES: Final = 200
-"""What an entry takes besides its payload."""
+"""The memory that an entry takes in addition to its payload."""
 SLICE_SECONDS: Final = 0.001
 PAUSE_SECONDS: Final = 0.001
 
@@ -46,18 +46,18 @@ log = Log("reload")
 
 
 class ReloadFailed(Exception):  # noqa: N818 - says what is the case
-    """The keys stay as they are; ``str`` of it says why."""
+    """The reload failed and the keys are unchanged. The text gives the reason."""
 
 
 class Saving(Protocol):
-    """Who takes snapshots (snapshots/taking)."""
+    """Takes snapshots (snapshots/taking)."""
 
     def save(self) -> Pending:
         """Begin a snapshot of the state as it is now. Raises RequestError while one is being written."""
 
 
 class ReloadedMachine:
-    """The second keyspace, and what it has not applied yet."""
+    """A second state machine, and the entries that it has yet to apply."""
 
     def __init__(self, fresh: Machine) -> None:
         self.machine = fresh
@@ -68,11 +68,11 @@ class ReloadedMachine:
 
     @property
     def is_level(self) -> bool:
-        """Whether it has applied all that was noted."""
+        """Whether it is loaded and has applied all buffered entries."""
         return self._is_loaded and not self._noted
 
     def note(self, entry: Entry) -> None:
-        """Take an entry that is being applied; hot while a reload is under way."""
+        """Buffer or apply an entry that the main state machine is applying. On the hot path during a reload."""
         if self.failure:
             return
         if self.is_level:
@@ -85,11 +85,11 @@ class ReloadedMachine:
             self._noted.clear()
 
     def loaded(self) -> None:
-        """Learn that the snapshot is in the machine: what was noted may be applied."""
+        """Record that the snapshot is loaded, so the buffered entries may be applied."""
         self._is_loaded = True
 
     def catch_up(self, deadline: float) -> None:
-        """Apply what was noted, until a moment of ``perf_counter``."""
+        """Apply buffered entries until ``perf_counter`` reaches the deadline."""
         while self._noted and perf_counter() < deadline:
             self._apply(self._noted.popleft())
 
@@ -105,7 +105,7 @@ class ReloadedMachine:
 
 
 class Reload:
-    """Reloads of one node, one at a time."""
+    """Runs DEBUG RELOAD, one at a time."""
 
     def __init__(
         self,
@@ -153,13 +153,13 @@ class Reload:
             await recovery.load_file(path, self._disk, twin.machine)
             twin.loaded()
             await self._compare(ours, twin)
-            # No turn of the loop lies between the comparison of the histories and this.
+            # No await between the comparison and the switch, so no entry is applied in between.
             ours.adopt(twin.machine)
         except (ReloadFailed, StorageError) as error:
             log.error(Event.KEYSPACE_NOT_RELOADED, index=ours.index, error=str(error))
             pending.resolve(ErrorReply(RequestError(f"Error trying to load the snapshot: {error}")))
         except Exception as error:
-            # A defect: whoever runs this reports it, and the caller is not left to wait.
+            # A bug. Answer the client, then re-raise so that the event loop's handler reports it.
             pending.resolve(ErrorReply(InternalError(f"internal error in 'debug|reload': {type(error).__name__}")))
             raise
         else:
@@ -169,7 +169,7 @@ class Reload:
             self._end()
 
     async def _compare(self, ours: Machine, twin: ReloadedMachine) -> None:
-        """Return in a turn in which both are the same. Raise ReloadFailed if they are not."""
+        """Return in an event-loop turn in which both machines are equal. Raise ReloadFailed if they differ."""
         slot = 0
         while True:
             if ours.is_paused:
@@ -178,7 +178,7 @@ class Reload:
             deadline = perf_counter() + SLICE_SECONDS
             twin.catch_up(deadline)
             while twin.is_level and slot < SLOTS and perf_counter() < deadline:
-                # Both stand at the same entry; what comes later is applied to both.
+                # Both are at the same index, and later entries are applied to both, so a compared slot stays equal.
                 if not twin.failure and not ours.has_same_slot(twin.machine, slot):
                     raise ReloadFailed(f"keys of slot {slot} are not as they were saved")
                 slot += 1

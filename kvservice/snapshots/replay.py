@@ -1,10 +1,10 @@
-"""From a data directory to a running node: newest valid snapshot, then the log.
+"""Recovery at startup: load the newest valid snapshot, then replay the log.
 
 Order: lock → log opened and its tail repaired → snapshot → log read → election → replay.
 
-Guarantees: never wrong in silence: damage raises ``Damaged``; an older snapshot stands in for a damaged one only if the
-log reaches back to it. Progress is logged, at most once a second.
-Leaves to the caller: answering LOADING meanwhile (service), and the scheduler that every step yields to.
+Guarantees: damage is never ignored; it raises ``Damaged``. An older snapshot replaces a damaged one only if the log
+reaches back to it. Progress is logged at most once a second.
+Leaves to the caller: answering LOADING meanwhile, and the scheduler that every step yields to.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ SLICE_SECONDS: Final = 0.02
 """Work between two turns of the event loop while loading: LOADING is answered within this."""
 PROGRESS_SECONDS: Final = 1.0
 FREED_KEYS: Final = 5_000
-"""Keys freed between two turns of the event loop: some ms."""
+"""Keys freed per event-loop turn, which takes a few ms."""
 
 log = Log("recovery")
 
@@ -70,8 +70,7 @@ async def load_snapshot(
 ) -> SnapshotMeta | None:
     """Load the newest valid snapshot into an empty machine; None if the log holds everything from its first entry on.
 
-    ``on_damaged`` is told of each that was passed over. Raises Damaged if no whole snapshot is left from which the log
-    goes on.
+    ``on_damaged`` is called for each skipped snapshot. Raises Damaged if the log continues from no intact snapshot.
     """
     remove_temporaries(directory, disk)
     choice = await scheduler.in_thread(newest_valid, directory, disk, log_first_index=log_first_index)
@@ -82,9 +81,9 @@ async def load_snapshot(
 
 
 async def free_keys(machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> None:
-    """Free the keys of a machine, in slices, before those of a snapshot are loaded: memory need not hold both.
+    """Free a machine's keys in slices before a snapshot is loaded, so that memory need not hold both.
 
-    Nobody may read them any more, nor begin a snapshot, until ``replace_by``; long reads that are under way end first.
+    Running long reads finish first. The caller must allow no new read or snapshot until ``replace_by``.
     """
     while machine.has_readers:
         await scheduler.sleep(SLICE_SECONDS)
@@ -95,7 +94,7 @@ async def free_keys(machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> None
 
 
 async def load_file(path: Path, disk: Disk, machine: Machine, scheduler: Scheduler = EVENT_LOOP) -> SnapshotMeta:
-    """Load one snapshot into an empty machine: keys, answers to requests, members, position.
+    """Load one snapshot into an empty machine: keys, deduplicated replies, configuration and log position.
 
     Raises Damaged, DataDirIncompatible.
     """
@@ -140,10 +139,10 @@ def new_raft(
     settings: Settings | None = None,
     chance: Callable[[int], int] | None = None,
 ) -> Raft:
-    """Return the consensus core as the disk left it.
+    """Build the Raft core from the recovered state.
 
-    ``applied`` is the snapshot's index and ``configuration`` the members as of there: without it this node is the only
-    one. ``chance(n)`` returns a number from 0 to n - 1.
+    ``applied`` is the snapshot's index, and ``configuration`` the members at that index; by default this node alone.
+    ``chance(n)`` returns a random number from 0 to n - 1.
     """
     raft_log = RaftLog(
         end.last_index,
@@ -164,10 +163,10 @@ def new_raft(
 
 
 async def replay(node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
-    """Apply what the log holds behind the snapshot, as far as it is known to be committed.
+    """Apply the log entries after the snapshot, as far as they are known to be committed.
 
-    That is everything where there is no other voter: then this returns when the node leads and has applied it. Returns
-    early when the node is stopped. Raises StorageError.
+    On a sole voter that is the whole log, and this returns once the node is leader and has applied it. Returns early if
+    the node is stopped. Raises StorageError.
     """
     total = node.replay_remaining
     if total:

@@ -18,7 +18,7 @@ class Scheduler(Protocol):
     """Time, and the two ways to wait."""
 
     def now(self) -> float:
-        """Return the seconds of a steady clock."""
+        """Return the seconds of a monotonic clock."""
 
     async def sleep(self, seconds: float) -> None:
         """Let other work run for so long; with 0, for one turn."""
@@ -33,7 +33,7 @@ class EventLoopScheduler:
     """The scheduler of a real node."""
 
     def now(self) -> float:
-        """Return the seconds of a steady clock."""
+        """Return the seconds of a monotonic clock."""
         return perf_counter()
 
     async def sleep(self, seconds: float) -> None:

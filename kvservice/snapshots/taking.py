@@ -1,9 +1,10 @@
-"""When snapshots are taken, and how one is driven: slices on the event loop, compression and writing in a thread.
+"""Decides when to take a snapshot, and drives it: keys are scanned on the event loop, and written in a thread.
 
-States: idle → walking (slices of at most SLICE_SECONDS a turn) → writing (the thread finishes the file) → idle.
+States: idle → scanning (at most SLICE_SECONDS per event-loop turn) → writing (the thread finishes the file) → idle.
 
-Guarantees: a snapshot shows the state at one index; commands go on meanwhile (state_machine/snapshot saves a slot
-before it changes). The log is purged only behind the older of the two snapshots kept, so a damaged one costs nothing.
+Guarantees: a snapshot holds the state at one index, although commands continue (state_machine/snapshot saves a slot
+before it changes). The log is purged only up to the older of the two retained snapshots, so one damaged snapshot loses
+no data.
 Leaves to the caller: loading (snapshots/replay).
 Reference: Raft thesis, section 5.1.
 """
@@ -48,20 +49,20 @@ class SnapshotFailed(RedanError):
 
 
 def meta_of(machine: Machine) -> SnapshotMeta:
-    """Return what a snapshot of the state as it is now is of, in the format that every member can read."""
+    """Return the metadata for a snapshot of the current state, in a format version that every member can read."""
     format_version = FORMAT_VERSION_LEVEL_1 + machine.tables.level_needed - OLDEST_LEVEL
     return SnapshotMeta(machine.index, machine.term, machine.clock.stamp_ms, machine.configuration, format_version)
 
 
 class LogOwner(Protocol):
-    """Who knows what is still needed of the log (replication/node)."""
+    """Knows which part of the log is still needed (replication/node)."""
 
     def purge(self, before_index: int) -> None:
-        """Drop log before an index that snapshots cover, but for what somebody still needs."""
+        """Purge the log before an index that snapshots cover, except for entries that are still needed."""
 
 
 class Snapshots:
-    """The snapshots of this node."""
+    """Takes this node's snapshots, and keeps their statistics."""
 
     def __init__(
         self,
@@ -83,7 +84,7 @@ class Snapshots:
         self._walk: SnapshotWalk | None = None
         self._writer: SnapshotWriter | None = None
         self.is_suspended = False
-        """Whether none may begin: the keys are about to be replaced."""
+        """Whether new snapshots are blocked because the keys are about to be replaced."""
         self._chunk = b""
         """A chunk that the writer had no room for yet."""
         self._waiting: list[Pending] = []
@@ -95,7 +96,7 @@ class Snapshots:
         self.taken_index = 0
         """Index of the last one taken here."""
         self._changes = self._changes_at_last = machine.changes
-        """What the machine had counted when the running one, and the newest one, began."""
+        """The machine's change counter at the start of the running snapshot, and of the newest finished one."""
         self._key_changes = self._key_changes_at_last = machine.key_changes
         self._bytes_at_last = wal_stats.appended_bytes
         self._last_started = loop.time()
@@ -105,9 +106,9 @@ class Snapshots:
         self.last_bytes = 0
         self.taken = 0
         self.slice_seconds_max = 0.0
-        """The longest that one slice kept the event loop."""
+        """The longest time that one slice blocked the event loop."""
         self.note: Callable[[str, float], None] = lambda _event, _milliseconds: None
-        """Told what every slice took, in ms, under the name that the latency monitor knows it by."""
+        """Reports each slice to the latency monitor: event name and duration in ms."""
 
     @property
     def in_progress(self) -> bool:
@@ -175,7 +176,7 @@ class Snapshots:
             await self._until_idle()
 
     async def save_now(self) -> bool:
-        """Take a snapshot that begins after this call, changed or not; tell whether it was written."""
+        """Take a snapshot that starts after this call, even without changes; return whether it was written."""
         while self.in_progress or self._machine.is_paused:  # noqa: ASYNC110 - both end by themselves
             await asyncio.sleep(POLL_SECONDS)
         if self.is_suspended:
@@ -224,7 +225,7 @@ class Snapshots:
             self._loop.call_later(PAUSE_SECONDS, self._step)
 
     def _is_finished_by_slice(self, walk: SnapshotWalk, writer: SnapshotWriter, deadline: float) -> bool:
-        """Walk until a moment of ``perf_counter``, or while the writer has room; True once the walk is at its end."""
+        """Scan until the deadline or until the writer's queue is full; return True once the scan is complete."""
         chunk: bytes | None = self._chunk
         while perf_counter() < deadline:
             if not chunk:
@@ -241,17 +242,17 @@ class Snapshots:
         return False
 
     def _written(self, _path: Path) -> None:
-        """Drop older snapshots, in the writer's thread: the event loop does not wait for a disk."""
+        """Delete older snapshots. Runs in the writer's thread, so that the event loop does not wait for the disk."""
         kept: list[SnapshotFile] = []
         try:
             kept = purge_snapshots(self._directory, self._disk, keep=KEPT)
         except StorageError as error:
-            # The snapshot itself is there, and the next one tries again to drop what is too old.
+            # The new snapshot is safe, and the next one retries the deletion.
             log.error(Event.SNAPSHOT_FAILED, index=self._index, error=str(error))
         self._loop.call_soon_threadsafe(self._finished, kept)
 
     def _not_written(self, error: StorageError) -> None:
-        """Give back the room of a snapshot that failed, in the writer's thread: perhaps that was what it lacked."""
+        """Delete the partial file of a failed snapshot, since the disk may be full. Runs in the writer's thread."""
         with suppress(StorageError):
             remove_temporaries(self._directory, self._disk)
         self._loop.call_soon_threadsafe(self._failed, error)
