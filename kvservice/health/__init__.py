@@ -1,1 +1,1 @@
-"""The health of the cluster as each node knows it: members, samples, events, alarms, activity."""
+"""Cluster health as seen by each node: members, traffic samples, events, alarms and client activity."""

@@ -1,8 +1,8 @@
-"""What needs an operator, what to do about it, and since when. Pure.
+"""Derives alarms from `Facts`: what needs an operator's attention, what to do, and since when. Does no I/O.
 
-Guarantees: an alarm is raised when its cause has lasted for the delay of its kind, so a restart or an election raises
-none. It ends with its cause. Its words name no key, client, path or secret.
-Leaves to the caller: the facts, every few seconds, and every second while an alarm is pending.
+Guarantees: an alarm is raised only after its cause has lasted for the delay of its kind, so a restart or an election
+    raises none. It clears as soon as the cause is gone. Its text contains no key, client, path or secret.
+Leaves to the caller: calling `Alarms.update` every few seconds, and every second while an alarm is pending.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ from kvservice.node.info_sample import human_size
 DAY_SECONDS: Final = 86_400
 CERTIFICATE_SECONDS: Final = 30 * DAY_SECONDS
 BACKUP_SECONDS: Final = 26 * 3600
-"""A daily backup, and two hours for it to run."""
+"""One day between daily backups, plus two hours for a backup to run."""
 MEMORY_SHARE: Final = 0.9
 DISK_MARGIN: Final = 2
 START: Final = "systemctl start redan"
 
 
 class Kind(NamedTuple):
-    """What all alarms of a kind share."""
+    """The delay and documentation of one kind of alarm."""
 
     delay_s: int
     section: str
-    """Of docs/trouble.md."""
+    """The anchor in docs/trouble.md."""
     meaning: str
 
 
@@ -58,7 +58,7 @@ _CERTIFICATES: Final = {
 
 
 class Alarms:
-    """Remembers since when each cause is there."""
+    """Tracks how long the cause of each alarm has lasted."""
 
     def __init__(self) -> None:
         self.is_pending = False
@@ -66,7 +66,7 @@ class Alarms:
         self._since: dict[tuple[str, str], float] = {}
 
     def update(self, facts: Facts) -> list[Alarm]:
-        """Return the alarms that are raised now, the gravest first."""
+        """Return the currently raised alarms, the most severe first."""
         before, self._since = self._since, {}
         raised = []
         for alarm in causes(facts):
@@ -79,7 +79,7 @@ class Alarms:
 
 
 def causes(facts: Facts) -> Iterator[Alarm]:
-    """Yield an alarm for everything that is wrong now, however briefly. ``since`` is 0 unless the facts tell it."""
+    """Yield an alarm for every current problem, ignoring delays. ``since`` is 0 unless the facts give the start."""
     if facts.can_judge:
         yield from _of_members(facts)
         yield from _of_service(facts)
@@ -160,7 +160,7 @@ def _of_service(facts: Facts) -> Iterator[Alarm]:
 
 
 def _of_memory(facts: Facts) -> Alarm | None:
-    # The leader decides by its own limit what is evicted or refused.
+    # The leader's maxmemory decides what is evicted or refused, so use the leader's report.
     report = facts.reports.get(facts.leader or "", facts.own)
     used, limit = report.memory_bytes, report.memory_bytes_max
     if not limit or used < MEMORY_SHARE * limit:

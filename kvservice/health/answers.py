@@ -1,9 +1,9 @@
-"""What a node answers about its cluster: the types that the console, `redan ctl status` and /metrics share.
+"""The health data types shared by the console, `redan ctl status` and /metrics.
 
-Times are seconds since the epoch. None means that the figure is not known.
+Times are seconds since the epoch. None means that a value is unknown.
 
-Guarantees: ClusterState and History name no key, client, path or secret, so they may be shown without a password.
-Leaves to the caller: checking the rights to Activity, KeySurvey and SnapshotList, and encoding their bytes.
+Guarantees: ClusterState and History contain no key, client, path or secret, so they may be shown without a password.
+Leaves to the caller: checking permissions for Activity, KeySurvey and SnapshotList, and encoding their bytes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ class ClusterName(Struct, frozen=True):
 
     id: str
     name: str
-    """The setting cluster_name, or the id if that is not set."""
+    """The cluster_name setting, or the id if that is empty."""
 
 
 class MemberState(Struct, frozen=True):
@@ -34,16 +34,16 @@ class MemberState(Struct, frozen=True):
     """leader, follower, candidate or learner."""
     term: int | None
     lag: int | None
-    """Entries of the leader's log that it lacks."""
+    """How many entries it is behind the leader's log."""
     not_ready: list[str]
     address: str
-    """Where Redis clients reach it; empty if it has not said so yet."""
+    """Its address for Redis clients; empty if it has not advertised one yet."""
     version: str | None
     digest: str | None
-    """equal or diverged: its data, compared with that of the others."""
+    """equal or diverged: the result of comparing its state digest with the other members'."""
     uptime_s: int | None
     silent_s: int
-    """For how long it has not answered; 0 while it is up."""
+    """Seconds since it last responded; 0 while it is up."""
     disk_free_bytes: int | None
     disk_bytes: int | None
 
@@ -52,11 +52,11 @@ class Alarm(Struct, frozen=True):
     """Something that an operator should act on."""
 
     id: str
-    """The section of docs/trouble.md that says more."""
+    """The related section of docs/trouble.md."""
     kind: str
     """The label `alarm` of the metric redan_alarms."""
     node: str
-    """The member that it is about; empty if it is about the cluster."""
+    """The affected member; empty for an alarm about the whole cluster."""
     level: Level
     title: str
     text: str
@@ -81,9 +81,9 @@ class ClusterState(Struct, frozen=True):
     state: State
     headline: str
     spare: str
-    """How many nodes may still fail, in words."""
+    """A sentence that says how many more nodes may fail."""
     speed: str
-    """Whether anything is slow, in words."""
+    """A sentence that says whether commands are slow."""
     majority: int
     may_fail: int
     """Voters that may fail before the majority is lost; negative when it is lost."""
@@ -92,7 +92,7 @@ class ClusterState(Struct, frozen=True):
     members: list[MemberState]
     keys: int
     alarms: list[Alarm]
-    """The gravest first."""
+    """The most severe first."""
     events: list[ClusterEvent]
     """The newest first."""
 
@@ -101,10 +101,10 @@ class Series(Struct, frozen=True):
     """Figures of the whole cluster, oldest first; null where the node did not run."""
 
     reads: list[float | None]
-    """Per second, like writes and evicted."""
+    """Per second, as are writes and evicted."""
     writes: list[float | None]
     p50_ms: list[float | None]
-    """Also null where no command ran, like p99_ms."""
+    """Null also where no command ran, as is p99_ms."""
     p99_ms: list[float | None]
     memory: list[int | None]
     evicted: list[float | None]
@@ -129,7 +129,7 @@ class SlowRow(Struct, frozen=True):
     command: str
     node: str
     client: str
-    """Its name, or its address if it has none."""
+    """The client's name, or its address if it has none."""
 
 
 class ClientRow(Struct, frozen=True):
@@ -151,11 +151,11 @@ class Activity(Struct, frozen=True):
     slow: list[SlowRow]
     """The newest first."""
     clients: list[ClientRow]
-    """Those with the most memory first."""
+    """Sorted by memory use, the largest first."""
     client_count: int
-    """All connections, also those that did not fit into the list."""
+    """The total number of connections, including those omitted from the list."""
     not_asked: list[str]
-    """Members that did not answer, or whose version cannot."""
+    """Members that did not respond, or whose version does not support the request."""
 
 
 class BigKey(Struct, frozen=True):
@@ -169,7 +169,7 @@ class BigKey(Struct, frozen=True):
 
 
 class Prefix(Struct, frozen=True):
-    """How many keys begin alike, up to and including the first colon or slash."""
+    """The number of keys with one prefix, which extends up to and including the first colon or slash."""
 
     db: int
     prefix: bytes
@@ -177,12 +177,12 @@ class Prefix(Struct, frozen=True):
 
 
 class KeySurvey(Struct, frozen=True):
-    """What a walk over this node's keys found."""
+    """The result of a scan of this node's keys."""
 
     time: int
-    """When the walk began."""
+    """When the scan began."""
     complete: bool
-    """False while the first walk is under way: the lists then cover the keys examined so far."""
+    """False while the first scan is running; the lists then cover only the keys examined so far."""
     examined: int
     big: list[BigKey]
     prefixes: list[Prefix]
@@ -196,7 +196,7 @@ class SnapshotRow(Struct, frozen=True):
     entry: int
     bytes: int
     took_s: float | None
-    """Known of the last one that the node wrote since its start."""
+    """Known only for the last snapshot that the node has written since it started."""
 
 
 class SnapshotList(Struct, frozen=True):

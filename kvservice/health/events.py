@@ -1,7 +1,7 @@
-"""What happened in the cluster, found by comparing the facts with those of a moment ago. Pure.
+"""Detects cluster events by comparing the current `Facts` with the previous ones. Does no I/O.
 
-Guarantees: the last EVENTS_MAX are kept, in memory. A change that is undone between two looks is not seen, except for a
-restart and an election.
+Guarantees: the last EVENTS_MAX events are kept, in memory only. A change that is reverted between two updates is
+    missed, unless it is a restart or an election.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ EVENTS_MAX: Final = 50
 
 
 class Events:
-    """What one node has seen since its start."""
+    """The events that one node has observed since it started."""
 
     def __init__(self) -> None:
         self.newest: deque[ClusterEvent] = deque(maxlen=EVENTS_MAX)
         self._before: Facts | None = None
 
     def add(self, now_s: float, text: str) -> None:
-        """Note an event."""
+        """Record an event."""
         self.newest.appendleft(ClusterEvent(int(now_s), text))
 
     def update(self, facts: Facts) -> None:
-        """Note what has changed."""
+        """Record an event for each change since the last update."""
         if not facts.can_judge:
             return
         before, self._before = self._before, facts

@@ -1,4 +1,4 @@
-"""What one node knows of its cluster at one moment. Alarms, events and the verdict are pure functions of it."""
+"""One node's view of its cluster at one moment. Alarms, events and the summary are pure functions of this view."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ class MemberFacts(Struct, frozen=True):
     is_up: bool = True
     silent_s: float = 0.0
     report: Report | None = None
-    """None of a member that this node does not hear, or whose version sends none."""
+    """None if this node is not receiving the member's reports, or the member's version sends none."""
 
     @property
     def not_ready(self) -> list[str]:
-        """Why clients should not be sent there, as far as it has said."""
+        """The reasons that the member has reported for not being ready."""
         return self.report.not_ready if self.report is not None else []
 
 
 class Facts(Struct, frozen=True):
-    """The cluster."""
+    """The state of the cluster, as seen by the node `node`."""
 
     now_s: float
     node: str
@@ -35,7 +35,7 @@ class Facts(Struct, frozen=True):
     ctl_options: str
     """The options with which `redan ctl` reaches this node."""
     cli_options: str
-    """The same for redis-cli."""
+    """The options with which redis-cli reaches this node."""
     recent: Traffic = NO_TRAFFIC
     usual_ms: float | None = None
     backup_s: float | None = None
@@ -43,22 +43,22 @@ class Facts(Struct, frozen=True):
 
     @property
     def can_judge(self) -> bool:
-        """Whether this node knows who is there: it does not while it starts, or after its removal."""
+        """Whether this node's view of the members is valid. It is not while the node loads or after its removal."""
         return "loading" not in self.own.not_ready and "not a member" not in self.own.not_ready
 
     @property
     def reports(self) -> dict[str, Report]:
-        """The reports at hand, by the name of the member."""
+        """The available reports, by member name."""
         return {member.name: member.report for member in self.members if member.report is not None}
 
     @property
     def voters(self) -> list[MemberFacts]:
-        """The members with a vote."""
+        """The voting members."""
         return [member for member in self.members if member.is_voter]
 
     @property
     def majority(self) -> int:
-        """How many voters are needed."""
+        """The quorum size."""
         return len(self.voters) // 2 + 1
 
     @property
@@ -67,12 +67,13 @@ class Facts(Struct, frozen=True):
         able = [voter for voter in self.voters if voter.is_up and "quarantined" not in voter.not_ready]
         if self.leader is None:
             return len(able) - self.majority
-        # A voter that is cut off from the leader acknowledges nothing. A leader steps down without a majority.
+        # A voter that is cut off from the leader acknowledges nothing, so it does not count. The result cannot be
+        # negative, because a leader without a majority steps down.
         return max(0, sum("no leader" not in voter.not_ready for voter in able) - self.majority)
 
     @property
     def diverged(self) -> list[str]:
-        """The members that have stopped serving for it; else those that differ from the most others, both of two."""
+        """The members that diverged and stopped serving, or else all that tie for the most digest mismatches."""
         if contained := [member.name for member in self.members if "diverged" in member.not_ready]:
             return contained
         pairs = {frozenset((name, other)) for name, report in self.reports.items() for other in report.differs_from}

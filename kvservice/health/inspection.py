@@ -1,8 +1,8 @@
-"""Slow logs, clients and snapshots of all members. They are asked only when somebody looks (RaftService.Inspect).
+"""Collects slow logs, clients and snapshots from all members, on demand (RaftService.Inspect).
 
-Guarantees: a member that does not answer delays the result by ASK_SECONDS at most, and is named in it. Those who look
-at the same time share one call to each member. Text of clients comes out printable and bounded.
-Leaves to the caller: the rights to it.
+Guarantees: a member that does not respond delays the result by at most ASK_SECONDS, and is listed in `not_asked`.
+    Concurrent requests share one call to each member. Text supplied by clients is escaped and truncated.
+Leaves to the caller: checking permissions.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from persistence.snapshot_files import list_snapshots
 
 ASK_SECONDS: Final = 2.0
 ROWS_MAX: Final = 100
-"""Of slow commands and of clients; SLOWLOG and CLIENT LIST have all."""
+"""Limit on slow commands and on clients. SLOWLOG and CLIENT LIST show all of them."""
 TEXT_BYTES_MAX: Final = 300
 
 Answer = TypeVar("Answer")
 
 
 class Inspection:
-    """Asks the members, and answers them."""
+    """Queries the other members, and answers their queries."""
 
     def __init__(self, node: ThisNode, members: Members, peers: PeerPlane, snapshots: Path, disk: Disk) -> None:
         self._node = node
@@ -46,7 +46,7 @@ class Inspection:
         self._snapshots = snapshots
         self._disk = disk
         self._calls: dict[tuple[str, str], asyncio.Task[bytes]] = {}
-        """Those under way, by member and topic."""
+        """Calls in flight, by member and topic."""
         self._topics = peers.servicer.topics
         self._topics.update(activity=self._own_activity, snapshots=self._own_snapshots)
 
@@ -66,7 +66,7 @@ class Inspection:
         return SnapshotList(sorted([row for part in parts for row in part], key=lambda row: -row.time), not_asked)
 
     async def _ask_all(self, topic: str, kind: type[Answer]) -> tuple[list[Answer], list[str]]:
-        """Return the answers, and the members that gave none."""
+        """Return the members' responses, and the names of the members that gave none."""
         names = sorted({self._members.name, *self._members.configuration.members})
         for name in names:
             if (name, topic) not in self._calls:
@@ -82,7 +82,7 @@ class Inspection:
         return answers, not_asked
 
     async def _ask(self, name: str, topic: str) -> bytes:
-        """Return what a member answers; nothing if it does not."""
+        """Return a member's response, or empty bytes if it does not respond."""
         try:
             async with asyncio.timeout(ASK_SECONDS):
                 if name == self._members.name:
@@ -126,7 +126,7 @@ class Inspection:
     async def _own_snapshots(self, _argument: bytes) -> bytes:
         rows, taken = [], self._node.snapshots
         for file in await asyncio.to_thread(list_snapshots, self._snapshots, self._disk):
-            # A newer snapshot may have replaced it meanwhile.
+            # The file may have been deleted since it was listed, if a newer snapshot replaced it.
             with suppress(FileNotFoundError):
                 status = await aiofiles.os.stat(file.path)
                 is_last = taken.taken > 0 and taken.last_ok and file.last_index == taken.taken_index

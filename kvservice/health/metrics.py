@@ -1,6 +1,6 @@
-"""The vitals in /metrics: the same facts and alarms that the console shows.
+"""Exports cluster health to /metrics: the same facts and alarms that the console shows.
 
-Guarantees: a figure that is not known is left out. Scrapes do no I/O.
+Guarantees: unknown values are omitted. A scrape does no I/O.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class VitalsMetrics(Collector):
         self._vitals = vitals
 
     def collect(self) -> Iterator[Metric]:
-        """Yield every family."""
+        """Yield every metric family."""
         facts, alarms = self._vitals.look()
         raised = GaugeMetricFamily("redan_alarms", "Alarms of each kind that this node has raised.", labels=["alarm"])
         for kind in KINDS:

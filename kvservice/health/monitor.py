@@ -1,9 +1,9 @@
-"""The vitals of one node: gathers the facts, has them judged, and answers the console, gRPC and /metrics.
+"""A node's health monitor: gathers `Facts`, evaluates alarms, and serves the console, gRPC and /metrics.
 
-Guarantees: it answers from memory, also while the node loads and while there is no leader. It has no timer and sends no
-message of its own: it looks when digests are exchanged, once a second, and when somebody asks. A defect in such
-a look is logged and does not reach consensus.
-Leaves to the caller: the rights to what it answers (health/answers).
+Guarantees: it answers from memory, also while the node is loading or there is no leader. It has no timer and sends no
+    messages of its own: it updates on request, and during the digest exchange that runs once a second. An exception in
+    such a periodic update is logged and does not affect Raft.
+Leaves to the caller: checking permissions for the results (health/answers).
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ from kvservice.state_machine.tables.backups import BackupTable
 from persistence.disk import Disk
 
 STANDSTILL_SECONDS: Final = SILENT_SECONDS - 1
-"""After so long a gap between its own reports, the last ones of others may look too old."""
+"""After this node has stalled for this long, the other members' last reports may wrongly appear outdated."""
 REST_TURNS: Final = 5
-"""When nothing has happened for so many turns, it looks only once in as many: a look costs an idle node 0.3 ms."""
+"""After this many idle ticks, update only once in this many ticks. An update costs an idle node 0.3 ms."""
 
 log = Log("vitals")
 
@@ -75,7 +75,7 @@ class Vitals:
         self._hears = peers.hearing.hears
         self._roster = Roster(members.name, node.started_s, peers.hearing.hears)
         self.repairs: Callable[[], Repairs | None] = lambda: None
-        """Returns who compares and repairs members; None until the node has loaded its state."""
+        """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._reporter = Reporter(node, health, members, lag, snapshots)
         self._reporter.repair_obstacle = lambda: repairs.repair.obstacle() if (repairs := self.repairs()) else ""
         self._inspection = Inspection(node, members, peers, snapshots, disk)
@@ -91,13 +91,13 @@ class Vitals:
         self._signs: tuple[object, ...] = ()
         self._quiet_turns = 0
         self._counted = NO_TRAFFIC
-        """The part of this node's traffic that is in the samples."""
+        """This node's traffic counters as of the last time they were added to the samples."""
         peers.own_report, peers.on_report = self._own_report, self._report_received
 
     # -- answers ------------------------------------------------------------------------------------------------------
 
     def cluster(self, is_tls: bool = False) -> ClusterState:
-        """Return the state of the cluster, with the addresses for a caller that came by TLS or not."""
+        """Return the state of the cluster. `is_tls` selects which of the members' addresses are shown."""
         facts, alarms = self.look(is_tls)
         verdict, identity = verdict_of(facts, alarms), self._members.cluster_id
         return ClusterState(
@@ -138,7 +138,7 @@ class Vitals:
 
     def _state_of(self, member: MemberFacts, facts: Facts, is_tls: bool) -> MemberState:
         name, report, group = member.name, member.report, self._node.group
-        # A report may be a second old, so who leads is this node's own knowledge.
+        # A report may be a second old, so take the leader from this node's own Raft state.
         role = "leader" if name == facts.leader else "follower" if member.is_voter else "learner"
         if facts.leader is None and report is not None and report.role == "candidate":
             role = report.role
@@ -164,10 +164,10 @@ class Vitals:
             disk_bytes=disk.total_bytes if disk else None,
         )
 
-    # -- looking ------------------------------------------------------------------------------------------------------
+    # -- updates ------------------------------------------------------------------------------------------------------
 
     def look(self, is_tls: bool = False) -> tuple[Facts, list[Alarm]]:
-        """Return the facts and the alarms of this moment, and note what has changed."""
+        """Update the samples, alarms and events, and return the current facts and alarms."""
         own, now_s = self._reporter.report(), time()
         self._samples.advance(now_s, own.memory_bytes)
         if own.traffic != self._counted:
@@ -182,7 +182,7 @@ class Vitals:
     def _facts(self, own: Report, now_s: float, is_tls: bool) -> Facts:
         leader = self._node.consensus.leader_id
         members = self._roster.members(self._members.configuration, own, leader, monotonic())
-        # A leader that has just died is still the leader to the consensus core.
+        # The Raft core still names a leader that has just died, so check that the leader is up.
         leader = next((one.name for one in members if one.is_up and one.name == leader), None)
         backups = self._node.machine.context.tables.of(BackupTable).backups
         at = self._members.own
@@ -203,7 +203,7 @@ class Vitals:
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:
         before, self._raised = self._raised, {(alarm.kind, alarm.node): alarm for alarm in alarms}
-        # That a member is down is an event already.
+        # `Events` already records that a member is down, so that alarm adds no event.
         for key, alarm in before.items():
             if key not in self._raised:
                 log.info(Event.ALARM_ENDED, alarm=alarm.kind, member=alarm.node)
@@ -222,17 +222,17 @@ class Vitals:
         try:
             if self._may_rest():
                 return self._content
-            # A node that stood still has yet to read what the others said meanwhile, so it does not judge them.
+            # After a stall, this node has not yet read the others' latest reports, so it must not evaluate them.
             has_stood_still = self._reported_s - before_s >= STANDSTILL_SECONDS
             self._content = msgpack.encode(self._reporter.report() if has_stood_still else self.look()[0].own)
         except Exception as error:
-            # This runs within a tick of consensus, which has to go on.
+            # This runs inside a Raft tick, which must not fail.
             log.error(Event.DEFECT_FOUND, error=repr(error), exc_info=error)
             self._content = b""
         return self._content
 
     def _may_rest(self) -> bool:
-        """Tell whether this turn can repeat the last report."""
+        """Return whether the node is idle enough to resend its last report in this tick."""
         node, consensus = self._node, self._node.consensus
         heard = map(self._hears, self._members.configuration.members)
         signs = (node.stats.commands_processed, consensus.applied_index, consensus.leader_id, *heard)

@@ -1,7 +1,7 @@
-"""What each node tells all others about itself, once a second, together with its digest (cluster/group).
+"""The status report that each node sends to all others once a second, together with its digest (cluster/group).
 
-Layout: a MessagePack map. Every field has a default and unknown ones are ignored, so versions may differ.
-Guarantees: it names no key, client or path. An idle node's report seldom changes, so others need not decode it.
+Format: a MessagePack map. Every field has a default and unknown fields are ignored, so versions can be mixed.
+Guarantees: it contains no key, client or path. An idle node's report rarely changes, so receivers can skip decoding it.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ class DiskSpace(Struct, frozen=True):
     free_bytes: int = 0
     total_bytes: int = 0
     needed_bytes: int = 0
-    """What the node is going to write before it frees anything."""
+    """How much the node will write before it can delete old log segments and snapshots."""
 
 
 class Report(Struct, frozen=True, omit_defaults=True):
-    """One node, as it sees itself."""
+    """The status of one node, as reported by that node."""
 
     version: str = ""
     started_s: float = 0.0
@@ -29,30 +29,30 @@ class Report(Struct, frozen=True, omit_defaults=True):
     term: int = 0
     not_ready: list[str] = []
     lags: dict[str, int] = {}
-    """On the leader: the members that it hears, and how many entries each lacks."""
+    """Set by the leader only: how many entries each reachable member is behind."""
     differs_from: list[str] = []
-    """Members whose data is not the same as its own."""
+    """The members whose state digest differs from this node's."""
     repair_obstacle: str = ""
-    """Why it does not repair itself, if it has stopped serving for that reason."""
+    """If the node has diverged and stopped serving: why it cannot repair itself."""
     disk: DiskSpace | None = None
     snapshot_failed: bool = False
     memory_bytes: int = 0
     memory_bytes_max: int = 0
     policy: str = ""
     certificate_ends: dict[str, int] = {}
-    """Seconds since the epoch, by purpose: clients or peers."""
+    """Expiry times in seconds since the epoch, by purpose: clients or peers."""
     sync_ms: int = 0
-    """The longest recent sync of the log; 0 if all were quick, like the next two."""
+    """The longest recent sync of the log. This field and the next two are 0 if there was no notable delay."""
     stall_ms: int = 0
     """The longest recent delay of the event loop."""
     command_ms: int = 0
     """The longest recent entry of the slow log."""
     traffic: Traffic = NO_TRAFFIC
-    """Since its start, so that a report may be lost."""
+    """Cumulative since the node started, so a lost report loses no counts."""
 
 
 def decode_report(content: bytes) -> Report | None:
-    """Return a report; None for a version that sends none, or none that can be read."""
+    """Decode a report. Return None if it is empty, as from an earlier version, or cannot be parsed."""
     try:
         return msgpack.decode(content, type=Report)
     except (DecodeError, UnicodeDecodeError):

@@ -1,8 +1,8 @@
-"""Measures this node for its report.
+"""Takes the measurements for this node's status report.
 
-Guarantees: ``report`` does no I/O. Disk and certificates are read in a thread, one reading at a time, so a file system
-that hangs holds up nothing.
-Leaves to the caller: asking every few seconds.
+Guarantees: ``report`` does no I/O. Disk usage and certificates are read in a thread, with at most one read in flight,
+    so a hung file system blocks nothing.
+Leaves to the caller: calling ``report`` every few seconds.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ from kvservice.observability.loop_lag import LoopLag
 from kvservice.security.client_tls import end_of
 
 FILES_SECONDS: Final = 10.0
-"""Between readings of disk and certificates; less than the usual time between scrapes."""
+"""Interval between reads of disk usage and certificates; shorter than the usual scrape interval."""
 NOTABLE_MS: Final = 10
-"""A shorter delay explains no slow command, and would change the report of an idle node."""
+"""Shorter delays are ignored: they explain no slow command, and would keep changing an idle node's report."""
 SLOW_ENTRIES: Final = 16
 
 log = Log("vitals")
@@ -45,7 +45,7 @@ class Peak:
         self._delays: deque[tuple[float, int]] = deque()
 
     def including(self, now_s: float, seconds: float) -> int:
-        """Note a delay, and return the peak in ms."""
+        """Record a delay, and return the peak in ms."""
         delays = self._delays
         if seconds * 1000 >= NOTABLE_MS:
             delays.append((now_s, int(seconds * 1000)))
@@ -55,7 +55,7 @@ class Peak:
 
 
 class Reporter:
-    """Makes the reports of one node."""
+    """Builds the status reports of one node."""
 
     def __init__(self, node: ThisNode, health: NodeHealth, members: Members, lag: LoopLag, snapshots: Path) -> None:
         self.repair_obstacle: Callable[[], str] = str
@@ -74,7 +74,7 @@ class Reporter:
         self._syncs, self._stalls = Peak(), Peak()
 
     def report(self) -> Report:
-        """Return how the node is now."""
+        """Return the node's current status."""
         node, now_s = self._node, monotonic()
         stats, group, config = node.stats, node.group, node.config
         if now_s >= self._files_due_s:
@@ -107,7 +107,7 @@ class Reporter:
         )
 
     def _longest_sync_seconds(self) -> float:
-        """Return a lower bound of the longest sync since the last call: the log counts them by powers of two."""
+        """Return a lower bound of the longest sync since the last call, from the log's power-of-two histogram."""
         before, now = self._sync_buckets, list(self._node.wal_stats.sync_buckets)
         if now == before:
             return 0.0
@@ -120,7 +120,7 @@ class Reporter:
         return max([entry.microseconds // 1000 for entry in entries if entry.unix_s >= since_s], default=0)
 
     def _read_files(self) -> None:
-        """Read disk and certificates, in a thread. What cannot be read just now keeps its last value."""
+        """Read disk usage and certificates; runs in a thread. A value that cannot be read is left unchanged."""
         try:
             with suppress(OSError):
                 self._read_disk()

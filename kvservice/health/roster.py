@@ -1,9 +1,9 @@
-"""Which members answer, since when the others do not, and what each reported last.
+"""Tracks which members are up, how long the others have been down, and each member's last report.
 
-A member is up if this node hears it (cluster/liveness), or if the leader reports that it does. So a broken link between
-two followers, which harms no client, shows no dead node.
+A member is up if this node is in contact with it (cluster/liveness), or if the leader reports that it is. A broken link
+between two followers, which affects no client, therefore does not show a node as down.
 
-Leaves to the caller: the time, on a steady clock.
+Leaves to the caller: supplying the time from a monotonic clock.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ from replication.core.membership import Configuration
 
 @dataclass(slots=True)
 class _Known:
-    """What is remembered of a member."""
+    """The last known state of a member."""
 
     alive_s: float
-    """When it last gave a sign of life; at first, when this node learnt of it."""
+    """When the member was last known to be alive; initially, when this node learned of it."""
     reported_s: float = -inf
     content: bytes = b""
     report: Report | None = None
 
 
 class Roster:
-    """The members, as one node hears them."""
+    """The liveness and the last reports of all members, as seen by one node."""
 
     def __init__(self, name: str, started_s: float, hears: Callable[[str], bool]) -> None:
         self._name = name
@@ -41,7 +41,7 @@ class Roster:
         self._known: dict[str, _Known] = {}
 
     def received(self, name: str, content: bytes, now_s: float) -> Traffic:
-        """Take a member's report; return the traffic since its last one."""
+        """Store a member's report, and return its traffic since its previous report."""
         known = self._known.get(name) or self._known.setdefault(name, _Known(now_s))
         gap_s = now_s - known.reported_s
         known.alive_s = known.reported_s = now_s
@@ -51,13 +51,13 @@ class Roster:
         known.content, known.report = content, new
         if new is None:
             return NO_TRAFFIC
-        # The traffic of a long time without reports would show as a peak of this moment.
+        # Drop traffic that accumulated during a long gap in the reports, or it would show as a spike now.
         if old is None or old.started_s != new.started_s:
             return new.traffic if new.started_s > self._started_s - STEP_SECONDS else NO_TRAFFIC
         return growth(old.traffic, new.traffic) if gap_s < STEP_SECONDS else NO_TRAFFIC
 
     def members(self, configuration: Configuration, own: Report, leader: str | None, now_s: float) -> list[MemberFacts]:
-        """Return every member, by name; this node alone before any are known."""
+        """Return all members sorted by name, or only this node while the configuration is empty."""
         names = sorted(configuration.members) or [self._name]
         self._known = {name: self._known.get(name) or _Known(now_s) for name in names}
         heard = {
@@ -71,12 +71,12 @@ class Roster:
         for name, known in self._known.items():
             is_up = name in heard or (of_leader is not None and name in of_leader.lags)
             if is_up and now_s - known.reported_s >= 2 * SILENT_SECONDS:
-                # It lives, though its reports do not arrive here.
+                # The member is up although its reports do not reach this node.
                 known.alive_s = now_s
             silent_s = 0.0 if is_up else now_s - known.alive_s
             found.append(MemberFacts(name, not configuration.is_learner(name), is_up, silent_s, heard.get(name)))
         return found
 
     def last_report(self, name: str) -> Report | None:
-        """Return what a member reported last, however long ago."""
+        """Return a member's last report, however old."""
         return self._known[name].report

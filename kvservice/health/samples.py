@@ -1,7 +1,7 @@
-"""The traffic of the cluster over time: the last STEP_SECONDS as a sliding window, and an hour of samples.
+"""The traffic of the cluster over time: a sliding window of the last STEP_SECONDS, and an hour of samples.
 
-Guarantees: memory is bounded. Only this node's clock is used, so the clocks of the members need not agree.
-Leaves to the caller: the time, and calling ``advance`` every few seconds.
+Guarantees: memory is bounded. Only this node's clock is used, so the members' clocks need not agree.
+Leaves to the caller: supplying the time, and calling ``advance`` every few seconds.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvservice.health.traffic import NO_TRAFFIC, Traffic, combined, growth, late
 STEP_SECONDS: Final = 20
 SAMPLES: Final = 180
 USUAL_SAMPLES_MIN: Final = 9
-"""Three minutes with commands; fewer say nothing about what is usual."""
+"""Three minutes of samples with commands, the minimum for a meaningful latency baseline."""
 
 
 class Sample(NamedTuple):
@@ -31,13 +31,13 @@ class Sample(NamedTuple):
 
 
 class Samples:
-    """What one node remembers."""
+    """The sliding window and the samples that one node keeps."""
 
     def __init__(self, now_s: float) -> None:
         self.recent = NO_TRAFFIC
-        """The sum of the window."""
+        """The total traffic in the sliding window."""
         self.usual_ms: float | None = None
-        """The median of the hour's 99th percentiles."""
+        """The latency baseline: the median of the last hour's p99 samples."""
         self._window: deque[tuple[float, Traffic]] = deque()
         self._step = int(now_s // STEP_SECONDS)
         self._in_step = NO_TRAFFIC
@@ -45,13 +45,13 @@ class Samples:
         self._finished: dict[int, Sample] = {}
 
     def add(self, now_s: float, traffic: Traffic) -> None:
-        """Count what a node has just done."""
+        """Add the traffic that a node has just reported."""
         self._window.append((now_s, traffic))
         self.recent = combined(self.recent, traffic)
         self._in_step = combined(self._in_step, traffic)
 
     def advance(self, now_s: float, memory_bytes: int) -> None:
-        """Let time pass. After a clock was set back, what lies in the future is dropped."""
+        """Move the window and the samples to `now_s`. If the clock was set back, drop the data from the future."""
         self._memory_bytes = memory_bytes
         while self._window and not 0 <= now_s - self._window[0][0] < STEP_SECONDS:
             self.recent = growth(self._window.popleft()[1], self.recent)

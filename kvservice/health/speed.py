@@ -1,6 +1,6 @@
-"""Whether anything is slow, and the likely cause. Pure.
+"""Decides whether commands are slow, and names the likely cause. Does no I/O.
 
-Latencies are rounded to 1, 2, 5, 10 …, or a screen reader would read the sentence again at every poll.
+Latencies are rounded to 1, 2, 5, 10 …, because a screen reader would otherwise repeat the sentence at every poll.
 """
 
 from __future__ import annotations
@@ -11,19 +11,19 @@ from kvservice.health.facts import Facts
 from kvservice.health.traffic import latency_of
 
 SLOW_MS: Final = 50
-"""A 99th percentile above this is slow, unless it is usual here, as between distant regions."""
+"""A p99 latency above this is slow, unless it is normal for this cluster, for example across distant regions."""
 TIMES_USUAL: Final = 3
 ALWAYS_SLOW_MS: Final = 500
 """About an election timeout."""
 COMMANDS_MIN: Final = 20
-"""One a second. With fewer, a single command would decide."""
+"""One command per second. With fewer, a single command would determine the p99."""
 CAUSE_SHARE: Final = 0.25
-"""A delay explains a latency if it is this part of it: a write may wait for two syncs, each known to a half."""
+"""A delay explains a latency if it is at least this share: a write may wait for two syncs, measured within 2x."""
 STEPS_MS: Final[tuple[int, ...]] = tuple(digit * 10**power for power in range(7) for digit in (1, 2, 5))
 
 
 class Slowness(NamedTuple):
-    """How slow it is, why, and what to do."""
+    """The symptom and cause of high latency, and what to do about it."""
 
     symptom: str
     cause: str
@@ -32,7 +32,7 @@ class Slowness(NamedTuple):
 
 
 def speed_in_words(facts: Facts) -> str:
-    """Return the answer to "is anything slow?"."""
+    """Return a sentence that summarizes the current latency."""
     if (slow := slowness_of(facts)) is not None:
         usual = f" Usual is under {_above(facts.usual_ms)} ms." if facts.usual_ms is not None else ""
         return f"Slow: {slow.symptom}.{usual} {slow.cause}."
@@ -47,14 +47,14 @@ def speed_in_words(facts: Facts) -> str:
 
 
 def slowness_of(facts: Facts) -> Slowness | None:
-    """Return what is slow; None if nothing is."""
+    """Return a diagnosis if commands are slow, or None."""
     latency, usual_ms = latency_of(facts.recent), facts.usual_ms
     if latency is None:
         return None
     limit_ms = min(ALWAYS_SLOW_MS, max(SLOW_MS, TIMES_USUAL * (usual_ms or 0)))
     if latency.commands >= COMMANDS_MIN and latency.p99_ms > limit_ms:
         return _explained(facts, f"1 command in 100 takes over {_below(latency.p99_ms)} ms", latency.p99_ms)
-    # While a node stands still, commands wait in their sockets, where nobody times them.
+    # While a node is stalled, commands wait in socket buffers, where their latency is not measured.
     stall_ms = max([report.stall_ms for report in facts.reports.values()], default=0)
     if stall_ms > ALWAYS_SLOW_MS:
         return _explained(facts, f"a node stood still for over {_below(stall_ms)} ms", stall_ms)
@@ -63,13 +63,13 @@ def slowness_of(facts: Facts) -> Slowness | None:
 
 def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
     least_ms = latency_ms * CAUSE_SHARE
-    # The leader comes first: every command passes through it.
+    # Check the leader first, because every command passes through it.
     reports = sorted(facts.reports.items(), key=lambda pair: pair[0] != facts.leader)
     for name, report in reports:
         if report.command_ms >= least_ms:
             advice = f"One ran for {report.command_ms} ms while all others waited. The slow log names it."
             return Slowness(symptom, f"Long commands hold up {name}", advice, [])
-    # A write waits for the quickest majority of the disks, so one slow disk of three delays nothing.
+    # A write waits only for the fastest majority of disks, so one slow disk out of three delays nothing.
     voters = {voter.name for voter in facts.voters}
     disks = {name: report.sync_ms for name, report in reports if name in voters and report.sync_ms >= least_ms}
     if len(disks) > max(0, facts.may_fail):

@@ -1,6 +1,6 @@
-"""The state of the cluster in three sentences: is it healthy, how many nodes may fail, is anything slow. Pure.
+"""Summarizes the cluster in three sentences: its health, how many nodes may fail, and its latency. Does no I/O.
 
-Guarantees: a missing member or leader changes the verdict at once, before there is an alarm.
+Guarantees: a missing member or leader changes the summary immediately, before an alarm is raised.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ _MAY_FAIL: Final = {0: "No other node", 1: "One more node", 2: "Two more nodes",
 
 
 class Verdict(NamedTuple):
-    """See ClusterState."""
+    """The summary fields of `ClusterState`."""
 
     state: State
     headline: str
@@ -24,7 +24,7 @@ class Verdict(NamedTuple):
 
 
 def verdict_of(facts: Facts, alarms: list[Alarm]) -> Verdict:
-    """Return the verdict; ``alarms`` are those that are raised, the gravest first."""
+    """Return the summary. ``alarms`` are the raised alarms, the most severe first."""
     if "loading" in facts.own.not_ready:
         return Verdict("attention", "Starting", f"{facts.node} loads its data, or waits for the other nodes.")
     if not facts.can_judge:

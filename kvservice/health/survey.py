@@ -1,9 +1,9 @@
-"""The largest keys and the most frequent prefixes, found by a walk over this node's keys.
+"""Finds the largest keys and the most frequent prefixes by scanning this node's keys.
 
-Guarantees: the walk runs only while somebody looks, in slices of about a millisecond. It pauses LOOK_SECONDS after the
-last look. It changes nothing, not even when a key was last used. Memory is bounded: with more than PREFIXES_COUNTED
-prefixes the rarest are dropped on the way, so counts may be too low. Keys that change meanwhile may be missed.
-Leaves to the caller: who may see which key.
+Guarantees: the scan runs only on demand, in slices of about a millisecond, and pauses LOOK_SECONDS after the last
+    request. It changes nothing, not even a key's access time. Memory is bounded: beyond PREFIXES_COUNTED prefixes the
+    rarest are dropped, so counts may be too low. Keys that change during the scan may be missed.
+Leaves to the caller: filtering the keys by the user's permissions.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ from kvservice.node.commands.memory import key_bytes
 from kvservice.node.ports import MachinePort
 
 SHOWN: Final = 20
-"""Of keys, and of the prefixes of each database."""
+"""How many keys are reported, and how many prefixes per database."""
 PREFIXES_COUNTED: Final = 2000
 PREFIX: Final = re.compile(rb".[^:/]{0,62}[:/]", re.DOTALL)
 SLICE_KEYS: Final = 500
 SLICE_SECONDS: Final = 0.001
 PAUSE_SECONDS: Final = 0.003
 WAIT_SECONDS: Final = 0.25
-"""A caller waits so long for the walk, which is enough for a small dataset."""
+"""How long a request waits for the scan, which is enough for a small dataset."""
 LOOK_SECONDS: Final = 30.0
 REST_TIMES: Final = 10
-"""A result is kept for so many times as long as its walk worked, so an open console costs a tenth of a core at most."""
+"""A result is cached for this multiple of its scan's run time, so an open console uses at most a tenth of a core."""
 
 
 class KeyWalk:
-    """One walk, and what it has found so far."""
+    """One incremental scan and its results so far."""
 
     def __init__(self, machine: MachinePort) -> None:
         self.is_complete = False
@@ -54,7 +54,7 @@ class KeyWalk:
         self._batches = ((db, *batch) for db in machine.databases if db.key_count for batch in _batches(db))
 
     def step(self) -> None:
-        """Go on for one slice."""
+        """Scan for one time slice."""
         began_s = perf_counter()
         for database, slot, keys in self._batches:
             if keys:
@@ -84,7 +84,7 @@ class KeyWalk:
         self._prefixes[database.index] = prefixes
 
     def result(self) -> KeySurvey:
-        """Return what was found. The keys are looked up again, so one that is gone is not shown."""
+        """Return the results. The keys are looked up again, so a deleted key is not shown."""
         big, now_ms = [], int(time() * 1000)
         for _, db, key in self._largest:
             database, slot = self._machine.databases[db], slot_of(key)
@@ -98,7 +98,7 @@ class KeyWalk:
 
 
 def _batches(database: Database) -> Iterator[tuple[int, list[bytes]]]:
-    """Yield slots with some of their keys. The database may change in between."""
+    """Yield (slot, keys) in bounded batches. The database may change between batches."""
     for slot in range(SLOTS):
         if (crowded := database.crowded.get(slot)) is not None:
             # A slot may have a million keys, too many to copy at once.
@@ -111,7 +111,7 @@ def _batches(database: Database) -> Iterator[tuple[int, list[bytes]]]:
 
 
 class Survey:
-    """Runs one walk at a time for all who look."""
+    """Runs one scan at a time, shared by all requests."""
 
     def __init__(self, machine: MachinePort) -> None:
         self._machine = machine
@@ -121,7 +121,7 @@ class Survey:
         self._looked_s = self._fresh_until_s = 0.0
 
     async def look(self) -> KeySurvey:
-        """Return the newest complete result, or what the first walk has so far."""
+        """Return the newest complete result, or the partial result of the first scan."""
         self._looked_s = monotonic()
         if self._walk is None or (self._walk.is_complete and self._looked_s >= self._fresh_until_s):
             self._walk = KeyWalk(self._machine)

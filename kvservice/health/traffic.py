@@ -1,9 +1,9 @@
-"""Counts of commands and their latencies, which can be added up over nodes and over time.
+"""Command counts and latency histograms that can be summed across nodes and over time.
 
-A command counts where it ran, so one that was forwarded to the leader counts once. Only commands on data count: PING
-and INFO do not. Commands that wait by design, such as BLPOP, have no latency here.
+A command is counted on the node that ran it, so a forwarded command counts once. Only data commands count, not PING or
+INFO. Blocking commands such as BLPOP are left out of the latencies.
 
-Leaves to the caller: counting (observability/stats, which the compiled fronts feed as well).
+Leaves to the caller: counting (observability/stats, which the compiled fronts also update).
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from kvservice.observability.stats import Stats
 
 
 class Traffic(Struct, frozen=True, omit_defaults=True):
-    """What happened in some time. Histograms map the buckets of observability/latency_buckets to counts."""
+    """The traffic of some period. The histograms map the buckets of observability/latency_buckets to counts."""
 
     reads: int = 0
     writes: int = 0
     evicted: int = 0
     refused: int = 0
-    """Replies that said OOM."""
+    """The number of OOM replies."""
     ran: dict[int, int] = {}
     """Latencies at the node that ran the commands."""
     forwarded: dict[int, int] = {}
@@ -36,7 +36,7 @@ NO_TRAFFIC: Final = Traffic()
 
 
 class Latency(NamedTuple):
-    """Percentiles of so many commands."""
+    """Latency percentiles, and the number of commands that they are based on."""
 
     commands: int
     p50_ms: float
@@ -59,7 +59,7 @@ def traffic_of(stats: Stats) -> Traffic:
 
 
 def growth(before: Traffic, now: Traffic) -> Traffic:
-    """Return what happened between two readings of one node. A count that was reset meanwhile adds nothing."""
+    """Return the traffic between two readings of one node. A counter that was reset in between adds nothing."""
     return Traffic(
         reads=max(0, now.reads - before.reads),
         writes=max(0, now.writes - before.writes),
@@ -83,10 +83,10 @@ def combined(one: Traffic, other: Traffic) -> Traffic:
 
 
 def latency_of(traffic: Traffic) -> Latency | None:
-    """Return the latency that the clients of all nodes saw; None without commands.
+    """Return the latency seen by the clients of all nodes, or None if there were no commands.
 
-    A forwarded command is in both histograms, and its client saw the longer time. The leader does not note which of its
-    latencies those were, so its histogram is scaled down to the share of the other commands.
+    A forwarded command is in both histograms, and its client saw the longer time. The leader does not record which of
+    its latencies belong to forwarded commands, so its histogram is scaled down to the share of the direct commands.
     """
     ran, forwarded = sum(traffic.ran.values()), sum(traffic.forwarded.values())
     if not ran and not forwarded:

@@ -1,16 +1,15 @@
-"""The admin plane: HTTP without and with TLS, on the event loop of the node.
+"""The admin port: an HTTP and HTTPS server on the node's event loop.
 
-Guarantees: an address that cannot be bound raises OSError before anything is served; signals stay with the node; a
-    scrape holds the loop for SAMPLES_A_SLICE lines at a time. It never says why in more words than an operator needs,
-    and nothing of the keyspace.
-    /livez     200 as soon as the loop turns: never depends on a leader, on the disk or on replay
+Guarantees: an address that cannot be bound raises OSError before anything is served. Signal handling stays with the
+    node. A scrape yields to the event loop after every SAMPLES_A_SLICE lines. Probes give only a brief reason, and
+    reveal nothing about the keys.
+    /livez     200 whenever the event loop is responsive, regardless of leader, disk and log replay
     /startupz  200 once the data is loaded, else 503
-    /readyz    200 while clients should be sent here, else 503; in both cases a JSON body with the reasons against
-    /metrics   Prometheus's text format 0.0.4, which every scraper takes, whatever it asks for
-    Where clients have to show a certificate, a TLS caller without one gets the three probes and 403 for all else.
-Leaves to the caller: what readiness means (node/health), all other paths with their passwords (kvservice/http/api), and
-when
-    to stop.
+    /readyz    200 while the node should receive client traffic, else 503; the JSON body lists the reasons
+    /metrics   Prometheus's text format 0.0.4, which every scraper accepts, regardless of the Accept header
+    If client certificates are required, a TLS client without one can use the three probes and gets 403 elsewhere.
+Leaves to the caller: defining readiness (node/health), serving and authenticating all other paths (kvservice/http/api),
+    and deciding when to stop.
 """
 
 import asyncio
@@ -38,16 +37,16 @@ from kvservice.security.handshakes import Handshakes
 from kvservice.settings.values import HostPort
 from kvservice.sockets.listening import bound
 
-BACKLOG: Final = 128  # probes and a scraper or two; what is beyond is refused by the kernel
+BACKLOG: Final = 128  # enough for probes and a scraper or two; the kernel refuses the rest
 CONNECTIONS_MAX: Final = 64
-"""One more closes the one that has waited longest: probes are answered however many connections are open."""
+"""A connection beyond this evicts the one that has waited longest, so that probes always get through."""
 CALL_SECONDS: Final = 30.0
-"""For a connection to bring a whole request and take the answer; it is closed then."""
+"""A connection is closed if it does not complete a request and its response within this time."""
 STOP_SECONDS: Final = 2.0
 DATE_SECONDS: Final = 1.0
-SAMPLES_A_SLICE: Final = 64  # the library takes 7 us a line: half a millisecond
+SAMPLES_A_SLICE: Final = 64  # the library takes 7 us per line, so a slice takes half a millisecond
 ABORT: Final = "abort"
-"""In the ``state`` of a request's scope: the function that closes its connection at once."""
+"""Key in the ``state`` of a request's ASGI scope; its value is a function that aborts the connection."""
 
 _log = Log("admin")
 
@@ -59,7 +58,7 @@ class AdminPlane:
         self, address: HostPort, registry: CollectorRegistry, health: NodeHealth, pages: ASGIApp | None = None
     ) -> None:
         self.address = address
-        """Where it listens; the port is the true one once it has started."""
+        """The listen address. After `start`, it has the actual port even if port 0 was requested."""
         self._registry = registry
         self._health = health
         self._pages = pages
@@ -72,7 +71,7 @@ class AdminPlane:
         listeners = await bound("admin_addr", self.address)
         self.address = self.address._replace(port=listeners[0].getsockname()[1])
         for listener in listeners:
-            listener.listen(BACKLOG)  # now, for callers that come as soon as the log says so
+            listener.listen(BACKLOG)  # listen before logging, for clients that connect on seeing the log line
         config = uvicorn.Config(
             self.application(),
             http=Caller,
@@ -90,7 +89,7 @@ class AdminPlane:
         _log.info(Event.LISTENING, plane="admin", address=str(self.address))
 
     async def start_tls(self, address: HostPort, tls: ClientTls) -> None:
-        """Serve the same by TLS too, after ``start``; raise OSError when the address cannot be bound."""
+        """Also serve over TLS. Call it after ``start``. Raises OSError if the address cannot be bound."""
         server, loop = self._server, asyncio.get_running_loop()
         assert server is not None
         refusal = PlainTextResponse("a client certificate is required (tls_auth_clients)\n", status_code=403)
@@ -149,18 +148,18 @@ class AdminPlane:
         text = bytearray()
         for part in _rendered(self._registry):
             text += part
-            await asyncio.sleep(0)  # commands of clients go first
+            await asyncio.sleep(0)  # let client commands run between slices
         return Response(bytes(text), headers={"content-type": CONTENT_TYPE_PLAIN_0_0_4})
 
 
 def _rendered(registry: CollectorRegistry) -> Iterator[bytes]:
-    """Yield the text of a scrape in parts that hold the event loop for about SAMPLES_A_SLICE lines each."""
+    """Yield the text of a scrape in parts of about SAMPLES_A_SLICE lines."""
     for family in registry.collect():
         samples = family.samples
         for start in range(0, max(1, len(samples)), SAMPLES_A_SLICE):
             family.samples = samples[start : start + SAMPLES_A_SLICE]
             part = generate_latest(_OneFamily(family))
-            # Every part comes with the family's HELP and TYPE, and a family may have them once.
+            # The encoder repeats the family's HELP and TYPE lines in each part, but they may appear only once.
             yield part if start == 0 else part.split(b"\n", 2)[2]
 
 
@@ -178,12 +177,12 @@ class Caller(H11Protocol):
     """A connection to the admin port."""
 
     since_s = 0.0
-    """When it was made or last answered, in the loop's time."""
+    """The event loop time of the connect or of the last response."""
     without_certificate: ASGIApp | None = None
-    """What serves it if it shows no certificate; None where it needs none."""
+    """The application to use if the client presents no certificate; None if no certificate is required."""
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """Take the place of the longest waiting one if there is none left."""
+        """Accept the connection. If that exceeds CONNECTIONS_MAX, evict the one that has waited longest."""
         super().connection_made(transport)
         self.app_state = {**self.app_state, ABORT: transport.abort}
         if self.without_certificate is not None and not transport.get_extra_info("peercert"):
@@ -194,25 +193,25 @@ class Caller(H11Protocol):
             min(callers, key=lambda caller: caller.since_s).transport.abort()
 
     def on_response_complete(self) -> None:
-        """Give it time for another request."""
+        """Restart the timeout for the next request."""
         super().on_response_complete()
         self.since_s = self.loop.time()
 
 
 class _NodeUvicorn(uvicorn.Server):
-    """uvicorn without its signal handlers, as SIGTERM is the node's to handle, and without its ten looks a second."""
+    """uvicorn without its signal handlers, because the node handles SIGTERM, and without its 100 ms polling."""
 
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
         self._ending = asyncio.Event()
 
     def end(self) -> None:
-        """Serve no more."""
+        """Make the server shut down."""
         self.should_exit = True
         self._ending.set()
 
     async def main_loop(self) -> None:
-        """Wait for the end; once a second the date is told and silent callers are closed."""
+        """Run until shutdown. Once a second, refresh the Date header and close connections that timed out."""
         while not await self.on_tick(0):
             overdue_s = asyncio.get_running_loop().time() - CALL_SECONDS
             for caller in list(self.server_state.connections):
@@ -223,5 +222,5 @@ class _NodeUvicorn(uvicorn.Server):
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """Leave the signals alone."""
+        """Install no signal handlers."""
         yield

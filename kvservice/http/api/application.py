@@ -1,10 +1,10 @@
-"""The ASGI application behind the admin port: what every request goes through.
+"""The ASGI application of the admin port, which every console and API request passes through.
 
-Order: route → Host → Origin → content type → user → query → body → handler. So no large body is read for a caller who
-has not signed in.
+Order: route → Host → Origin → content type → user → query → body → handler. A large body is therefore never read for an
+    unauthenticated client.
 
-Guarantees: every error is JSON (http/api/errors). A request ends within ANSWER_SECONDS of its body, or when its client
-leaves, so an abandoned BLPOP takes no element. No response header repeats anything of a request.
+Guarantees: every error is JSON (http/api/errors). A request ends at most ANSWER_SECONDS after its body arrived, or when
+    its client disconnects, so an abandoned BLPOP consumes no element. No response header echoes request data.
 Leaves to the caller: connections, TLS, probes and metrics (http/admin).
 """
 
@@ -75,7 +75,7 @@ class WebApplication:
         await response(scope, receive, send)
 
     def end_all(self) -> None:
-        """Tell the requests that still wait for a command that their outcome is unknown."""
+        """Fail every request that is still waiting for a command, with an unknown outcome."""
         for session in list(self._sessions):
             session.close()
 
@@ -127,7 +127,7 @@ def _route_of(request: Request) -> Route:
 
 
 async def _while_wanted(request: Request, handling: Awaitable[msgspec.Struct]) -> msgspec.Struct:
-    """Return a handler's result, unless the client leaves or the time is over first."""
+    """Return a handler's result, or cancel the handler if the client disconnects or the request times out."""
     handler = asyncio.ensure_future(handling)
     # The body has been read, so the next message is the disconnect.
     disconnect = asyncio.ensure_future(request.receive())

@@ -1,6 +1,6 @@
-"""One HTTP request as its handler sees it: the node, and a session with the rights of the user who calls.
+"""The context of one HTTP request: the node, and a session with the permissions of the authenticated user.
 
-Guarantees: commands take the path of gRPC calls (grpc/session), with the same admission, rights and request ids.
+Guarantees: commands take the same path as gRPC calls (grpc/session), with the same admission, ACL and request ids.
 Leaves to the caller: ending the session (http/api/application).
 """
 
@@ -19,7 +19,7 @@ from kvservice.protocol.table import Args
 
 
 class Call:
-    """What a handler works with."""
+    """The context that is passed to a route's handler."""
 
     def __init__(self, service: Service, vitals: Vitals, session: ApiSession, request_id: str) -> None:
         self.service = service
@@ -29,13 +29,13 @@ class Call:
         self._request_id = request_id
 
     def select(self, db: int) -> None:
-        """Choose the database. Raise InvalidField."""
+        """Select the database. Raises InvalidField."""
         if db >= self.config.databases:
             raise InvalidField("db", f"{db} is out of range, allowed are 0..{self.config.databases - 1}")
         self.session.db = db
 
     def may(self, *command: bytes) -> bool:
-        """Tell whether the user may run a command. Nothing is written to ACL LOG."""
+        """Return whether the user may run a command, without adding an entry to ACL LOG."""
         forbids, args = self.session.forbids, list(command)
         return forbids is None or forbids(self.service.table.spec_for(args), args, is_noted=False) is None
 
@@ -46,14 +46,14 @@ class Call:
             raise error
 
     async def run(self, *command: bytes) -> Reply:
-        """Run a command and return its reply, or raise its error. A write runs once for the Idempotency-Key."""
+        """Run a command and return its reply, or raise its error. Writes are deduplicated by Idempotency-Key."""
         [reply] = await self.session.run([once(self.service.table, list(command), self._request_id, IDEMPOTENCY_KEY)])
         return succeeded(reply)
 
     async def transact(
         self, comparisons: list[Comparison], success: list[Args], failure: list[Args]
     ) -> tuple[bool, list[Reply]]:
-        """Compare and run one of two lists of commands, atomically. Return whether all held, and the replies."""
+        """Atomically compare and run one of two command lists. Return whether all comparisons held, and the replies."""
         specs = [self.service.table.spec_for(command) for command in (*success, *failure)]
         reply = await self.run(*composed(comparisons, specs, success, failure))
         assert isinstance(reply, list)

@@ -1,6 +1,6 @@
-"""The routes that run any command, alone or in a transaction.
+"""The routes that run an arbitrary command or a transaction.
 
-Guarantees: they take the commands that gRPC's Execute and Txn take. Of a refused transaction, nothing runs.
+Guarantees: they accept the same commands as gRPC's Execute and Txn. If a transaction is rejected, none of it runs.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kvservice.protocol.reply_size import HEAD_BYTES, SLICE_BYTES, size_of
 from kvservice.protocol.table import Args
 
 ARGUMENTS_MAX: Final = 100_000
-"""Of all commands of a request. Each takes the event loop about a microsecond, and a leader must keep its heartbeat."""
+"""Total for one request. Each argument blocks the event loop for about 1 us, which must not delay heartbeats."""
 
 Command: TypeAlias = Annotated[list[Bytes | int | float], Meta(min_length=1, description="A name and its arguments.")]
 Commands: TypeAlias = Annotated[list[Command], Meta(max_length=PARTS_MAX)]
@@ -107,7 +107,7 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
 
 
 def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
-    """Return what to tell of a command's error. As in Redis, a script that fails keeps what it has written before."""
+    """Return the error to report. A failed script is marked as possibly applied: as in Redis, its writes stay."""
     if call.service.table.spec_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
         return HttpError(status_of(error), failure_of(error).error.code, error.text, "unknown")
     return error
@@ -119,7 +119,7 @@ def _check_count(commands: list[Command]) -> None:
 
 
 def _checked(call: Call, command: Command) -> Args:
-    """Return a command that this request may run. Raise RequestError."""
+    """Convert a command to its arguments, and check that this request may run it. Raises RequestError."""
     args = [from_json(argument) for argument in command]
     name = args[0].upper()
     if name in CONNECTION_COMMANDS:
@@ -158,7 +158,7 @@ def _comparison(call: Call, condition: Condition, field: str) -> Comparison:
 
 
 def _converted(call: Call, reply: Reply) -> Any:
-    """Return a reply as JSON. A large one is converted while it is sent."""
+    """Convert a reply to JSON data. A large reply is converted lazily, while it is sent."""
     size_bytes, bytes_max = size_of(reply), call.config.output_buffer_bytes_max
     if size_bytes > bytes_max + HEAD_BYTES:
         text = f"The command ran, but its reply has more than {bytes_max} bytes (output-buffer-bytes-max)."

@@ -1,6 +1,6 @@
-"""The query, the body and the Idempotency-Key of a request, read as the types that its route declares.
+"""Decodes the query, body and Idempotency-Key of a request into the types that its route declares.
 
-Guarantees: what is wrong is refused with the name of its field. A body is never read beyond BODY_BYTES_MAX.
+Guarantees: an invalid request is rejected with the name of the field. A body is never read beyond BODY_BYTES_MAX.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from kvservice.http.api.values import Strict
 from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 
 BODY_BYTES_MAX: Final = CARRIED_BYTES_MAX
-"""A cluster takes no longer command. The longest value at the default settings is 22 MB in base64."""
+"""The size limit of a command in a cluster. At the default settings, the largest value is 22 MB in base64."""
 IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 IDEMPOTENCY_KEY_FORM: Final = re.compile(f"^[ -~]{{0,{ID_BYTES_MAX}}}$")
 
 
 def query_of(request: Request, shape: type[Strict]) -> Strict:
-    """Return the query. Latin-1 keeps every byte of a key as one character. Raise InvalidField."""
+    """Decode the query. Latin-1 preserves each byte of a key as one character. Raises InvalidField."""
     pairs = parse_qsl(request.scope["query_string"].decode("latin-1"), keep_blank_values=True, encoding="latin-1")
     parameters: dict[str, str] = {}
     for name, value in pairs:
@@ -52,7 +52,7 @@ def request_id_of(request: Request) -> str:
 
 @asynccontextmanager
 async def received(request: Request, gate: Gate, bytes_max: int) -> AsyncIterator[bytearray]:
-    """Read the body, and count it among the node's waiting requests meanwhile. Raise HttpError, Overloaded."""
+    """Read the body, and count it in the node's budget for pending requests. Raises HttpError, Overloaded."""
     _check_length(int(request.headers.get("content-length", 0)), bytes_max)
     body = bytearray()
     try:

@@ -1,6 +1,6 @@
-"""Errors as the HTTP API answers them: a status, a code, a message, and whether the write was applied.
+"""Maps errors to HTTP responses: a status, a code, a message, and whether the write was applied.
 
-Guarantees: 503 is given only when nothing was applied, because proxies and HTTP libraries repeat such a request.
+Guarantees: 503 is returned only if nothing was applied, because proxies and HTTP libraries retry on that status.
 Reference: RFC 9110, section 15; the error tree in kvservice/errors.
 """
 
@@ -15,7 +15,7 @@ from kvservice.grpc.status import text_of
 from kvservice.state_machine.defects import InternalError
 
 STATUS_OF_GRPC: Final = {"UNAUTHENTICATED": 401, "PERMISSION_DENIED": 403, "NOT_FOUND": 404, "ALREADY_EXISTS": 409}
-"""For errors of the request. All others of that kind are 400."""
+"""The status of a RequestError by its gRPC code. All other request errors are 400."""
 
 
 class HttpError(RedanError):
@@ -52,11 +52,11 @@ def no_such_key() -> HttpError:
 
 
 def failure_of(error: RedanError) -> Failure:
-    """Return an error as JSON has it."""
+    """Return the JSON body of an error."""
     if isinstance(error, HttpError):
         return Failure(Error(error.code, text_of(error), error.applied))
     is_void = isinstance(error, (RequestError, NotAppliedError)) and not isinstance(error, InternalError)
-    # A script chooses the prefix of its error, in any bytes.
+    # A script chooses the prefix of its error, which may contain arbitrary bytes.
     code = error.resp_prefix.encode("utf-8", "replace").decode()
     return Failure(Error(code, text_of(error), "no" if is_void else "unknown"))
 
@@ -78,7 +78,7 @@ def status_of(error: RedanError) -> int:
 
 
 def headers_of(error: RedanError) -> dict[str, str]:
-    """Return the headers that go with an error. None of them repeats anything of the request."""
+    """Return the response headers for an error. None of them echoes request data."""
     match status_of(error):
         case 401:
             # Basic is accepted too. Naming it here would make browsers open their own dialog over the console's.

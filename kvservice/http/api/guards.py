@@ -1,12 +1,12 @@
-"""Who may use the HTTP API. Any web page that an operator has open can send requests to 127.0.0.1, so:
+"""Access checks for the HTTP API. Any web page that an operator has open can send requests to 127.0.0.1, so:
 
-- Host must be an address, localhost or a configured name. Otherwise a site could point its own name at the node.
-- A browser's request from a page of another origin is refused, and no response has CORS headers.
+- Host must be an IP address, localhost or a configured name. This prevents DNS rebinding.
+- A cross-origin request from a browser is rejected, and no response has CORS headers.
 - A body must be declared as application/json. Browsers send that to another origin only if CORS allows it.
-- From another machine, only a user who has a password gets keys and commands. This also holds with protected_mode
+- From another machine, keys and commands require a user with a password. This also holds with protected_mode
   off, because the admin port is often open to scrapers and probes that cannot reach the other ports.
 
-Leaves to the caller: what the user may do (node/acl/users).
+Leaves to the caller: checking the user's ACL permissions (node/acl/users).
 Reference: the Fetch standard (CORS-safelisted request headers, Sec-Fetch-Site).
 """
 
@@ -32,7 +32,7 @@ PROXY_HEADERS: Final = ("forwarded", "x-forwarded-for", "x-real-ip")
 
 
 def check_host(request: Request, config: Config) -> None:
-    """Raise HttpError unless the request names this node."""
+    """Raise HttpError unless the Host header is an IP address or a name of this node."""
     found = HOST.fullmatch(request.headers.get("host", ""))
     name = (found[1] or found[2]).lower().removesuffix(".") if found else ""
     if name in _names_of(config):
@@ -70,7 +70,7 @@ def check_json(request: Request) -> None:
 
 
 async def user_of(request: Request, service: Service) -> bytes:
-    """Return the name of the user who calls. Raise NoAuthentication, WrongPassword, Loading or HttpError."""
+    """Authenticate the request and return the user name. Raises NoAuthentication, WrongPassword, Loading, HttpError."""
     if isinstance(service.refusal, Loading):
         raise Loading  # users and their passwords are part of what is being loaded
     rights, address = service.this_node.rights, address_of(request)

@@ -1,8 +1,8 @@
-"""The list of keys, page by page, with the type, expiry and size of each.
+"""The paginated list of keys, with the type, TTL and size of each.
 
-Guarantees: a key that exists from the first page to the last is on one of them. A page examines about EXAMINED_MAX
-keys at most, in slices, so it may be empty and still have a cursor.
-Reference: commands/generic/scan, whose cursors these are.
+Guarantees: a key that exists from the first page to the last appears on one of them. A page examines at most about
+    EXAMINED_MAX keys, in slices, so it may be empty and still have a cursor.
+Reference: commands/generic/scan, which defines the cursors.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import Status
 
 SLICE_KEYS: Final = 1000
-"""SCAN takes a few ms for these."""
+"""SCAN takes a few milliseconds for this many keys."""
 EXAMINED_MAX: Final = 20 * SLICE_KEYS
 NO_TYPE: Final = "none"
 """What TYPE answers for a key that does not exist."""
@@ -84,7 +84,7 @@ def _cursor_at(key: bytes) -> int:
 
 
 async def summarize(call: Call, keys: list[bytes]) -> list[KeySummary]:
-    """Return what the user may know of keys. What cannot be read now is left out too."""
+    """Return the type, TTL and size of keys. A field is omitted if the user may not read it or reading it fails."""
     names = ([b"TYPE"], [b"PTTL"], [b"MEMORY", b"USAGE"])
     commands = [[*name, key] for name in names for key in keys if call.may(*name, key)]
     replies = await call.session.run(list(commands)) if commands else []

@@ -1,6 +1,6 @@
-"""The files of the console and of the API's page, and the index that programs such as curl get at `/`.
+"""Serves the static files of the console and of /docs, and the plain-text index that curl gets at `/`.
 
-Guarantees: only files that lie directly in web/static are served. They hold no data, so they need no guard.
+Guarantees: only files directly in http/api/static are served. They contain no data, so they need no access check.
 """
 
 from __future__ import annotations

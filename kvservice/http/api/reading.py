@@ -1,8 +1,8 @@
-"""One key of any type: the value of a string, or a page of the entries of a collection.
+"""Reads one key of any type: the value of a string, or one page of a collection.
 
-Guarantees: a digest is always of the whole value, also where the value is truncated. A version is never newer than
-anything else in the answer.
-Leaves to the caller: changes between pages. Lists and sorted sets are paged by position, so entries may shift.
+Guarantees: a digest always covers the whole value, even if the value is truncated. The version is never newer than the
+    rest of the response.
+Leaves to the caller: handling changes between pages. Lists and sorted sets are paged by position, so entries may shift.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from kvservice.protocol.reply_size import size_of
 
 LENGTH_COMMANDS: Final = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "zset": b"ZCARD", "stream": b"XLEN"}
 PAGE_BYTES: Final = 4 * 1024 * 1024
-"""A larger page is read again with fewer entries: its digests and its JSON are made on the event loop."""
+"""A larger page is read again with fewer entries, because hashing and encoding it blocks the event loop."""
 
 
 class ReadQuery(KeyQuery):
@@ -112,14 +112,14 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
 
 
 async def _version_of(call: Call, name: bytes) -> int | UnsetType:
-    """Return the version of a key. Without the right to it, or during an upgrade, the key can still be read."""
+    """Return the version of a key, or UNSET if the user may not GET it or the cluster's feature level is too low."""
     if not call.may(b"GET", name) or call.service.machine.level < versions.LEVEL:
         return UNSET
     return (await read_version(call.session, name)).version
 
 
 async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[list[Any], str | None]:
-    """Return the elements of a page as their command answers them, and the next cursor."""
+    """Return the elements of a page in the format of the Redis reply, and the next cursor."""
     key, cursor = query_bytes(query.key), query_bytes(query.cursor)
     if kind in ("hash", "set"):
         if query.reverse:
@@ -184,7 +184,7 @@ def _pairs(flat: list[Any]) -> Iterator[tuple[Any, Any]]:
 
 
 def _cut(value: bytes, bytes_max: int) -> Bytes:
-    """Return the start of a value. Text stays text when the cut falls inside a character."""
+    """Truncate a value. UTF-8 text is cut at a character boundary, so that it remains text."""
     if not 0 < bytes_max < len(value):
         return to_json(value)
     try:

@@ -1,7 +1,7 @@
-"""The table of the API's routes. The server and the OpenAPI document are both made from it.
+"""The route table of the API, which drives both the server and the OpenAPI document.
 
-A handler's signature declares the types of ``query``, ``body`` and the response. Its docstring is the route's text in
-the OpenAPI document.
+A handler's signature declares the types of ``query``, ``body`` and the response. Its docstring is the route's
+description in the OpenAPI document.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ class Route:
     path: str
     handler: Callable[..., Awaitable[Struct]]
     example: object = None
-    """Of the body."""
+    """An example of the request body."""
     is_open: bool = False
-    """It needs no password, like /metrics."""
+    """Whether the route is available without a password, like /metrics."""
     status: int = 200
 
     @cached_property

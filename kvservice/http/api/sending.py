@@ -1,9 +1,9 @@
-"""Responses that are too large to be written at once.
+"""Streams responses that are too large to write at once.
 
-Guarantees: a body leaves in slices, as fast as the client reads, with a turn of the event loop between two of them.
-The JSON of a large reply is never in memory as a whole: it may be six times as long as the reply. What waits counts in
-the node's budget (node/client_buffers). If it is evicted or cannot be encoded, the connection is closed.
-Leaves to the caller: the limit of a single reply (http/api/commands).
+Guarantees: the body is sent in slices as fast as the client reads, yielding to the event loop between slices. The JSON
+    of a large reply, which can be six times its size, is never in memory as a whole. Unsent data counts against the
+    node's budget (node/client_buffers). If the response is evicted or cannot be encoded, the connection is closed.
+Leaves to the caller: the size limit of a single reply (http/api/commands).
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from kvservice.protocol.reply import MapReply, PairsReply, Reply
 from kvservice.protocol.reply_size import SLICE_BYTES, memory_of, slices_of
 
 TEXT_SLICE_BYTES: Final = SLICE_BYTES // 3 * 3
-"""Base64 of such slices can be joined."""
+"""A multiple of 3, so that the base64 encodings of the slices can be concatenated."""
 
 log = Log("admin")
 
 
 @dataclass
 class LargeReply:
-    """Stands for the JSON of a reply in the last field of a result."""
+    """A placeholder in the last field of a result, for a reply that is encoded while it is sent."""
 
     reply: Reply
 
@@ -54,7 +54,7 @@ def json_response(body: msgspec.Struct, status: int, buffers: ClientBuffers, add
 
 
 class SlicedResponse(Response):
-    """A response whose body is made while it is sent."""
+    """A response whose body is generated while it is sent."""
 
     media_type = "application/json"
 
@@ -71,13 +71,13 @@ class SlicedResponse(Response):
         self._is_aborted = False
 
     def evict(self) -> None:
-        """Close the connection: the status has been sent, so no error can be told any more."""
+        """Close the connection. The status has already been sent, so an error response is no longer possible."""
         self._slices = iter(())
         self._is_aborted = True
         self._abort()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Send the response, or as much of it as the client stays for."""
+        """Send the response, and stop early if the client disconnects."""
         self._abort = scope["state"][ABORT]
         # The body of the request has been read or is not wanted, so the next message that matters is the disconnect.
         gone = ensure_future(_disconnect(receive))

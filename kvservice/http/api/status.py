@@ -1,8 +1,8 @@
-"""The routes about the cluster: its state, members, figures, activity, snapshots and backups.
+"""The routes about the cluster: its health, members, statistics, activity, snapshots and backups.
 
-Guarantees: each route takes the right of the command that tells the same. The largest keys and the prefixes take the
-right to SCAN, which shows every name.
-Leaves to the caller: gathering the facts (kvservice/health).
+Guarantees: each route requires the ACL permission of the Redis command that reveals the same information. The largest
+    keys and the prefixes require permission for SCAN, which reveals every key name.
+Leaves to the caller: gathering the data (kvservice/health).
 """
 
 from __future__ import annotations

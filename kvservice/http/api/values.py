@@ -1,8 +1,8 @@
-"""Bytes and replies as JSON, and the fields that several routes share.
+"""The JSON representation of bytes and replies, and the fields that several routes share.
 
 Bytes are a JSON string if they are UTF-8, and ``{"base64": "…"}`` if not. Requests may use either form for any bytes.
 
-Guarantees: no byte is lost in either direction. An object in a reply is binary bytes or an error, never a map.
+Guarantees: no byte is lost in either direction. An object in a reply is binary data or an error, never a map.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from kvservice.protocol.reply import ErrorReply, MapReply, NullArray, PairsReply
 
 
 class Strict(Struct, forbid_unknown_fields=True):
-    """Part of a request. Unknown fields are refused: with a misspelled `db`, a write would go to database 0."""
+    """Base of all request types. Rejects unknown fields, or a write with a misspelled `db` would go to database 0."""
 
 
 class Binary(Strict):
@@ -51,17 +51,17 @@ class KeyQuery(Strict):
 
 
 def query_bytes(parameter: str) -> bytes:
-    """Return the bytes of a query parameter, which has one character for each (http/api/decoding)."""
+    """Return the bytes of a query parameter, which was decoded as Latin-1 (http/api/decoding)."""
     return parameter.encode("latin-1")
 
 
 def from_json(value: Bytes | float) -> bytes:
-    """Return the bytes that a request means. A number stands for its digits."""
+    """Convert a JSON value to bytes. A number becomes its decimal text."""
     return value.base64 if isinstance(value, Binary) else str(value).encode()
 
 
 def to_json(value: bytes) -> Bytes:
-    """Return bytes as text if they are text."""
+    """Return bytes as a string if they are UTF-8, and otherwise as `Binary`."""
     try:
         return value.decode()
     except UnicodeDecodeError:
@@ -74,7 +74,7 @@ def number_to_json(number: float) -> float | str:
 
 
 def reply_to_json(reply: Reply) -> object:
-    """Return any reply. A map becomes a list of pairs, because its keys may be binary."""
+    """Convert a reply to JSON data. A map becomes a list of pairs, because its keys may be binary."""
     match reply:
         case bytes():
             return to_json(reply)

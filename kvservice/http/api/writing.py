@@ -1,7 +1,7 @@
-"""The routes that set a string, delete a key, and change its expiry.
+"""The routes that set a string, delete a key, and change a key's expiry.
 
-Guarantees: each is one command in the log, its condition included. So it is atomic, and runs once for its
-Idempotency-Key.
+Guarantees: each request becomes one command in the log, including its condition. It is therefore atomic, and is
+    deduplicated by its Idempotency-Key.
 """
 
 from __future__ import annotations
