@@ -1,1 +1,1 @@
-"""The RESP plane: client bytes to commands, replies to bytes."""
+"""The RESP gateway: accepts Redis clients, parses their commands and sends their replies."""

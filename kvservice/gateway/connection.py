@@ -1,14 +1,16 @@
-"""One RESP connection: bytes in, commands to the service, replies out.
+"""One RESP connection: parses the client's input, submits its commands and writes the replies.
 
-States: open → closing (an answer is still on its way out; input is ignored) → closed.
+States: open → closing (pending replies are still sent; input is ignored) → closed.
 
-Guarantees: replies leave in the order of the commands. They are encoded only as fast as the client reads, and wait as
-values until then (gateway/unsent); all that waits counts in the node's budget (node/client_buffers). A client
-with more than ``WRITE_BUFFER_BYTES`` unread is not read from. One with more than ``output_buffer_bytes_max`` unread is
-closed when it stops reading. If a reply cannot be encoded or sent, the connection is closed and nothing is raised.
-Leaves to the caller: which commands exist and what they do (service), accepting connections (gateway/listener).
-Bounds: ``PENDING_MAX`` submissions wait for a commit and ``BACKLOG_MAX`` slices are held before reading pauses; a slice
-is 16 KiB, or the rest of one argument, and one read of 256 KiB (uvloop's size) waits beside them.
+Guarantees: replies are sent in command order. They are encoded only as fast as the client reads, and are queued as
+Python values until then (gateway/unsent). All buffers count towards the node's client memory limit
+(node/client_buffers). Reading pauses while a client has more than ``WRITE_BUFFER_BYTES`` of unread output. A client
+with more than ``output_buffer_bytes_max`` is disconnected once it stops reading. If a reply cannot be encoded or sent,
+the connection is closed and nothing is raised.
+Leaves to the caller: running the commands (dispatch) and accepting connections (gateway/listener).
+Bounds: reading pauses when more than ``PENDING_MAX`` submissions await a commit or more than ``BACKLOG_MAX`` input
+slices are queued. A slice is 16 KiB, or the rest of one argument. One more socket read of 256 KiB (uvloop's size) may
+be buffered.
 """
 
 from __future__ import annotations
@@ -37,25 +39,29 @@ from kvservice.security.protected_mode import DENIED, denies
 PENDING_MAX: Final = 64
 BACKLOG_MAX: Final = 16
 READ_SLICE_BYTES: Final = 16 * 1024
-"""What of one connection is parsed and run in one turn of the event loop, as in Redis: some ms of small commands.
-uvloop brings up to 32 times 256 KiB in one turn: with one client flooding, a PING of another took 2.5 s, now 4 ms."""
+"""Input parsed and run per connection and event-loop iteration, as in Redis: a few milliseconds of small commands.
+
+uvloop reads up to 32 times 256 KiB per iteration, so without this limit one flooding client stalls others for seconds.
+"""
 TURN_BYTES: Final = 1024 * 1024
-"""A client that reads as fast as it is written to gets about so much in one turn of the event loop."""
+"""Approximate output per connection and event-loop iteration, for a client that reads as fast as it is written to."""
 OUT_BYTES_MAX: Final = 64 * 1024
-"""More than this is written at once. If the kernel leaves more than this unsent, further replies wait as values."""
+"""Larger output is written immediately. If the kernel leaves this much unsent, later replies stay unencoded."""
 WRITE_BUFFER_BYTES: Final = 1024 * 1024
-"""A client may send on with so much unread: many read only when they have sent a whole pipeline."""
+"""Unread output up to which input is still read: many clients send a whole pipeline before they read any reply."""
 EOF_LOOK_SECONDS: Final = 0.05
 LOOK_SECONDS: Final = 1.0
 IDLE_LOOKS_MAX: Final = 3
-"""A client beyond its limit is closed when so many looks in a row find that it has read nothing. Looks are counted,
-and not seconds, because a client cannot read while this node's event loop is held."""
+"""A client over its output limit is disconnected after this many consecutive checks find that it has read nothing.
+
+Checks are counted instead of seconds because a client cannot read while this node's event loop is blocked.
+"""
 
 log = Log("gateway")
 
 
 class Connection(Session, asyncio.Protocol):
-    """A client connected to the RESP plane."""
+    """The session and asyncio protocol of one Redis client."""
 
     may_subscribe = True
 
@@ -68,41 +74,41 @@ class Connection(Session, asyncio.Protocol):
         self._parser = Parser(limits)
         self._transport: asyncio.Transport | None = None
         self._unread = memoryview(b"")
-        """Received bytes that later turns parse; reading is paused while there are any."""
+        """Received bytes left for later event-loop iterations to parse. Reading is paused while there are any."""
         self._is_slice_due = False
         self._unsent = Unsent()
         self._waiting = self._unsent.deliveries
-        """Empty unless replies wait as values, because they are large or the client does not read."""
+        """Replies that are queued unencoded, because they are large or the client is not reading."""
         self._is_sending_due = False
         self._is_look_due = False
         self._written_bytes = 0
-        """All that the transport was given."""
+        """Total bytes handed to the transport."""
         self._outbox = outbox
         self._out: list[bytes] = []
-        """Encoded replies that leave with their batch, or at the end of the turn."""
+        """Encoded replies, written when their batch is done or at the end of the event-loop iteration."""
         self._out_bytes = 0
         self._is_write_paused = False
         self._is_read_paused = False
         self._buffered_bytes = 0
-        """What the budget of all clients counts of this one."""
+        """This connection's share of the node's client memory, as last reported."""
         self._output_limit = OutputLimit(service.config)
         self._is_closing = False
         self._failure = b""
-        """Error line of a broken protocol, sent last."""
+        """The error line for a protocol error, sent after all other replies."""
         self._parting: socket.socket | None = None
-        """The socket once more, for a client that may still be sending when it is told the last."""
+        """A duplicate of the socket for a lingering close, so that a client that is still sending gets the error."""
 
     # -- asyncio ------------------------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register with the service."""
-        transport = cast(asyncio.Transport, transport)  # uvloop's is none by class
+        """Register the session, unless protected mode denies the client."""
+        transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from this class
         self._transport = transport
         sock: socket.socket | None = transport.get_extra_info("socket")
         self.is_unix = sock is not None and sock.family == socket.AF_UNIX
         self.is_tls = transport.get_extra_info("sslcontext") is not None
         self.local_address = _spelled(transport.get_extra_info("sockname"))
-        # Clients have no name there; Redis shows that of the server.
+        # Clients of a Unix socket have no address; Redis shows the server's.
         self.address = self.local_address if self.is_unix else _spelled(transport.get_extra_info("peername"))
         rights = self._service.this_node.rights
         if not self.is_unix and rights.default.needs_no_password and denies(self._service.config, self.address):
@@ -117,7 +123,7 @@ class Connection(Session, asyncio.Protocol):
         self._service.this_node.sessions[self.id] = self
 
     def _deny(self, transport: asyncio.Transport) -> None:
-        """Say why this caller is not served, and close; it never becomes a session."""
+        """Send the protected-mode error and close, without registering a session."""
         self._service.stats.rejected_connections += 1
         self._is_closing = self.is_closed = True
         transport.write(f"-{DENIED}\r\n".encode())
@@ -125,7 +131,7 @@ class Connection(Session, asyncio.Protocol):
         transport.close()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Forget the session."""
+        """Unregister the session and release its buffers."""
         self.is_closed = True
         self._transport = None
         if self._parting is not None:
@@ -140,7 +146,7 @@ class Connection(Session, asyncio.Protocol):
         self._service.this_node.sessions.pop(self.id, None)
 
     def data_received(self, data: bytes) -> None:
-        """Parse a chunk and submit its commands; hot."""
+        """Parse a chunk of input and submit its commands. Hot path."""
         if self._is_closing:
             return
         service = self._service
@@ -150,6 +156,7 @@ class Connection(Session, asyncio.Protocol):
         stats.reads += 1
         self.last_active_s = self._loop.time()
         if size > READ_SLICE_BYTES:
+            # A large read is parsed one slice per event-loop iteration, so that other clients are not starved.
             self._unread = memoryview(data)
             self._pause_reading()
             self._read_slice()
@@ -157,20 +164,23 @@ class Connection(Session, asyncio.Protocol):
             self._read(data)
 
     def _read(self, data: bytes) -> None:
-        """Parse bytes and submit their commands; hot."""
+        """Parse bytes and submit their commands. Hot path."""
         parsed = self._parser.feed(data, self.authenticated)
         if parsed.commands:
             self.last_name = parsed.commands[-1][0]
             self._service.submit(self, parsed.commands, parsed.raw, parsed.are_alike)
+        # Skip the accounting in the common case: complete commands, nothing buffered before and no open MULTI.
         if self._buffered_bytes or not parsed.commands or self.transaction is not None:
             self._count_buffers()
         if parsed.error is not None:
+            # The valid commands before the error were submitted above, and are answered first.
             self._fail(parsed.error)
         elif self.pending > PENDING_MAX or len(self.backlog) > BACKLOG_MAX:
+            # Backpressure: the client sends faster than its commands complete.
             self._pause_reading()
 
     def _read_slice(self) -> None:
-        """Read what one turn may take of the bytes received; an argument under way is taken whole, that is cheap."""
+        """Parse the next slice of buffered input. The rest of a long argument is taken whole, which is cheap."""
         self._is_slice_due = False
         if self._is_closing or self.is_closed:
             self._unread = memoryview(b"")
@@ -181,9 +191,9 @@ class Connection(Session, asyncio.Protocol):
         self._resume_reading()
 
     def eof_received(self) -> bool:
-        """Close when the client has closed its side, once what it asked before is answered: ``echo SET a b | nc``.
+        """Handle a half-close: answer the commands already received, then close (``echo SET a b | nc``).
 
-        Whoever waits for a key, or for copies without a time limit, is taken to have gone, as in Redis.
+        As in Redis, a client that is blocked on a key, or in WAIT without a timeout, is treated as disconnected.
         """
         self._is_closing = True
         self._end_after_eof()
@@ -200,17 +210,17 @@ class Connection(Session, asyncio.Protocol):
         else:
             self._end_if_answered()
         if not self.is_closed:
-            # A command that has not run yet may begin to wait, and a session is let go without telling its connection.
-            # The socket would stay open then until a keep-alive probe fails.
+            # Poll, because a queued command may block later, and the connection is not notified when that happens. The
+            # socket would otherwise stay open until a keepalive probe fails.
             self._loop.call_later(EOF_LOOK_SECONDS, self._end_after_eof)
 
     def pause_writing(self) -> None:
-        """Stop encoding: the client does not read."""
+        """Stop encoding replies: the transport's write buffer is full."""
         self._is_write_paused = True
         self._hold_back()
 
     def resume_writing(self) -> None:
-        """Go on with the replies that wait."""
+        """Continue with the queued replies."""
         self._is_write_paused = False
         self._send_waiting()
         self._count_buffers()
@@ -223,7 +233,7 @@ class Connection(Session, asyncio.Protocol):
 
     @property
     def input_bytes(self) -> int:
-        """Memory of all that was received and has not run."""
+        """Memory used by input that has been received but not yet run."""
         return super().input_bytes if self.backlog or self._unread or self._parser.partial_bytes else 0
 
     @property
@@ -233,17 +243,17 @@ class Connection(Session, asyncio.Protocol):
 
     @property
     def query_room_bytes(self) -> int:
-        """Bytes that the buffer for them has beyond that."""
+        """Free space in the query buffer."""
         return self._parser.room_bytes
 
     @property
     def argument_bytes(self) -> int:
-        """Bytes of arguments that wait to be run, or for the rest of their command."""
+        """Bytes of parsed arguments whose commands are incomplete or have not run yet."""
         return self._parser.argument_bytes + super().argument_bytes
 
     @property
     def reply_buffer_bytes(self) -> int:
-        """Bytes of replies that leave at the end of this turn."""
+        """Bytes of encoded replies that will be written at the end of this event-loop iteration."""
         return self._out_bytes
 
     @property
@@ -257,11 +267,13 @@ class Connection(Session, asyncio.Protocol):
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether more than ``output_buffer_bytes_max`` waits for the client."""
+        """Whether the client's unread output exceeds ``output_buffer_bytes_max``."""
         return self.output_buffer_bytes > self._service.config.output_buffer_bytes_max
 
     def plain_protocol(self) -> int:
-        """Return the protocol in which the front may answer plain commands; 0 while only this object may."""
+        """Return the RESP version in which the compiled front may serve this client on the fast path, or 0."""
+        # The front knows only database 0 and default session options, and it writes straight to the socket's buffer. So
+        # no earlier input may be unparsed and no earlier reply outstanding.
         if (
             self.pending
             or self.held
@@ -276,46 +288,51 @@ class Connection(Session, asyncio.Protocol):
             or not self._parser.is_between_commands
         ):
             return 0
+        # Replies that are already encoded must precede the front's. Flushing them may fill the transport.
         self.flush()
         return 0 if self._is_write_paused else self.protocol
 
     def rights_changed(self) -> None:
-        """Tell the compiled front, which would go on serving plain commands without a look at the session."""
+        """Make the compiled front fetch the user's ACL rules again; it caches them per connection."""
         if (ask_again := getattr(self._transport, "ask_again", None)) is not None:
             ask_again()
 
     def lend(self, count: int, is_round: bool) -> None:
-        """Count groups of the front that have commands of this client, so that what it asks now stays behind them."""
+        """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
         self.pending += count
         self.lane = self._service.router.lane + is_round
 
     def deliver(self, replies: list[Reply]) -> None:
-        """Send replies; hot."""
+        """Send replies. Hot path."""
         if self.is_closed:
             return
         if self.reply_mode != "on":
             replies = self._kept(replies)
         try:
             if self._is_write_paused or self._waiting or self.coming_bytes or size_of(replies) > SLICE_BYTES:
+                # Queue the replies unencoded if the client is not reading, if earlier replies are still queued, or if
+                # encoding them in one go would block the event loop.
                 self.coming_bytes = 0
                 if replies:
                     self._unsent.add_replies(replies, self.protocol)
                 self._send_waiting()
                 self._hold_back()
             elif replies:
+                # The common case: small replies for a client that keeps up.
                 encoded = encode_resp2(replies) if self.protocol == 2 else encode_resp3(replies)
                 self._service.stats.net_output_bytes += len(encoded)
                 self._service.stats.writes += 1
                 self._write(encoded)
         except Exception as error:
             self.reply_failed(error)
+        # These replies may be the last ones that a close, or paused reading, was waiting for.
         if self._is_closing:
             self._end_if_answered()
         elif self._is_read_paused:
             self._resume_reading()
 
     def push(self, encoded: bytes) -> None:
-        """Send a subscriber messages in its protocol: whole replies, which may come between any others. Hot."""
+        """Send complete, already encoded push messages. They may go between any two replies. Hot path."""
         if self.is_closed or self._transport is None:
             return
         if self._is_write_paused or self._waiting or len(encoded) > SLICE_BYTES:
@@ -324,6 +341,7 @@ class Connection(Session, asyncio.Protocol):
             self._hold_back()
         else:
             self._write(encoded)
+        # Pausing input does not slow down the publishers, so a slow subscriber has to be disconnected.
         if self._is_write_paused and not self.is_closed:
             unread = self._encoded_bytes + self._unsent.pushed_bytes
             if self._output_limit.is_passed(unread, self._loop.time()):
@@ -332,7 +350,7 @@ class Connection(Session, asyncio.Protocol):
                 self.close(after_replies=False)
 
     def close(self, after_replies: bool = True) -> None:
-        """End the connection, after what was delivered has left if ``after_replies``."""
+        """Close the connection; with ``after_replies``, only once the outstanding replies have been sent."""
         self._is_closing = True
         self.backlog.clear()
         if not after_replies and self._transport is not None:
@@ -343,23 +361,23 @@ class Connection(Session, asyncio.Protocol):
             self._end_if_answered()
 
     def count_coming(self, size_bytes: int) -> None:
-        """Count a part of a reply that will be delivered later; without room the connection is closed."""
+        """Account for part of a reply that is delivered later. The client memory limit may close the connection."""
         self.coming_bytes += size_bytes
         self._count_buffers()
 
     def reply_failed(self, error: Exception) -> None:
-        """Close: a part of the reply may have left already, so no error line could follow it."""
+        """Close the connection. Part of the reply may have been sent already, so an error line cannot follow it."""
         self.close(after_replies=False)
         log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
 
     def evict(self) -> None:
-        """Close, because all clients together hold too much."""
+        """Close the connection because the node's client memory limit is exceeded."""
         self.close(after_replies=False)
 
     # -- limits -------------------------------------------------------------------------------------------------------
 
     def _count_buffers(self) -> None:
-        """Tell the budget of all clients what is held for this one."""
+        """Report this connection's buffer memory to the node-wide limit, which may evict clients."""
         size = 0
         if not self.is_closed:
             size = self._parser.partial_bytes + self._unsent.memory_bytes + self.coming_bytes
@@ -375,11 +393,11 @@ class Connection(Session, asyncio.Protocol):
         self._count_buffers()
 
     def _hold_back(self) -> None:
-        """Apply the limits to what the client has not read."""
+        """Apply backpressure and the output limits to a client with unread replies."""
         self._count_buffers()
         if self.is_closed or not (self._waiting or self._is_write_paused):
             return
-        # The compiled front would write its replies ahead of those that wait here, or into the middle of one.
+        # Otherwise the compiled front would write its replies ahead of those queued here, or into the middle of one.
         if (leave_replies := getattr(self._transport, "leave_replies", None)) is not None:
             leave_replies()
         if self.output_buffer_bytes > WRITE_BUFFER_BYTES:
@@ -392,7 +410,7 @@ class Connection(Session, asyncio.Protocol):
         self._loop.call_later(LOOK_SECONDS, self._look, self._sent_bytes, idle_looks)
 
     def _look(self, sent_bytes: int, idle_looks: int) -> None:
-        """Close a client that stays beyond its limit without reading."""
+        """Disconnect a client that stays over its output limit without reading anything."""
         self._is_look_due = False
         if self.is_closed or not self.is_backed_up:
             return
@@ -431,10 +449,11 @@ class Connection(Session, asyncio.Protocol):
                 self.reply_failed(error)
 
     def _send_waiting(self) -> None:
-        """Encode and write what waits, as far as the client has room and this turn has time."""
+        """Encode and write queued replies until the transport is full or this iteration's byte budget is spent."""
         stats, left_bytes = self._service.stats, TURN_BYTES
         while self._waiting and not (self._is_write_paused or self._is_sending_due):
             if left_bytes <= 0:
+                # Yield to other clients and continue in the next event-loop iteration.
                 self._is_sending_due = True
                 self._loop.call_soon(self._send_more)
                 return
@@ -455,7 +474,7 @@ class Connection(Session, asyncio.Protocol):
             self.resume_writing()
 
     def _kept(self, replies: list[Reply]) -> list[Reply]:
-        """Drop what CLIENT REPLY has switched off; pushes always go."""
+        """Drop the replies that CLIENT REPLY suppresses. Push messages are always sent."""
         kept: list[Reply] = []
         for reply in replies:
             mode = self.reply_mode
@@ -468,7 +487,7 @@ class Connection(Session, asyncio.Protocol):
         return kept
 
     def _fail(self, text: str) -> None:
-        """Answer a protocol error behind everything else, then close."""
+        """Send a protocol error after all outstanding replies, then close. An empty ``text`` closes silently."""
         if text:
             self._service.stats.rejected(None, RequestError(text))
             log.warning(Event.PROTOCOL_BROKEN, address=self.address, error=text)
@@ -478,14 +497,14 @@ class Connection(Session, asyncio.Protocol):
         self._end_if_answered()
 
     def _keep_socket(self) -> None:
-        """Let the connection outlive its transport (gateway/lingering_close)."""
+        """Duplicate the socket so that it outlives the transport (gateway/lingering_close)."""
         connected = self._transport.get_extra_info("socket") if self._transport is not None else None
         if connected is not None:
-            with suppress(OSError):  # no file is left
+            with suppress(OSError):  # out of file descriptors
                 self._parting = socket.socket(fileno=os.dup(connected.fileno()))
 
     def _end_if_answered(self) -> None:
-        """Close a connection that is closing once nothing is left to answer."""
+        """Finish closing if no command or reply is outstanding."""
         if not (self.pending or self.held or self.backlog or self._waiting or self.is_closed):
             self._end()
 
@@ -505,6 +524,7 @@ class Connection(Session, asyncio.Protocol):
             self._transport.pause_reading()
 
     def _resume_reading(self) -> None:
+        # Resume at half of the command limits, so that reading does not toggle with every reply.
         if (
             self._is_read_paused
             and self.output_buffer_bytes <= WRITE_BUFFER_BYTES
@@ -518,12 +538,13 @@ class Connection(Session, asyncio.Protocol):
                 self._is_read_paused = False
                 self._transport.resume_reading()
             elif not self._is_slice_due:
+                # Buffered input is parsed before the socket is read again.
                 self._is_slice_due = True
                 self._loop.call_soon(self._read_slice)
 
 
 def keep_alive(sock: socket.socket, seconds: int) -> None:
-    """Let the kernel probe a silent peer after ``seconds``, as Redis does; 0 = off."""
+    """Enable TCP keepalive after ``seconds`` of idleness, as Redis does. 0 leaves it off."""
     if seconds:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)

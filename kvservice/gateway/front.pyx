@@ -1,23 +1,23 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""The sockets of RESP clients, so that a turn of the event loop costs one Python call and not one for each client.
+"""The compiled RESP front: serves all client sockets with one Python call per poll instead of one per client.
 
-A ``Front`` has an epoll set of its own, which is one reader of the event loop. A turn reads what has come, answers
-plain reads, gathers the plain commands that have to wait into a ``CommandBatch`` for all clients together, and writes once for
-each client. Whatever is not plain goes, from that command on, to the client's ``Connection``, for which a ``Transport``
-is what it is for any protocol of asyncio.
+A ``Front`` owns an epoll set, which the event loop watches as a single reader. Each poll reads the ready sockets,
+answers fast-path reads, collects the fast-path commands that must wait into a ``CommandBatch`` shared by all clients,
+and writes once per client. Any other command, and the input after it, goes to the client's Python ``Connection``, which
+sees a ``Transport`` as an ordinary asyncio transport.
 
-Ways of a client's commands, as one chunk has them:
+How a chunk of one client's input is handled:
 
-    PING               answered at once, unless the client waits for other replies
-    reads alone        answered at once, gathered for a round, or behind the client's own writes
-    writes among them  gathered for the log, with the reads between them
-    anything else      to the Connection: from the first other command on, or whole if a write stands before that
+    PING               answered immediately, unless the client has replies outstanding
+    only reads         answered immediately, batched for a ReadIndex round, or queued after the client's own writes
+    some writes        batched for the Raft log, together with the reads between them
+    anything else      passed to the Connection, with all commands of the chunk that are not yet answered
 
-A command of a limited user is plain only if its keys have the user's prefixes (node/acl/prefixes).
+A user with a restricted ACL takes the fast path only for keys with an allowed prefix (node/acl/prefixes).
 
-Guarantees: the replies of a client leave in the order of its commands, whichever way these went; no client has more
-than a slice of a turn; a client that does not read is not read from.
-Leaves to the caller: what may run now (``turn``), running groups when their time has come, and everything not plain.
+Guarantees: a client's replies are sent in command order, whichever path the commands took. A poll reads at most one
+slice per client. A client that does not read its replies is not read from.
+Leaves to the caller: deciding what may run now, running each batch when it is due, and all other commands.
 Reference: epoll(7).
 """
 
@@ -70,19 +70,19 @@ cdef extern from "<unistd.h>" nogil:
 cdef enum:
     GROUP = 64
     EVENTS = 512
-    # What of a client is read in one turn, as in Redis: a tenth of a millisecond of plain commands.
+    # Input read per client and poll, as in Redis: about 0.1 ms of fast-path commands.
     SLICE_BYTES = 16 * 1024
-    # What is read for a Connection, which slices it itself.
+    # The read size for a client that its Connection serves; the Connection slices the input itself.
     READ_BYTES = 256 * 1024
-    # A longer key or text is no plain one.
+    # A command with a longer key or value does not take the fast path.
     CUT_BYTES_MAX = 16 * 1024
-    # With so much to write there is no waiting for the end of the turn.
+    # Output above this size is written immediately instead of at the end of the poll.
     WRITE_BYTES = 64 * 1024
-    # So many groups may have commands of a client before it is read no further.
+    # Reading from a client pauses when it has commands in this many batches.
     WAITING_MAX = 64
 
 NO, AT_ONCE, IN_ROUNDS = range(3)
-"""How reads run: not by the front, on the state as it is, or when a round of the leader's has ended."""
+"""How reads are served: not by the front, immediately from the local state, or after a ReadIndex round."""
 
 cdef int _AT_ONCE = AT_ONCE
 cdef int _IN_ROUNDS = IN_ROUNDS
@@ -130,9 +130,9 @@ cdef class Front:
     cdef Py_ssize_t _bytes_written
 
     def __cinit__(self, call_soon, report, count, wake, prefixes_of):
-        # call_soon: of the event loop. report(session, error): tells of a defect; the client is cut off. count: takes
-        # the counts, before a Connection may be asked for them. wake: asks for a turn that no socket asks for.
-        # prefixes_of(session): returns what its user may do, or None for everything.
+        # call_soon: the event loop's. report(session, error): reports an unexpected exception; the client is dropped.
+        # count(): collects the counters before a Connection runs a command that may show them, such as INFO.
+        # wake(): schedules a poll although no socket is ready. prefixes_of(session): the user's allowed key prefixes.
         self._call_soon = call_soon
         self._report = report
         self._count = count
@@ -156,25 +156,25 @@ cdef class Front:
         free(self._unheard.content)
 
     def fileno(self) -> int:
-        """Return the descriptor that is readable when a turn has something to do."""
+        """Return the epoll descriptor, which is readable when a client socket is ready."""
         return self._epoll
 
     def limit(self, key_bytes_max: int, text_bytes_max: int) -> None:
-        """Take the longest key and text that a client may send."""
+        """Set the maximum sizes of keys and values on the fast path."""
         self._bounds.key_bytes_max = min(key_bytes_max, CUT_BYTES_MAX)
         self._bounds.text_bytes_max = min(text_bytes_max, CUT_BYTES_MAX)
 
     def take_specs(self, SpecTable specs, names: list[bytes]) -> None:
-        """Take the table of commands that run by their own functions, and the names of all."""
+        """Set the table of commands that run through their Python functions, and the names of all commands."""
         self._fast_path.calls = specs
         self._last_names = names
 
     def let_specs(self, may_run: bool) -> None:
-        """Say whether the commands of that table may run here."""
+        """Enable or disable the commands of the spec table."""
         self._bounds.specs = &self._fast_path.calls.specs if may_run else NULL
 
     def add(self, connected, session) -> Transport:
-        """Take a socket that does not block, and the Connection of its client, which is to be told of the transport."""
+        """Register a non-blocking socket and its Connection. The caller passes the result to ``connection_made``."""
         cdef Transport transport = Transport.__new__(Transport)
         cdef epoll_event event
         transport._front = self
@@ -191,7 +191,7 @@ cdef class Front:
         self._transports.add(transport)
         return transport
 
-    # -- a turn
+    # -- polling
 
     def turn(
         self,
@@ -204,10 +204,10 @@ cdef class Front:
         now_s: float,
         arrived_ns: int,
     ):
-        """Serve who is ready.
+        """Serve the clients that are ready.
 
-        Return groups of writes, of reads for a round, and of reads behind their callers' writes, None where there are
-        none; and how many clients there were.
+        Return three batches, each None if empty: writes, reads that need a ReadIndex round, and reads that must follow
+        their client's pending writes. The fourth item is the number of clients that were read from.
         """
         cdef epoll_event events[EVENTS]
         cdef int count, at
@@ -223,6 +223,7 @@ cdef class Front:
         self._fast_path.begin(db, now_ms, stamp_ms, wall_clock_ms)
         try:
             if self._resumed:
+                # Input that was held back is already buffered here, so epoll would not report it.
                 resumed, self._resumed = self._resumed, []
                 for transport in resumed:
                     if not transport._is_closed:
@@ -244,10 +245,10 @@ cdef class Front:
         return *groups, self._served
 
     def counts(self) -> tuple[int, ...]:
-        """Return what was counted since the last call.
+        """Return and reset the counters.
 
-        (number of the row, how many) of reads that were answered at once; keys found and not found; chunks and bytes
-        read, writes and bytes written, without those of Connections.
+        They are: (spec number, count) pairs for the commands answered immediately; keyspace hits and misses; socket
+        reads and bytes read; socket writes and bytes written. Traffic that Connections count is left out.
         """
         found = (
             taken(&self._run_here),
@@ -273,6 +274,7 @@ cdef class Front:
             self._watch(transport)
             self._mark(transport)
         if events & EPOLLIN and not (transport._is_paused or transport._is_held or transport._has_ended):
+            # If resumed input has already put this client into a batch, its new input waits for the next poll.
             if transport._turn != self._turn:
                 self._read(transport)
         elif events & (EPOLLHUP | EPOLLERR):
@@ -283,6 +285,7 @@ cdef class Front:
         cdef size_t had = transport._unread.size
         cdef ssize_t got
         if had:
+            # An incomplete command from the previous read goes in front of the new bytes.
             memcpy(self._chunk, transport._unread.content, had)
         got = receive(
             transport._descriptor, transport._tls, self._chunk + had, READ_BYTES if transport._is_other else SLICE_BYTES
@@ -294,14 +297,15 @@ cdef class Front:
         transport._unread.size = 0
         self._served += 1
         if transport._waits_for_round:
-            # A read of the round may turn out to be the Connection's, which must get it before all that came later.
+            # A read in the pending round may still fall back to the Connection, which must get it before any later
+            # input.
             return self._hold(transport, self._chunk, self._chunk + had + got)
         if got == 0:
             return self._end(transport)
         return self._take(transport, self._chunk, self._chunk + had + got, got)
 
     cdef int _go_on(self, Transport transport) except -1:
-        """Take the bytes that were held back."""
+        """Process the input that was held back."""
         cdef size_t size = transport._unread.size
         self._watch(transport)
         if size:
@@ -311,7 +315,7 @@ cdef class Front:
         return 0
 
     cdef int _take(self, Transport transport, const char* at, const char* end, Py_ssize_t got) except -1:
-        """Find the way of the commands of a client."""
+        """Route a chunk of one client's input: answer it now, add it to a batch or pass it to the Connection."""
         cdef Command command
         cdef int kind
         cdef const char* place = at
@@ -323,9 +327,11 @@ cdef class Front:
             if at == end:
                 return 0
         kind = cut(at, end, &self._bounds, &command)
+        # Not a fast-path command, or the session's state (MULTI, another database, pending replies) rules it out.
         if kind == OTHER or (transport._is_other and not self._is_plain(transport)):
             return self._hand_over(transport, at, end)
         if kind != CUT and not command.is_write and not transport._waiting and self._read_way == _AT_ONCE:
+            # Leading reads are answered now: the local state is current and no earlier reply is outstanding.
             if self._fast_path.calls is not None:
                 self._fast_path.calls.session = transport._session
             try:
@@ -341,15 +347,19 @@ cdef class Front:
                     return 0
             kind = cut(at, end, &self._bounds, &command)
             if kind > CUT and not command.is_write:
+                # A complete read that did not run above needs the general path.
                 return self._hand_over(transport, at, end)
+        # Scan the rest. It is batched only if every complete command in it qualifies.
         place = at
         while place < end:
             kind = cut(place, end, &self._bounds, &command)
             if kind == OTHER:
                 return self._hand_over(transport, at, end)
             if kind == CUT:
+                # The last command is incomplete; it is buffered below.
                 break
             if transport._prefixes is not None and not self._is_allowed(transport._prefixes, &command):
+                # The Connection makes the full ACL check and produces the error.
                 return self._hand_over(transport, at, end)
             writes += command.is_write
             reads += not command.is_write
@@ -357,17 +367,20 @@ cdef class Front:
             place = command.end
         if place > at:
             if transport._waiting >= WAITING_MAX:
+                # Backpressure: the client sends faster than its batches complete.
                 return self._hold(transport, at, end)
             if writes:
                 if not self._may_write:
                     return self._hand_over(transport, at, end)
                 group = self._gathered = self._group(self._gathered)
             elif transport._waiting:
+                # These reads must see the client's own pending writes, so they run after them.
                 group = self._riders = self._group(self._riders)
             elif self._read_way == _IN_ROUNDS:
                 group = self._for_round = self._group(self._for_round)
                 transport._waits_for_round = True
             else:
+                # The front may not serve reads now; the general path waits, forwards or refuses.
                 return self._hand_over(transport, at, end)
             group._add(transport, at, place - at)
             group.reads += reads
@@ -378,7 +391,7 @@ cdef class Front:
         return 0
 
     cdef Py_ssize_t _answer_pings(self, Transport transport, const char* at, const char* end) except -1:
-        """Answer the PINGs that bytes begin with, if the client may have that; return their length."""
+        """Answer the PINGs at the start of the input, if the client may run them; return the bytes consumed."""
         cdef Py_ssize_t length = 0, size
         if transport._is_other and not self._is_plain(transport):
             return 0
@@ -396,7 +409,7 @@ cdef class Front:
         return length
 
     cdef bint _is_allowed(self, list prefixes, const Command* command) noexcept:
-        """Tell whether all keys of a command have one of the prefixes of its row."""
+        """Return whether every key of a command has a prefix that the user may access with that command."""
         cdef tuple of_spec = <tuple>prefixes[command.spec]
         cdef Keys keys
         if command.kind == GET or command.kind == SET:
@@ -431,9 +444,9 @@ cdef class Front:
         bint are_reads,
         list prefixes,
     ) except -1:
-        """Run the plain commands, or only the reads, between two places; return where the first other one begins.
+        """Run the fast-path commands from ``start`` to ``end``; return the offset of the first one that did not run.
 
-        ``prefixes`` is None where the commands need no look at their user's rights, or have had it.
+        With ``are_reads``, stop at the first write. ``prefixes`` is None if no ACL check is needed or it has been made.
         """
         cdef Command commands[GROUP]
         cdef const char* place = text + start
@@ -456,6 +469,7 @@ cdef class Front:
             for at in range(done):
                 note(&self._run_here, commands[at].spec)
             if done < count:
+                # The fast path declined a command; the caller passes it to the Connection.
                 place = commands[done - 1].end if done else text + start
                 break
             start = place - text
@@ -465,7 +479,7 @@ cdef class Front:
     # -- between the front and a Connection
 
     cdef bint _is_plain(self, Transport transport) except -1:
-        """Tell whether a client that its Connection served may be served here again."""
+        """Move a client from its Connection back to the fast path if its state allows; return whether it did."""
         if transport._lent:
             return False
         cdef int protocol = transport._session.plain_protocol()
@@ -477,11 +491,12 @@ cdef class Front:
         return True
 
     cdef int _hand_over(self, Transport transport, const char* at, const char* end) except -1:
-        """Give bytes to the Connection."""
+        """Pass input to the client's Connection."""
         self._lend(transport)
         transport._is_other = True
         text = PyBytes_FromStringAndSize(at, end - at)
-        # What the Connection does may run commands: the accounts have to be there, and the lists to be taken anew.
+        # The Connection may run commands itself, so publish the fast path's accounting first and reload its view of the
+        # database afterwards.
         db, now_ms, stamp_ms = self._fast_path._db, self._fast_path._now_ms, self._fast_path._stamp_ms
         self._finish_plain()
         if self._hits or self._misses or self._run_here.kinds:
@@ -496,7 +511,7 @@ cdef class Front:
         return 0
 
     cdef int _lend(self, Transport transport) except -1:
-        """Let the session count the groups that have commands of it, so that what comes stays behind them."""
+        """Count the client's batches as pending in its session, so that later commands are ordered after them."""
         cdef int more = transport._waiting - transport._lent
         if more:
             transport._lent += more
@@ -504,21 +519,21 @@ cdef class Front:
         return 0
 
     cdef int _hold(self, Transport transport, const char* at, const char* end) except -1:
-        """Keep bytes until the client has the replies that it waits for."""
+        """Buffer input and stop reading until the client's outstanding replies are ready."""
         if at < end:
             put(&transport._unread, at, end - at)
         transport._is_held = True
         return self._watch(transport)
 
     cdef int _resume(self, Transport transport) except -1:
-        """Let the next turn take the bytes that were held back."""
+        """Schedule the held-back input for the next poll."""
         transport._is_held = False
         self._resumed.append(transport)
         self._wake()
         return 0
 
     cdef int _end(self, Transport transport) except -1:
-        """Learn that a client has closed its side."""
+        """Handle end of input: the client has closed its sending side."""
         transport._has_ended = True
         self._watch(transport)
         self._lend(transport)
@@ -544,14 +559,14 @@ cdef class Front:
         return 0
 
     cdef int _answered(self, Transport transport) except -1:
-        """Let replies be written. Large ones go now, so that what is left is counted before others add theirs."""
+        """Mark replies for sending. Large ones go now, so that what stays unsent is counted before others add more."""
         self._mark(transport)
         if transport._out.size > WRITE_BYTES and not transport._is_full:
             self._send(transport)
         return 0
 
     cdef int _note(self, Transport transport) except -1:
-        """Let something be written, with the next turn at the latest."""
+        """Mark a transport for sending, and schedule a flush if no poll is running."""
         self._mark(transport)
         if not self._is_turning and not self._is_flush_due:
             self._is_flush_due = True
@@ -571,9 +586,10 @@ cdef class Front:
         return 0
 
     def flush(self) -> None:
-        """Write what clients are to have; close who has had all."""
+        """Write the buffered output of all clients, and close the connections that are done."""
         cdef Transport transport
         self._is_flush_due = False
+        # Sending can call resume_writing, which produces more output.
         while self._dirty:
             dirty, self._dirty = self._dirty, []
             for transport in dirty:
@@ -600,13 +616,16 @@ cdef class Front:
                 return self._lose(transport)
             transport._out.size -= sent
             if transport._out.size:
+                # The socket buffer is full: keep the rest and wait for EPOLLOUT.
                 memmove(transport._out.content, transport._out.content + sent, transport._out.size)
                 transport._is_blocked = True
                 self._watch(transport)
             elif transport._out.room > READ_BYTES:
+                # Do not keep a large buffer after one large reply.
                 free(transport._out.content)
                 transport._out.content = NULL
                 transport._out.room = 0
+        # asyncio's flow control: pause the protocol above the high-water mark and resume it at a quarter of that.
         if transport._out.size > transport._out_bytes_max:
             if not transport._is_full:
                 transport._is_full = True

@@ -1,7 +1,7 @@
-# Commands of many clients that wait together for the log or for a round of reads. Part of front.pyx.
+# Commands of many clients that wait together for a log entry or a ReadIndex round. Included by front.pyx.
 
 cdef class CommandBatch:
-    """Plain commands of many clients that run together, in the order in which they came."""
+    """Fast-path commands of many clients that run together, in arrival order."""
 
     cdef Front _front
     cdef Buffer _commands
@@ -16,9 +16,9 @@ cdef class CommandBatch:
     cdef readonly Py_ssize_t writes
     cdef readonly object arrived_ns
     cdef readonly list counts
-    """(number of the row, how many) of the commands that have run."""
+    """(spec number, count) pairs for the commands that have run."""
     cdef readonly list answers
-    """What the writes among them have answered, but for plain SETs."""
+    """The replies of the writes that have run, except for SETs without options."""
 
     def __dealloc__(self):
         free(self._commands.content)
@@ -40,7 +40,7 @@ cdef class CommandBatch:
         return 0
 
     cdef int _close(self, object arrived_ns) except -1:
-        """Make the payload: all commands, or the writes among them."""
+        """Finish the batch by building the log payload from its writes."""
         cdef Buffer writes
         cdef Command command
         cdef const char* at = self._commands.content
@@ -67,14 +67,15 @@ cdef class CommandBatch:
 
     @property
     def has_run(self) -> bool:
-        """Whether the commands of all callers have had their turn."""
+        """Whether the commands of all clients in the batch have been processed."""
         return self._next == self.callers
 
     def run(self, db, now_ms: int, stamp_ms: int, wall_clock_ms: int) -> tuple[list, list]:
-        """Run the commands and give the clients their replies; short ones leave with ``Front.flush``.
+        """Run the commands and buffer the replies; short replies are sent by the next ``Front.flush``.
 
-        Return the commands that are not plain after all, as (session, their RESP), and the sessions to be ``settled``.
-        A group with writes stops at the first such commands, because the log has them before those of later callers.
+        Return the commands that need the general path after all, as (session, RESP bytes), and the sessions that
+        counted this batch as pending. A batch with writes stops at the first such commands, because they precede later
+        clients' commands in the log; the caller runs them and calls this again.
         """
         cdef Front front = self._front
         cdef FastPath fast_path = front._fast_path
@@ -92,18 +93,19 @@ cdef class CommandBatch:
                 if not transport._is_answered_there:
                     if fast_path.calls is not None:
                         fast_path.calls.session = transport._session
+                    # The writes of a disconnected client are in the log and must still run; discard the replies.
                     out = &front._unheard if transport._is_closed else &transport._out
                     try:
                         stopped = front._run(self._commands.content, at, end, out, transport._protocol, False, None)
                     except MemoryError as error:
                         if self.writes:
-                            raise  # nobody can tell which of them were made, so this state must not be used
+                            raise  # it is unknown which writes were applied, so this state must not be used
                         transport._session.reply_failed(error)
                         stopped = end
                     front._unheard.size = 0
                     front._answered(transport)
                 if stopped < end:
-                    # What comes behind a reply of the Connection's must be the Connection's as well.
+                    # Once the Connection produces one reply it must produce all later ones, to keep their order.
                     transport._is_other = transport._is_answered_there = True
                     rest.append((transport._session, self._commands.content[stopped:end]))
                 self._leave(transport, lent)
@@ -128,7 +130,10 @@ cdef class CommandBatch:
         return 0
 
     def unfold(self) -> list[tuple[object, bytes]]:
-        """Return (session, RESP of its commands) for each caller, who each count as pending from now on."""
+        """Dissolve the batch into (session, RESP bytes) for each client.
+
+        Each item now counts as pending in its session.
+        """
         cdef Transport transport
         cdef Py_ssize_t place, at = 0
         cdef list calls = []

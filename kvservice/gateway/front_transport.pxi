@@ -1,4 +1,4 @@
-# The socket of one client, as a transport of asyncio. Part of front.pyx.
+# One client socket, with the interface of an asyncio transport. Included by front.pyx.
 
 cdef class Transport:
     """The socket of one client."""
@@ -12,18 +12,18 @@ cdef class Transport:
     cdef Buffer _out
     cdef size_t _out_bytes_max
     cdef int _protocol
-    cdef list _prefixes  # by number of the row; None for a user who may do everything
-    cdef int _waiting
-    cdef int _lent
+    cdef list _prefixes  # allowed key prefixes by spec number; None for an unrestricted user
+    cdef int _waiting  # batches that hold commands of this client
+    cdef int _lent  # how many of those the session counts as pending
     cdef long long _turn
     cdef bint _waits_for_round
-    cdef bint _is_other
-    cdef bint _is_answered_there
+    cdef bint _is_other  # new input goes to the Connection
+    cdef bint _is_answered_there  # so do the commands that are already in batches
     cdef bint _is_dirty
-    cdef bint _is_held
-    cdef bint _is_paused
-    cdef bint _is_blocked
-    cdef bint _is_full
+    cdef bint _is_held  # reading was stopped by the front
+    cdef bint _is_paused  # reading was stopped by the Connection
+    cdef bint _is_blocked  # the socket buffer is full
+    cdef bint _is_full  # pause_writing has been called
     cdef bint _has_ended
     cdef bint _is_closing
     cdef bint _is_closed
@@ -33,14 +33,14 @@ cdef class Transport:
         free(self._out.content)
 
     def ask_again(self) -> None:
-        """Ask the Connection before the next command whether the front may serve it."""
+        """Make the front ask the Connection, before the next command, whether the fast path still applies."""
         self._is_other = True
 
     def leave_replies(self) -> None:
-        """Do the same, and leave to the Connection also the commands that wait in groups already."""
+        """Leave the fast path, also for the commands that are already in batches."""
         self._is_other = self._is_answered_there = True
 
-    # -- what a protocol of asyncio asks of its transport
+    # -- the asyncio transport interface
 
     def get_extra_info(self, name: str, default: object = None) -> object:
         """Return an address, the socket, or its TLS context."""
@@ -51,15 +51,15 @@ cdef class Transport:
         return getattr(self._socket, "get" + name)() if name in ("peername", "sockname") else default
 
     def set_write_buffer_limits(self, high: int) -> None:
-        """Let the protocol pause when so many bytes wait for the client."""
+        """Set the buffered output above which the protocol's ``pause_writing`` is called."""
         self._out_bytes_max = high
 
     def get_write_buffer_size(self) -> int:
-        """Return how many bytes wait for the client."""
+        """Return the number of buffered output bytes."""
         return self._out.size
 
     def write(self, text: bytes) -> None:
-        """Send bytes, with the next turn at the latest; the protocol may be told to pause before this returns."""
+        """Send bytes by the next event-loop iteration. May call ``pause_writing`` before it returns."""
         if not self._is_closed:
             put(&self._out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
             self._front._note(self)
@@ -67,28 +67,28 @@ cdef class Transport:
                 self._front._send(self)
 
     def close(self) -> None:
-        """Close once everything has left."""
+        """Close once the buffered output has been sent."""
         self._is_closing = True
         self._front._watch(self)
         self._front._note(self)
 
     def abort(self) -> None:
-        """Close, and forget what has not left."""
+        """Close now and discard the buffered output."""
         free(self._out.content)
         self._out.content = NULL
         self._out.size = self._out.room = 0
         self._front._lose(self)
 
     def is_closing(self) -> bool:
-        """Tell whether nothing more can be sent."""
+        """Return whether the transport is closing or closed."""
         return self._is_closing or self._is_closed
 
     def pause_reading(self) -> None:
-        """Take nothing more from the client for now."""
+        """Stop reading from the client."""
         self._is_paused = True
         self._front._watch(self)
 
     def resume_reading(self) -> None:
-        """Go on."""
+        """Resume reading from the client."""
         self._is_paused = False
         self._front._watch(self)

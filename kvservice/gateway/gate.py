@@ -1,7 +1,7 @@
-"""What the compiled front needs of the node: turns of the event loop, and whom its groups go to.
+"""Connects the compiled RESP front (front.pyx) to the event loop, and passes its command batches to dispatch.
 
-Guarantees: plain commands pass every check that others do, for many clients at a time: loading, pauses, memory,
-leadership, the bytes that wait for the disk, the rights of users.
+Guarantees: fast-path commands pass the same checks as all others, once per batch: loading, client pauses, memory,
+leadership, the limit on bytes awaiting the disk, and ACL rules.
 Leaves to the caller: accepting connections (gateway/listener).
 """
 
@@ -25,16 +25,16 @@ _front: Final[Any] = load("kvservice.gateway.front")
 _spec_table: Final[Any] = load("kvservice.state_machine.spec_table")
 
 TURNS_NS_MAX: Final = 1_000_000
-"""So long the front looks for more clients before others of the event loop have their turn."""
+"""How long the front keeps polling for ready clients before it yields to the event loop."""
 
 
 def is_built() -> bool:
-    """Tell whether there is a compiled front."""
+    """Return whether the compiled front is available."""
     return _front is not None
 
 
 class Gate:
-    """The front of one node."""
+    """Drives the compiled front of one node."""
 
     def __init__(self, service: Service, limits: Limits, loop: asyncio.AbstractEventLoop) -> None:
         self._service = service
@@ -42,7 +42,10 @@ class Gate:
         self._loop = loop
         self._front: Any = _front.Front(loop.call_soon, self._report, self._count, self._turn_soon, self._prefixes_of)
         self._prefixes: WeakKeyDictionary[User, list[Prefixes]] = WeakKeyDictionary()
-        """Of limited users. A user whose rules have changed is another object."""
+        """Allowed key prefixes of users with restricted ACLs.
+
+        Changing a user's rules creates a new User, so entries never go stale.
+        """
         self._is_turn_due = False
         self._started_ns = 0
         groups, machine = service.runner.groups, service.machine
@@ -51,23 +54,23 @@ class Gate:
         self._front.take_specs(self._specs, [spec.name.upper().encode() for spec in groups.specs])
         self._specs_level = max(spec.level for spec in groups.specs)
         self._has_specs = False
-        """Whether the commands of the table run in the front."""
+        """Whether the front also runs the commands of the spec table, besides its built-in ones."""
         loop.add_reader(self._front.fileno(), self._turn)
 
     def close(self) -> None:
-        """Serve nobody any more."""
+        """Stop polling the front."""
         self._loop.remove_reader(self._front.fileno())
 
     def config_changed(self) -> None:
-        """Take over the limits of keys and values."""
+        """Pass the current limits on key and value sizes to the front."""
         self._front.limit(self._service.config.key_bytes_max, self._limits.bulk_bytes_max)
 
     def connect(self, connected: socket.socket, connection: Connection) -> None:
-        """Serve a client."""
+        """Add a client's socket to the front."""
         connection.connection_made(self._front.add(connected, connection))
 
     def flush(self) -> None:
-        """Write the replies that groups and connections have."""
+        """Write all buffered replies."""
         self._front.flush()
 
     def _turn_soon(self) -> None:
@@ -76,7 +79,7 @@ class Gate:
             self._loop.call_soon(self._turn)
 
     def _turn(self) -> None:
-        """Serve the clients that are ready; hot."""
+        """Serve the clients that are ready, and submit the batches that the front collects. Hot path."""
         self._is_turn_due = False
         service, front = self._service, self._front
         if service.on_submit is not None:
@@ -87,9 +90,10 @@ class Gate:
         self._specs.watched_ns = runner.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
         while served and self._started_ns - begun_ns < TURNS_NS_MAX:
+            # Checked on every pass, because the previous pass may have changed the node's state.
             at_once, in_rounds, may_write = service.may_use_fast_path()
             front.answers_pings = at_once or not service.looks_at_each
-            # Commands that run by their own functions are gathered too once every member can read all of them.
+            # Spec-table commands are batched only once every member can apply all of them.
             if self._has_specs != (machine.level >= self._specs_level):
                 self._has_specs = not self._has_specs
                 self._front.let_specs(self._has_specs)
@@ -115,7 +119,7 @@ class Gate:
             self._started_ns = perf_counter_ns()
 
     def _count(self) -> None:
-        """Add what the front has counted to the node's figures."""
+        """Add the front's counters to the node's statistics."""
         counts, hits, misses, reads, bytes_read, writes, bytes_written = self._front.counts()
         context, stats = self._service.machine.context, self._service.stats
         context.hits += hits
@@ -129,7 +133,7 @@ class Gate:
             self._service.runner.groups.count(counts, spent_ns, spent_ns // 1000)
 
     def _prefixes_of(self, session: Session) -> list[Prefixes] | None:
-        """Return for each row of the front which keys a client may name; None if it may do everything."""
+        """Return the key prefixes that a client may access, per command spec; None if it is unrestricted."""
         if session.forbids is None:
             return None
         specs = self._service.runner.groups.specs
@@ -145,5 +149,5 @@ class Gate:
         session.data_received(text)
 
     def _report(self, session: Connection, error: Exception) -> None:
-        """Let the event loop report a defect, as it does for its own transports."""
+        """Report an unexpected exception to the event loop's handler, as asyncio's own transports do."""
         self._loop.call_exception_handler({"message": "a connection failed", "exception": error, "protocol": session})

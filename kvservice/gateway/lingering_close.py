@@ -1,9 +1,9 @@
-"""The end of a connection whose client is still sending: it gets to read why.
+"""Lingering close: lets a client that is still sending read the final error.
 
-A socket that is closed with bytes unread resets the connection, and what the client was told last is lost on its way.
+Closing a socket with unread input resets the connection, and the client may lose the last bytes sent to it.
 
-Guarantees: no more than LEAVING_MAX sockets and LEAVING_SECONDS for each; what still arrives is thrown away.
-Reference: RFC 9112, section 9.6 (the same for HTTP).
+Guarantees: at most LEAVING_MAX sockets linger, each for at most LEAVING_SECONDS. Further input is discarded.
+Reference: RFC 9112, section 9.6 (the same technique for HTTP).
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from typing import Final
 
 LEAVING_MAX: Final = 100
 LEAVING_SECONDS: Final = 30.0
-"""Time to send a value of 16 MiB at 5 Mbit/s; many clients read only when they have sent all."""
+"""Enough to send a 16 MiB value at 5 Mbit/s; many clients read only after they have sent everything."""
 READ_BYTES: Final = 256 * 1024
 
 _leaving: Final[set[socket.socket]] = set()
 
 
 def part(loop: asyncio.AbstractEventLoop, connected: socket.socket) -> None:
-    """Say that nothing more comes, and close a socket once its client has closed it, or after some time."""
+    """Shut down the sending side, then close the socket when the client closes it or the timeout passes."""
     if len(_leaving) >= LEAVING_MAX:
         connected.close()
         return
@@ -40,7 +40,7 @@ def part(loop: asyncio.AbstractEventLoop, connected: socket.socket) -> None:
         except BlockingIOError:
             return
         except OSError:
-            pass  # it is reset already
+            pass  # already reset
         end()
 
     connected.setblocking(False)

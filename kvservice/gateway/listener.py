@@ -1,7 +1,7 @@
-"""Accepts RESP connections: the limit of clients, keep-alive, idle time.
+"""Accepts RESP connections, and enforces the client limit and the idle timeout.
 
-Guarantees: at most ``maxclients`` sessions, or as many as the limit of open files allows; one more is told so in
-Redis's words and closed.
+Guarantees: there are at most ``maxclients`` sessions, or fewer if the open-file limit requires it. A client over the
+limit gets Redis's error and is disconnected.
 Leaves to the caller: everything after the accept (gateway/connection).
 """
 
@@ -27,29 +27,29 @@ from kvservice.sockets.open_files import clients_within_open_files
 from kvservice.sockets.unix_socket import listening_at
 
 BACKLOG: Final = 4096
-"""Connections that the kernel may hold for us; asyncio's 100 drops connections when thousands arrive at once."""
+"""The listen backlog. asyncio's default of 100 drops connections when thousands arrive at once."""
 HANDSHAKES_MIN: Final = 8
-"""So many may be under way when all places of clients are taken: these callers are told why they are refused."""
+"""TLS handshakes allowed even at the client limit, so that those clients get to read why they are refused."""
 TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 ACCEPTS_MAX: Final = 100
-"""Connections taken in one turn; each takes some 50 us."""
+"""Connections accepted per event-loop iteration; each takes about 50 us."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 
 log = Log("gateway")
 
 
 class Refusal(asyncio.Protocol):
-    """A connection over the limit."""
+    """The protocol for a connection over the client limit."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Say why, and close."""
-        transport = cast(asyncio.Transport, transport)  # uvloop's is none by class
+        """Send the error and close."""
+        transport = cast(asyncio.Transport, transport)  # uvloop's transports do not inherit from this class
         transport.write(TOO_MANY)
         transport.close()
 
 
 class Listener:
-    """The RESP ports, without and with TLS, and the socket in the file system."""
+    """The RESP listeners: TCP, TLS and the Unix socket."""
 
     def __init__(self, service: Service, loop: asyncio.AbstractEventLoop) -> None:
         self._service = service
@@ -62,21 +62,21 @@ class Listener:
         self._gate = gate.Gate(service, self._limits, loop) if gate.is_built() else None
         self._sockets: list[socket.socket] = []
         self._unix_path: Path | None = None
-        """Of the socket file that this node has made."""
+        """The Unix socket file that this node created."""
         self._servers: list[asyncio.Server] = []
-        """What the event loop serves by itself, where there is no compiled front."""
+        """asyncio servers, used only without the compiled front."""
         self._handshakes = Handshakes(
             self._secure,
             lambda: max(HANDSHAKES_MIN, self._clients_max - len(self._sessions)),
             lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane="resp_tls", address=host, error=error),
         )
-        # An entry or a round is answered in one go: its replies need not wait for what else the turn brings.
+        # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
         service.runner.on_answered = self._flush
         service.this_node.on_config_changed.append(self._config_changed)
         self._config_changed(frozenset())
 
     async def start(self, address: HostPort) -> int:
-        """Listen; return the port. Raises OSError if the address cannot be had."""
+        """Start listening and return the port. Raises OSError if the address cannot be bound."""
         self._sockets = await bound("resp_addr", address)
         for listener in self._sockets:
             listener.listen(BACKLOG)
@@ -100,7 +100,7 @@ class Listener:
         return self.port
 
     async def stop(self) -> None:
-        """Accept no more; sessions stay."""
+        """Stop accepting connections. Existing sessions stay open."""
         for server in self._servers:
             server.close()
         if self._gate is not None:
@@ -116,7 +116,7 @@ class Listener:
 
     @property
     def is_sending(self) -> bool:
-        """Whether a connection has replies that have not left yet."""
+        """Whether any connection still has unsent replies or is in the middle of closing."""
         connections = (session for session in self._sessions.values() if isinstance(session, Connection))
         return any(each.is_closed or each.output_buffer_bytes for each in connections)
 
@@ -138,7 +138,7 @@ class Listener:
             self._gate.flush()
 
     def _accept_all(self, listener: socket.socket) -> None:
-        """Take the connections that wait, for the compiled front."""
+        """Accept pending connections for the compiled front."""
         assert self._gate is not None
         for _ in range(ACCEPTS_MAX):
             try:
@@ -146,7 +146,7 @@ class Listener:
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                # No file is left for this client; the kernel keeps it until one is.
+                # Out of file descriptors. The client stays in the kernel's backlog; retry later instead of spinning.
                 log.warning(Event.ACCEPT_FAILED, error=str(error))
                 self._loop.remove_reader(listener)
                 self._loop.call_later(ACCEPT_AGAIN_SECONDS, self._listen_again, listener)
@@ -157,7 +157,7 @@ class Listener:
             self._serve(connected)
 
     def _serve(self, connected: socket.socket) -> None:
-        """Give a client to the compiled front, or tell it that there are too many."""
+        """Hand a client to the compiled front, or refuse it if the client limit is reached."""
         assert self._gate is not None
         protocol = self._accept()
         if isinstance(protocol, Connection):

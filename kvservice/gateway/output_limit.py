@@ -1,6 +1,6 @@
-"""How much a subscriber may leave unread: messages come whether it reads or not.
+"""The output buffer limit for subscribers, who are sent messages whether or not they read them.
 
-States: below the limits → above the soft one, since some moment → too far behind, and closed.
+States: below both limits → above the soft limit since some time → exceeded, and the connection is closed.
 
 Reference: Redis, ``client-output-buffer-limit``, class pubsub.
 """
@@ -11,7 +11,7 @@ from kvservice.settings.config import Config
 
 
 class OutputLimit:
-    """That of one connection."""
+    """Checks one connection against the hard and the soft limit."""
 
     __slots__ = ("_above_since_s", "_config")
 
@@ -20,7 +20,7 @@ class OutputLimit:
         self._above_since_s: float | None = None
 
     def is_passed(self, unread_bytes: int, now_s: float) -> bool:
-        """Tell whether a subscriber with so many bytes unread is to be closed."""
+        """Return whether a subscriber with this much unread output must be disconnected."""
         config = self._config
         if 0 < config.pubsub_buffer_bytes_max < unread_bytes:
             return True

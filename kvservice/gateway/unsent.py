@@ -1,8 +1,8 @@
-"""Replies and messages of one connection that wait as values, until the client has room for their bytes.
+"""A connection's queue of replies and push messages, with replies left unencoded until the client can take them.
 
-Guarantees: they come out in order, in slices of about SLICE_BYTES, however large a single reply or text is. Nothing is
-copied before its slice is asked for.
-Leaves to the caller: the limits, and when to ask.
+Guarantees: output is produced in order, in slices of about SLICE_BYTES, however large a single reply or string is.
+Nothing is copied before its slice is requested.
+Leaves to the caller: enforcing limits, and deciding when to request the next slice.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from kvservice.protocol.reply import Encoded, Reply, Verbatim
 from kvservice.protocol.reply_size import SLICE_BYTES, memory_of, size_of, slices_of
 
 DELIVERY_BYTES: Final = 512
-"""What a delivery takes beside its content, while it waits."""
+"""Memory overhead of one queued delivery, in addition to its content."""
 
 
 @dataclass(slots=True)
@@ -30,33 +30,34 @@ class _Delivery:
 
 
 class Unsent:
-    """What waits for one client."""
+    """The output queue of one client."""
 
     __slots__ = ("deliveries", "memory_bytes", "pushed_bytes", "size_bytes")
 
     def __init__(self) -> None:
         self.deliveries: deque[_Delivery] = deque()
         self.size_bytes = 0
-        """About how many bytes the client is still to get."""
+        """Approximate number of bytes still to be sent."""
         self.pushed_bytes = 0
-        """Those of them that it has not asked for."""
+        """The part of ``size_bytes`` that is push messages."""
         self.memory_bytes = 0
-        """What is kept in memory for that."""
+        """Memory held by the queue."""
 
     def add_replies(self, replies: list[Reply], protocol: int) -> None:
-        """Let replies wait. They keep their protocol, whatever a later HELLO says."""
+        """Queue replies. They are encoded in ``protocol`` even if a later HELLO switches the connection's."""
         self._add(_Delivery(_encoded(replies, protocol), size_of(replies), memory_of(replies), is_push=False))
 
     def add_push(self, encoded: bytes) -> None:
-        """Let messages wait."""
+        """Queue encoded push messages."""
         self.pushed_bytes += len(encoded)
         self._add(_Delivery(_cut(encoded), len(encoded), len(encoded), is_push=True))
 
     def next_slice(self) -> bytes:
-        """Return the next bytes to send; none if nothing waits any more."""
+        """Return the next bytes to send, or b"" if the queue is empty."""
         while self.deliveries:
             first = self.deliveries[0]
             encoded = next(first.slices, None)
+            # The size is an estimate, so settle the remainder when a delivery ends.
             taken = first.left_bytes if encoded is None else min(first.left_bytes, len(encoded))
             first.left_bytes -= taken
             self.size_bytes -= taken
@@ -69,7 +70,7 @@ class Unsent:
         return b""
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Drop everything that is queued."""
         self.deliveries.clear()
         self.size_bytes = self.pushed_bytes = self.memory_bytes = 0
 
@@ -82,7 +83,7 @@ class Unsent:
 def _encoded(replies: list[Reply], protocol: int) -> Iterator[bytes]:
     """Yield the RESP of replies in slices."""
     encode = encode_resp2 if protocol == 2 else encode_resp3
-    # No recursion: a script can answer arrays that are nested deeper than Python's stack allows.
+    # An explicit stack, because a script can return arrays nested deeper than Python's recursion limit.
     levels = [slices_of(replies)]
     while levels:
         some, fits = next(levels[-1], ([], True))
@@ -91,6 +92,7 @@ def _encoded(replies: list[Reply], protocol: int) -> Iterator[bytes]:
         elif fits:
             yield encode(some)
         elif isinstance(reply := some[0], (list, dict)):
+            # An aggregate too large for one slice: send its header, then descend into its elements.
             head, elements = opened(reply, protocol)
             levels.append(slices_of(elements))
             yield head
