@@ -1,1 +1,1 @@
-"""The gRPC plane: the typed API of redan.kv.v1 and redan.cluster.v1, health and reflection."""
+"""The gRPC API: the typed services of redan.kv.v1 and redan.cluster.v1, health and reflection."""

@@ -1,8 +1,9 @@
-"""The backup service: snapshots and the committed log of this node, for `redan backup`.
+"""The gRPC backup service: streams this node's snapshots and committed log to `redan backup`.
 
-Guarantees: only a user who may do everything is served, and a stream ends when its user loses a right. Only committed
-entries are sent. Files are read in threads, as fast as the client takes them. A snapshot is verified before it is sent.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
+Guarantees: only an unrestricted user is served, and a stream ends when its user loses a permission. Only committed
+entries are sent. Files are read in threads, as fast as the client receives them. A snapshot is verified before it is
+sent.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
 Reference: redan/backup/v1/backup.proto.
 """
 
@@ -36,15 +37,15 @@ if TYPE_CHECKING:
     from replication.node import Node
 
 PIECE_BYTES_MAX: Final = 1 << 20
-"""Copying so much into a message holds the event loop for less than a millisecond."""
+"""Copying this much into a message blocks the event loop for less than a millisecond."""
 ENTRIES_MAX: Final = 500
-"""Entries of one read. Their fields take at most 24 KiB, less than half of the smallest grpc_max_message_bytes."""
+"""Entries per log read. Their metadata takes at most 24 KiB, under half of the smallest grpc_max_message_bytes."""
 TARGET_CHARACTERS_MAX: Final = 1024
 PROGRESS_SECONDS: Final = 0.5
 POLL_SECONDS: Final = 0.005
 
 
-class NotKept(RequestError):  # noqa: N818 - named as the rest of the tree
+class NotKept(RequestError):  # noqa: N818 - named like the other errors
     """This node no longer has the snapshot or the log entry that a backup asks for, or cannot read it."""
 
     grpc_status = "NOT_FOUND"
@@ -52,7 +53,7 @@ class NotKept(RequestError):  # noqa: N818 - named as the rest of the tree
 
 
 class BackupService:
-    """Calls of redan.backup.v1.BackupService; methods have the names of the calls."""
+    """Implements redan.backup.v1.BackupService."""
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
@@ -65,14 +66,14 @@ class BackupService:
         self._authorize(context)
         index = await self._write(context, [BEGIN])
         assert isinstance(index, int)
-        while self._readable_index() < index:  # noqa: ASYNC110 - the core tells by its state
+        while self._readable_index() < index:  # noqa: ASYNC110 - the Raft core has no event for this
             await asyncio.sleep(POLL_SECONDS)
         return backup_pb2.BeginBackupResponse(index=index, header=self._edge.header())
 
     async def record_backup(
         self, request: backup_pb2.RecordBackupRequest, context: CallContext
     ) -> backup_pb2.RecordBackupResponse:
-        """Note a backup in the replicated state."""
+        """Record a backup in the replicated state."""
         self._authorize(context)
         if not (0 < len(request.target) <= TARGET_CHARACTERS_MAX and request.target.isprintable()):
             raise InvalidField("target", f"must have 1 to {TARGET_CHARACTERS_MAX} printable characters")
@@ -83,11 +84,11 @@ class BackupService:
     async def read_snapshot(
         self, request: backup_pb2.ReadSnapshotRequest, context: CallContext
     ) -> AsyncGenerator[backup_pb2.ReadSnapshotResponse, None]:
-        """Send a new snapshot, or the rest of an earlier one."""
+        """Stream a new snapshot, or resume an earlier one at an offset."""
         self._authorize(context)
         if request.offset > request.resume.size_bytes:
             raise InvalidField("offset", "is behind the end of the file that is resumed")
-        # A node that still loads may not know its users yet.
+        # Raises Loading: a node that is still loading may not know its ACL users yet.
         self._node()
         respond = partial(backup_pb2.ReadSnapshotResponse, header=self._edge.header())
         preparing = asyncio.ensure_future(self._prepare(request))
@@ -95,7 +96,7 @@ class BackupService:
             while not (await asyncio.wait([preparing], timeout=PROGRESS_SECONDS))[0]:
                 yield respond(keys_saved=self._service.this_node.snapshots.keys_saved)
             path, described = preparing.result()
-            # An open file stays readable when newer snapshots push it out of the directory.
+            # An open file stays readable even if a newer snapshot causes it to be deleted.
             async with aiofiles.open(path, "rb") as file:
                 await file.seek(request.offset)
                 yield respond(file=described)
@@ -110,7 +111,7 @@ class BackupService:
     async def read_log(
         self, request: backup_pb2.ReadLogRequest, context: CallContext
     ) -> AsyncGenerator[backup_pb2.ReadLogResponse, None]:
-        """Send the committed entries from an index on."""
+        """Stream the committed entries, starting at the requested index."""
         self._authorize(context)
         if not request.first_index:
             raise InvalidField("first_index", "must be at least 1")
@@ -133,7 +134,7 @@ class BackupService:
         return min(PIECE_BYTES_MAX, self._edge.config.grpc_max_message_bytes // 2)
 
     def _node(self) -> Node:
-        """Return the node. Raise Loading while it has no state to give out, and Diverged while that differs."""
+        """Return the Raft node. Raise Loading while the state is being restored, and Diverged if it has diverged."""
         node = self._service.node
         if isinstance(node, StartingNode) or node.is_restoring or not node.is_replayed:
             raise Loading
@@ -142,7 +143,7 @@ class BackupService:
         return node
 
     def _readable_index(self) -> int:
-        """Return the last applied entry that is on this node's disk: a majority may have committed it before."""
+        """Return the last index that is both applied and on this node's disk; a majority may commit it sooner."""
         log = self._node().raft.log
         return min(log.applied, log.durable)
 
@@ -175,7 +176,7 @@ class BackupService:
 
     async def _take_snapshot(self) -> None:
         this_node = self._service.this_node
-        while this_node.snapshots.in_progress:  # noqa: ASYNC110 - it ends by itself
+        while this_node.snapshots.in_progress:  # noqa: ASYNC110 - a running snapshot always ends
             await asyncio.sleep(POLL_SECONDS)
         self._node()
         replies: asyncio.Queue[Reply] = asyncio.Queue(1)
@@ -185,7 +186,7 @@ class BackupService:
 
 
 def _describe(path: Path) -> backup_pb2.SnapshotFile:
-    """Verify a snapshot and describe it. Blocks."""
+    """Verify a snapshot file and return its metadata and checksum. Blocks, so call it in a thread."""
     with SnapshotReader.open(path, RealDisk()) as reader, path.open("rb") as file:
         return backup_pb2.SnapshotFile(
             index=reader.meta.last_index,

@@ -1,11 +1,12 @@
-"""Batches of a Pipeline whose commands differ in their arguments only, read without making a message of each.
+"""Fast decoding of a Pipeline batch whose commands differ only in their arguments' bytes.
 
-A ``PipelineRequest`` of such commands repeats with a fixed stride behind its first fields, and is cut as RESP is
-(protocol/uniform). Measured here, 100 SETs of 64 bytes: 220 ns each, 470 with protobuf.
+Such a ``PipelineRequest`` repeats with a fixed stride after its first fields, so it can be split like uniform RESP
+(protocol/uniform), without a protobuf message per command. For 100 SETs of 64 bytes that takes 220 ns per command
+instead of 470 ns.
 
-Guarantees: what is read is what protobuf would read from the same bytes.
-Leaves to the caller: every other batch, and those with request ids.
-Reference: protobuf, "Encoding": tags, varints, records of a length.
+Guarantees: the result equals what protobuf would decode from the same bytes.
+Leaves to the caller: all other batches, including those with request ids.
+Reference: protobuf, "Encoding": tags, varints, length-delimited records.
 """
 
 from __future__ import annotations
@@ -18,20 +19,20 @@ from kvservice.protocol.uniform import ARGUMENTS_MAX, COMMAND_BYTES_MAX, Shape, 
 from redan.kv.v1 import kv_pb2
 
 _NUMBERS: Final = re.compile(rb"(?:[\x08\x10][\x80-\xff]{0,9}[\x00-\x7f]){0,2}")
-"""What stands before the commands: ``batch_id`` and ``database``, varints both, once or not at all."""
+"""The optional varint fields before the commands: ``batch_id`` and ``database``."""
 _COMMAND_TAG: Final = 0x1A
-"""Of ``PipelineRequest.commands``."""
+"""The tag of ``PipelineRequest.commands``."""
 _ARGUMENT_TAG: Final = 0x0A
-"""Of ``Command.args``."""
+"""The tag of ``Command.args``."""
 _READ_MODE: Final = re.compile(rb"(?:\x70[\x80-\xff]{0,9}[\x00-\x7f])?")
-"""What may stand behind them: ``read_mode``."""
+"""The optional field after the commands: ``read_mode``."""
 _KEY_BYTES: Final = 9
 _REQUEST_BYTES_MAX: Final = 1 << 20
-"""Of a larger one protobuf counts the commands before any is copied."""
+"""Larger requests go through protobuf, so that the commands are counted before any is copied."""
 
 
 def read_uniform_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args]] | None:
-    """Return a request without its commands, and these; None if they are unlike. Hot. Raises DecodeError."""
+    """Return the request without its commands, and the commands; None if they are not uniform. Raises DecodeError."""
     if len(raw) > _REQUEST_BYTES_MAX:
         return None
     match = _NUMBERS.match(raw)
@@ -64,7 +65,7 @@ def command_shape_of(data: bytes) -> Shape | None:
 
 
 def _varint(data: bytes, place: int) -> tuple[int, int]:
-    """Return a number of at most 14 bits and where it ends; a larger one is cut, and passes for far too long."""
+    """Decode a varint of up to 14 bits; return it and its end offset. A larger one yields COMMAND_BYTES_MAX."""
     first, second = (*data[place : place + 2], 0, 0)[:2]
     if first < 0x80:
         return first, place + 1

@@ -1,9 +1,9 @@
-"""Who makes a gRPC call: the user that its metadata `authorization` shows, and what that user may call.
+"""Authenticates gRPC calls from their `authorization` metadata, and authorizes calls of ClusterService.
 
-``Bearer PASSWORD`` is the default user with its password, ``Basic`` and the base64 of ``name:password`` any user. A
-call without either is the default user, if that one needs no password.
+``Bearer PASSWORD`` authenticates the default user. ``Basic`` with the base64 of ``name:password`` authenticates any
+user. A call with neither runs as the default user, if that user needs no password.
 
-Guarantees: whoever may not call is refused before the request is looked at.
+Guarantees: an unauthenticated call is refused before its request is decoded.
 Reference: RFC 6750 (bearer tokens), RFC 7617 (basic authentication).
 """
 
@@ -31,13 +31,13 @@ NEEDS: Final = {
     "Status": b"INFO", "ListMembers": b"INFO", "TakeSnapshot": b"SAVE", "AddMember": b"SHUTDOWN",
     "PromoteMember": b"SHUTDOWN", "RemoveMember": b"SHUTDOWN", "TransferLeadership": b"SHUTDOWN",
 }  # fmt: skip
-"""Calls of ClusterService, and the command whose right each takes."""
+"""For each method of ClusterService, the Redis command that the caller's ACL must allow."""
 
 
 def user_of(rights: Rights, config: Config, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
-    """Return the name of the user who calls. Raise NoAuthentication, WrongPassword or ProtectedMode.
+    """Return the name of the calling user. Raise NoAuthentication, WrongPassword or ProtectedMode.
 
-    ``is_noted`` is false for a first look, so that a wrong password counts once.
+    Pass ``is_noted=False`` for a preliminary check, so that a wrong password is recorded only once.
     """
     if rights.default.needs_no_password and denies(config, address):
         raise ProtectedMode
@@ -45,7 +45,7 @@ def user_of(rights: Rights, config: Config, authorization: str | None, address: 
 
 
 def authenticated(rights: Rights, authorization: str | None, address: str, *, is_noted: bool = True) -> bytes:
-    """Return the same without a look at protected mode. Raise NoAuthentication or WrongPassword."""
+    """Like ``user_of``, but without the protected-mode check. Raise NoAuthentication or WrongPassword."""
     default = rights.default
     scheme, _, given = (authorization or "").partition(" ")
     is_basic = scheme.lower() == "basic"
@@ -64,7 +64,7 @@ def authenticated(rights: Rights, authorization: str | None, address: str, *, is
 
 
 def _named(given: str) -> tuple[bytes, bytes]:
-    """Return the name and the password of basic authentication; no user has an empty name."""
+    """Decode basic credentials into name and password. Malformed input gives an empty name, which no user has."""
     try:
         name, _, password = b64decode(given, validate=True).partition(b":")
     except (Base64Error, ValueError):
@@ -73,7 +73,7 @@ def _named(given: str) -> tuple[bytes, bytes]:
 
 
 def guarded(service: Service, name: str, call: Callable[[Any, CallContext], Awaitable[Message]]) -> Any:
-    """Return a call of ClusterService that only those may make who have the right to it."""
+    """Wrap a method of ClusterService in its ACL check."""
     rights, table = service.this_node.rights, service.table
     spec = table.find(NEEDS[name])
     assert spec is not None
@@ -90,7 +90,7 @@ def guarded(service: Service, name: str, call: Callable[[Any, CallContext], Awai
 
 
 def authorization_of(context: CallContext) -> str | None:
-    """Return the metadata that says who calls, None if there is none."""
+    """Return the call's `authorization` metadata, or None."""
     for key, value in context.invocation_metadata() or ():
         if key == "authorization":
             return value if isinstance(value, str) else value.decode("utf-8", "replace")
@@ -98,16 +98,16 @@ def authorization_of(context: CallContext) -> str | None:
 
 
 def address_of(context: CallContext) -> str:
-    """Return where a call comes from, as CLIENT LIST shows it."""
+    """Return the caller's address as CLIENT LIST shows it."""
     return address_in(context.peer())
 
 
 def is_tls(context: CallContext) -> bool:
-    """Tell whether a call came by TLS."""
+    """Return whether a call arrived over TLS."""
     return b"ssl" in context.auth_context().get("transport_security_type", ())
 
 
 def address_in(peer: str) -> str:
-    """Return the address of a peer of gRPC."""
+    """Convert a gRPC peer string to `host:port`."""
     kind, _, address = peer.partition(":")
     return unquote(address) if kind in ("ipv4", "ipv6") else peer

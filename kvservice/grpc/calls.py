@@ -1,17 +1,17 @@
-"""What every call goes through, whatever it asks: admission, decoding, counting, and errors as status.
+"""The wrapper around every gRPC method: admission, decoding, metrics, and mapping errors to a status.
 
-Order: admission (time left, how many calls there are, password or protected mode, then requests in memory) → decoding →
-the call → encoding → counting.
-Methods are registered with plain bytes on both sides, so that bytes that are no message get a proper error instead of a
-stack trace in the log, and so that the pipeline may write its own wire format.
+Order: admission (deadline, number of running calls, password or protected mode, request memory) → decoding → the method
+→ encoding → metrics.
+Methods are registered with raw bytes in both directions, so that a malformed request gets a proper error instead of a
+stack trace in the log, and so that Pipeline can write its own wire format.
 
-Two servers run these handlers: grpc.aio and the compiled front (grpc/front_server). So servicers use no more of a
-context than ``peer``, ``time_remaining``, ``invocation_metadata``, ``auth_context``, ``abort_with_status``, and in
-streams ``read``, ``write`` and ``send_initial_metadata``. A call whose client goes, or whose deadline passes, is
-cancelled as a task.
+Both grpc.aio and the compiled front (grpc/front_server) run these handlers. Servicers therefore use only ``peer``,
+``time_remaining``, ``invocation_metadata``, ``auth_context`` and ``abort_with_status`` of the context, and in streams
+``read``, ``write`` and ``send_initial_metadata``. A call's task is cancelled when its client disconnects or its
+deadline passes.
 
-Guarantees: a call ends with a response, or with a status that has details; whatever it held is given back.
-Leaves to the caller: a bound on calls of other services, which do not come through here.
+Guarantees: a call ends with a response or with a status that has details, and releases everything it reserved.
+Leaves to the caller: limiting the calls of services that do not use these wrappers.
 """
 
 from __future__ import annotations
@@ -47,20 +47,20 @@ BytesCall: TypeAlias = Callable[[CallContext], Awaitable[None]]
 
 
 class Response(Protocol):
-    """A message, or what was encoded before."""
+    """A protobuf message, or a response that is already encoded."""
 
-    def SerializeToString(self) -> bytes:  # noqa: N802 - as messages have it
-        """Return it as it is sent."""
+    def SerializeToString(self) -> bytes:  # noqa: N802 - protobuf's name
+        """Return the response in wire format."""
 
 
-class NotAMessage(RequestError):  # noqa: N818 - named as the rest of the tree
+class NotAMessage(RequestError):  # noqa: N818 - named like the other errors
     """The bytes of a request are no message of its type."""
 
     reason = "MALFORMED_MESSAGE"
 
 
 class MethodStats:
-    """Counts of one method."""
+    """The metrics of one gRPC method."""
 
     __slots__ = ("buckets", "by_code", "nanoseconds", "running")
 
@@ -70,7 +70,7 @@ class MethodStats:
         self.by_code: dict[str, int] = {}
         """Calls that have ended, by the name of their status code."""
         self.buckets = new_histogram()
-        """Durations of unary calls (observability/latency_buckets); a stream lasts as long as its client likes."""
+        """Histogram of unary call durations (observability/latency_buckets). Streams are not timed."""
         self.nanoseconds = 0
         """Sum of these durations."""
 
@@ -81,7 +81,7 @@ class MethodStats:
 
 
 class Gate:
-    """Admission and counts of all calls of a server."""
+    """Admission control and metrics for all calls of a server."""
 
     def __init__(
         self, config: Config, rights: Rights, unsent: UnsentAnswers, on_defect: Callable[[str, BaseException], None]
@@ -90,20 +90,20 @@ class Gate:
         self._config = config
         self._rights = rights
         self._on_defect = on_defect
-        """Told an exception that no call may raise, with the name of the method."""
+        """Called with the method name and the exception when a method fails unexpectedly."""
         self.methods: dict[str, MethodStats] = {}
-        """Counts by full name, such as `redan.kv.v1.KVService/Get`."""
+        """Metrics by full method name, such as `redan.kv.v1.KVService/Get`."""
         self.running = 0
         """Calls that have begun and not ended."""
         self.request_bytes = 0
         """Bytes of requests that have not been answered."""
 
     def stats_of(self, method: MethodDescriptor) -> MethodStats:
-        """Return the counts of a method."""
+        """Return the metrics of a method."""
         return self.methods.setdefault(f"{method.containing_service.full_name}/{method.name}", MethodStats())
 
     def admit(self, context: CallContext) -> None:
-        """Let a call in that has begun.
+        """Admit or refuse a call that is already counted as running.
 
         Raise DeadlinePassed, Overloaded, NoAuthentication, WrongPassword or ProtectedMode.
         """
@@ -114,25 +114,25 @@ class Gate:
         user_of(self._rights, self._config, authorization_of(context), address_of(context))
 
     def take(self, size_bytes: int) -> None:
-        """Count a request in. Raise Overloaded when too much waits already."""
+        """Reserve memory for a request. Raise Overloaded if other requests leave no room for it."""
         if self.request_bytes and self.request_bytes + size_bytes > self._config.query_buffer_bytes_max:
             allowed = f"{self._config.query_buffer_bytes_max} (query-buffer-bytes-max)"
             raise Overloaded(f"requests of {self.request_bytes} bytes wait already, allowed are {allowed}")
         self.request_bytes += size_bytes
 
     def give_back(self, size_bytes: int) -> None:
-        """Count a request out."""
+        """Release the memory reserved for a request."""
         self.request_bytes -= size_bytes
 
     @property
     def message_bytes_max(self) -> int:
-        """Longest message that is sent."""
+        """The maximum size of a response message."""
         return self._config.grpc_max_message_bytes
 
     def as_error(self, method: str, exception: Exception) -> RedanError:
-        """Return the error to answer for what a call raised; a defect is reported.
+        """Convert an exception from a method into the error for the client, and report it if it is unexpected.
 
-        Raises the exception itself if it says that the client has gone.
+        Re-raises the exception if it means that the client has disconnected.
         """
         if isinstance(exception, grpc.aio.InternalError):
             raise exception
@@ -144,9 +144,10 @@ class Gate:
 
 
 def _free_frames(exception: BaseException | None) -> None:
-    """Let an exception forget the functions that it has ended.
+    """Cut an exception's traceback, so that it no longer keeps the frames of finished functions alive.
 
-    Their replies would stay until the next garbage collection, because a task and its exception refer to each other.
+    A task and its exception refer to each other, so the replies in those frames would otherwise stay in memory until
+    the next garbage collection.
     """
     while exception is not None:
         step = exception.__traceback__
@@ -156,7 +157,7 @@ def _free_frames(exception: BaseException | None) -> None:
 
 
 class Outcome:
-    """How a call ended, for its counts."""
+    """The status code of a call, for the metrics."""
 
     __slots__ = ("code",)
 
@@ -166,7 +167,7 @@ class Outcome:
 
 @contextmanager
 def counted(gate: Gate, stats: MethodStats) -> Any:
-    """Count one call, whatever way it ends."""
+    """Count one call in the metrics, however it ends."""
     outcome = Outcome()
     stats.running += 1
     gate.running += 1
@@ -187,21 +188,21 @@ def counted(gate: Gate, stats: MethodStats) -> Any:
 async def end_with(context: CallContext, error: RedanError) -> None:
     """End a call with an error; does not return."""
     if isinstance(error, WrongPassword) and error.delay_seconds:
-        # The caller should learn the cause before its deadline passes.
+        # Shorten the wrong-password delay so that the client gets the real error before its deadline.
         seconds_left: float | None = context.time_remaining()
         await sleep(error.delay_seconds if seconds_left is None else min(error.delay_seconds, seconds_left / 2))
     try:
         await context.abort_with_status(rpc_status.to_status(status_of(error)))
     except grpc.aio.InternalError:
-        # The client has gone in this very moment: cancelling is what ends a call that nobody waits for.
+        # The client has just disconnected, so end the call as cancelled.
         raise CancelledError from None
 
 
 class AnyMethod(grpc.GenericRpcHandler):
-    """Refuses the calls that no handler before it knows."""
+    """The catch-all handler, which refuses calls to unknown methods."""
 
     def service(self, _details: grpc.HandlerCallDetails) -> Any:
-        """Return the handler of a method, whatever its name is."""
+        """Return the refusing handler for any method name."""
         return grpc.stream_stream_rpc_method_handler(_refuse_method)
 
 
@@ -210,7 +211,7 @@ async def _refuse_method(_requests: AsyncIterator[bytes], context: CallContext) 
 
 
 def decoder(method: MethodDescriptor) -> Callable[[bytes], Message]:
-    """Return what reads the requests of a method. It raises NotAMessage."""
+    """Return a decoder for a method's requests. The decoder raises NotAMessage."""
     parse: Callable[[bytes], Message] = GetMessageClass(method.input_type).FromString
     name = method.input_type.full_name
 
@@ -224,7 +225,7 @@ def decoder(method: MethodDescriptor) -> Callable[[bytes], Message]:
 
 
 def _encoded(gate: Gate, context: CallContext, response: Message) -> bytes:
-    """Return the only response of a call as it is sent. Raise ReplyTooLarge."""
+    """Encode the response of a unary call. Raise ReplyTooLarge."""
     encoded = response.SerializeToString()
     if len(encoded) > gate.message_bytes_max:
         raise ReplyTooLarge(len(encoded), gate.message_bytes_max)
@@ -279,7 +280,7 @@ def server_streaming(gate: Gate, method: MethodDescriptor, call: StreamingCall) 
 
 
 def bidirectional(gate: Gate, method: MethodDescriptor, call: BytesCall) -> Any:
-    """Return the handler of a stream that reads and writes bytes by itself."""
+    """Return the handler of a bidirectional stream whose method reads and writes raw bytes."""
     stats = gate.stats_of(method)
 
     async def handle(_requests: AsyncIterator[bytes], context: CallContext) -> None:

@@ -1,6 +1,6 @@
-"""Changes of keys as a response of Watch has them.
+"""Encodes change-feed events for the gRPC Watch call.
 
-The bytes are the field `changes` of a WatchResponse, so those of several calls may stand behind each other.
+The output is the repeated field `changes` of a WatchResponse, so several outputs can be concatenated.
 
 Reference: redan/kv/v1/kv.proto, KeyChange.
 """
@@ -17,7 +17,7 @@ from redan.kv.v1 import kv_pb2
 
 
 def encoded_in_python(changes: list[Change], with_previous: bool, enough_bytes: int) -> tuple[bytes, int]:
-    """Encode changes up to the one with which there are enough bytes; return these, and how many changes they are."""
+    """Encode changes until the output reaches ``enough_bytes``; return the bytes and the number of changes encoded."""
     pieces: list[bytes] = []
     for change in changes:
         pieces.append(kv_pb2.WatchResponse(changes=[_message_of(change, with_previous)]).SerializeToString())
@@ -63,4 +63,4 @@ encoded: Final[Callable[[list[Change], bool, int], tuple[bytes, int]]] = (
     _compiled.encoded if _compiled else encoded_in_python
 )
 CHANGES_TOGETHER: Final = 2000 if _compiled else 200
-"""So many changes are found and encoded in about 1 ms."""
+"""The number of changes that can be looked up and encoded in about 1 ms."""

@@ -1,9 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Changes of keys as a response of Watch has them, written without a message for each.
+"""Encodes change-feed events as the fields of a WatchResponse, without building a protobuf message for each.
 
-The twin is in changes.py.
-
-Guarantees: the same bytes as the twin.
+Guarantees: the output is byte for byte that of the Python fallback in changes.py.
 Reference: protobuf.dev, "Encoding"; redan/kv/v1/kv.proto, KeyChange.
 """
 
@@ -17,12 +15,12 @@ cdef enum:
     CHANGES = 2
     INDEX = 1, PLACE, KIND, EVENT, KEY, TYPE, VALUE, PREVIOUS_TYPE, PREVIOUS_VALUE
     STORED = 1, REMOVED, FLUSHED, SWAPPED
-    # The wire type of texts and messages; that of numbers is 0.
+    # The wire type of strings and messages; that of integers is 0.
     WITH_LENGTH = 2
 
 
 cdef struct Out:
-    # Where the bytes go; NULL while they are only counted.
+    # The output buffer; NULL during the first pass, which only computes the size.
     uint8_t *content
     Py_ssize_t size
 
@@ -52,7 +50,7 @@ cdef inline void _put_text(Out *out, int field, bytes text) noexcept:
 
 
 cdef int _put_held(Out *out, int type_field, int value_field, object held) except -1:
-    """Write what a key holds."""
+    """Write the type of a key's value and, for a string, the value itself."""
     if PyBytes_CheckExact(held) or PyLong_CheckExact(held):
         _put_text(out, type_field, b"string")
         _put_text(out, value_field, <bytes>held if PyBytes_CheckExact(held) else str(held).encode())
@@ -90,7 +88,7 @@ cdef int _put_change(Out *out, tuple change, bint with_previous) except -1:
 
 
 def encoded(list changes, bint with_previous, Py_ssize_t enough_bytes):
-    """Encode changes up to the one with which there are enough bytes; return these, and how many changes they are."""
+    """Encode changes until the output reaches ``enough_bytes``; return the bytes and the number of changes encoded."""
     cdef Out out = Out(NULL, 0)
     cdef Py_ssize_t at, count = 0
     for change in changes:

@@ -1,8 +1,8 @@
-"""The cluster service: what this node is, how the members stand, and changes of them.
+"""The gRPC cluster service: node status, the member list, and membership changes.
 
-Guarantees: Status answers without the log, so also while there is no leader.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls); what a change does
-(kvservice.cluster.admin).
+Guarantees: Status does not go through the log, so it also works without a leader.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls). The membership changes
+themselves are in cluster/admin.
 Reference: redan/cluster/v1/cluster.proto.
 """
 
@@ -58,7 +58,7 @@ CATCH_UP_SECONDS_MAX: Final = 3600
 
 
 class ClusterService:
-    """Calls of redan.cluster.v1.ClusterService; methods have the names of the calls."""
+    """Implements redan.cluster.v1.ClusterService."""
 
     def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None) -> None:
         self._service = service
@@ -68,14 +68,14 @@ class ClusterService:
         self._administration = Administration(members, self._node)
 
     def _node(self) -> Node:
-        """Return the node. Raise Loading before consensus has begun."""
+        """Return the Raft node. Raise Loading if Raft has not started yet."""
         node = self._service.node
         if isinstance(node, StartingNode):
             raise Loading
         return node
 
     async def status(self, _request: cluster_pb2.StatusRequest, context: CallContext) -> cluster_pb2.StatusResponse:
-        """Describe this node, the members that it knows, and its peers if it leads."""
+        """Describe this node and the members it knows; on the leader, also each follower's progress."""
         seen = self._service.this_node
         node = self._node()
         raft = node.raft
@@ -125,7 +125,7 @@ class ClusterService:
     async def promote_member(
         self, request: cluster_pb2.PromoteMemberRequest, context: CallContext
     ) -> cluster_pb2.PromoteMemberResponse:
-        """Give a learner a vote."""
+        """Promote a learner to a voter."""
         check_duration(request.catch_up_timeout, "catch_up_timeout")
         seconds = request.catch_up_timeout.seconds + request.catch_up_timeout.nanos / 1e9 or CATCH_UP_SECONDS
         if not 0 < seconds <= CATCH_UP_SECONDS_MAX:
@@ -154,7 +154,7 @@ class ClusterService:
     async def take_snapshot(
         self, _request: cluster_pb2.TakeSnapshotRequest, _context: CallContext
     ) -> cluster_pb2.TakeSnapshotResponse:
-        """Write a snapshot here."""
+        """Take a snapshot on this node."""
         await self._service.this_node.take_snapshot()
         snapshots = self._service.this_node.snapshots
         return cluster_pb2.TakeSnapshotResponse(
@@ -169,7 +169,7 @@ class ClusterService:
 
     @contextmanager
     def _leader_hint(self, context: CallContext) -> Iterator[None]:
-        """Send a caller that came by TLS to the leader's TLS port."""
+        """Make a NotTheLeader error name the leader's TLS port if the caller uses TLS."""
         try:
             yield
         except NotTheLeader as error:

@@ -1,8 +1,8 @@
-"""Which commands a call may carry, and how its fields become commands and replies become fields.
+"""Validates request fields, decides which Redis commands a gRPC call may run, and unpacks their replies.
 
-Guarantees: what is let through may run for a caller that is no connection: no command here changes what a later call
-means, ends a connection, or makes one receive messages on its own.
-Leaves to the caller: existence, arity and key sizes, which the service checks for every caller.
+Guarantees: accepted commands need no connection state. None changes the meaning of a later call, closes the connection
+or subscribes to messages.
+Leaves to the caller: checking existence, arity and key sizes, which dispatch does for every client.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ CLIENT_SUBCOMMANDS: Final = frozenset((b"LIST", b"KILL", b"PAUSE", b"UNPAUSE", b
 """Subcommands of CLIENT that are not about the caller's own connection."""
 
 ARGS_MAX: Final = 1024 * 1024
-"""Most arguments of a command: Redis's limit of a multibulk."""
+"""The maximum number of arguments of a command, as in Redis."""
 MS_MAX: Final = 1 << 53
-"""Latest deadline, in ms: far beyond the year 280,000, and exact in every language's numbers."""
+"""The latest expiry time in ms: beyond the year 280,000, and still exact as a double."""
 
 DURATION_SECONDS_MAX: Final = 315_576_000_000
 """10,000 years: the bound that google.protobuf.Duration sets."""
@@ -48,7 +48,7 @@ def refusal(args: Args, config: Config, table: CommandTable) -> RequestError | N
         return RequestError("empty command")
     name = args[0].upper()
     if table.is_internal(name):
-        return unknown_command(args)  # for a client it does not exist
+        return unknown_command(args)  # internal commands are hidden from clients
     if name in CONNECTION_COMMANDS or (
         name == b"CLIENT" and len(args) > 1 and args[1].upper() not in CLIENT_SUBCOMMANDS
     ):
@@ -68,11 +68,12 @@ def refusal(args: Args, config: Config, table: CommandTable) -> RequestError | N
 def refusals(
     commands: list[Args], size_bytes: int, config: Config, table: CommandTable
 ) -> list[tuple[int, RequestError]]:
-    """Return (position, reason) of the commands of a batch that cannot be part of it; hot when there are none.
+    """Return (position, error) for each command of a batch that is refused. Hot path when there is none.
 
-    ``size_bytes`` is the size of the batch as a message: no argument is longer.
+    ``size_bytes`` is the encoded size of the batch, and so an upper bound on the size of any argument.
     """
     counts = set(map(len, commands))
+    # Check the batch as a whole first, to avoid a Python call per command.
     if size_bytes <= config.value_bytes_max and 0 not in counts and max(counts, default=0) <= ARGS_MAX:
         names = {name.upper() for name in set(map(NAME_OF, commands))}
         if names.isdisjoint(CHECKED_NAMES) and not any(map(table.is_internal, names)):
@@ -83,6 +84,7 @@ def refusals(
         error = refusal(args, config, table)
         name = args[0].upper() if args else b""
         if is_behind_multi and error is None:
+            # The client meant these commands to be atomic, so they must not run individually.
             error = RequestError("not run, because the MULTI before it was refused")
         if error is not None:
             refused.append((at, error))
@@ -91,21 +93,21 @@ def refusals(
 
 
 def check_database(database: int, config: Config) -> int:
-    """Return the number of a database that exists. Raise InvalidField."""
+    """Return ``database``, or raise InvalidField if it does not exist."""
     if database >= config.databases:
         raise InvalidField("database", f"{database} is out of range, allowed are 0..{config.databases - 1}")
     return database
 
 
 def check_key(key: bytes, field: str, config: Config) -> bytes:
-    """Return a key that is not too long. Raise InvalidField."""
+    """Return ``key``, or raise InvalidField if it is too long."""
     if len(key) > config.key_bytes_max:
         raise InvalidField(field, f"is {len(key)} bytes long, allowed are 0..{config.key_bytes_max} (key-bytes-max)")
     return key
 
 
 def check_range(asked: kv_pb2.KeyRange, config: Config) -> tuple[bytes, bytes | None]:
-    """Return the first key of a range and the one behind its last, None for no end. Raise InvalidField."""
+    """Return a range's first key and exclusive end, which is None if unbounded. Raise InvalidField."""
     first = check_key(asked.first, "range.first", config)
     end = check_key(asked.end, "range.end", config)
     if end and end <= first:
@@ -114,13 +116,13 @@ def check_range(asked: kv_pb2.KeyRange, config: Config) -> tuple[bytes, bytes | 
 
 
 def check_named(request: Message, field: str) -> None:
-    """Raise InvalidField if a write says nothing at all, not even its key: an empty key alone is a key like others."""
+    """Raise InvalidField if a write request is entirely empty. An empty key is valid if another field is set."""
     if not request.ByteSize():
         raise InvalidField(field, "is required")
 
 
 def check_keys(keys: list[bytes], config: Config) -> list[bytes]:
-    """Return keys of which there is at least one, and none is too long. Raise InvalidField."""
+    """Return ``keys``, or raise InvalidField if there are none or too many, or one is too long."""
     if not 0 < len(keys) < ARGS_MAX:
         raise InvalidField("keys", f"has {len(keys)} keys, allowed are 1..{ARGS_MAX - 1}")
     if max(map(len, keys)) > config.key_bytes_max:
@@ -130,7 +132,7 @@ def check_keys(keys: list[bytes], config: Config) -> list[bytes]:
 
 
 def check_value(value: bytes, field: str, config: Config) -> bytes:
-    """Return a value that is not too long. Raise InvalidField."""
+    """Return ``value``, or raise InvalidField if it is too long."""
     if len(value) > config.value_bytes_max:
         description = f"is {len(value)} bytes long, allowed are 0..{config.value_bytes_max} (value-bytes-max)"
         raise InvalidField(field, description)
@@ -138,8 +140,8 @@ def check_value(value: bytes, field: str, config: Config) -> bytes:
 
 
 def check_values(values: list[bytes], field: str, config: Config) -> list[bytes]:
-    """Return values of which there is at least one, and none is too long. Raise InvalidField."""
-    count_max = ARGS_MAX - 8  # what stands before them in a command
+    """Return ``values``, or raise InvalidField if there are none or too many, or one is too long."""
+    count_max = ARGS_MAX - 8  # leaves room for the command's other arguments
     if not 0 < len(values) <= count_max:
         raise InvalidField(field, f"has {len(values)} elements, allowed are 1..{count_max}")
     if max(map(len, values)) > config.value_bytes_max:
@@ -149,14 +151,14 @@ def check_values(values: list[bytes], field: str, config: Config) -> list[bytes]
 
 
 def known(choices: Mapping[Choice, T], choice: Choice, field: str) -> T:
-    """Return what a value of an enum stands for. Raise InvalidField."""
+    """Look up an enum value in ``choices``. Raise InvalidField if it is unknown."""
     if choice not in choices:
         raise InvalidField(field, f"{choice} is not known to this node")
     return choices[choice]
 
 
 def check_duration(duration: Duration, field: str) -> None:
-    """Raise InvalidField unless a duration is one by its definition: parts in their ranges, and of one sign."""
+    """Raise InvalidField unless a Duration is well-formed: seconds and nanos in range and of the same sign."""
     seconds, nanos = duration.seconds, duration.nanos
     if abs(seconds) > DURATION_SECONDS_MAX:
         allowed = f"{-DURATION_SECONDS_MAX}..{DURATION_SECONDS_MAX}"
@@ -187,14 +189,14 @@ def deadline_ms(time: Timestamp, field: str) -> int:
 
 
 def lease_number(number: int) -> bytes:
-    """Return the number of a lease as commands have it. Raise InvalidField if there is none."""
+    """Return a lease id as a command argument. Raise InvalidField if it is unset."""
     if not number:
         raise InvalidField("lease_id", "is required")
     return b"%d" % number
 
 
 def expiring(command: list[bytes], request: kv_pb2.SetRequest | kv_pb2.CompareAndSwapRequest) -> list[bytes]:
-    """Return a command SET that also does what the field ``expiry`` of a request says. Raise InvalidField."""
+    """Add a request's ``expiry`` option to a SET command. Raise InvalidField."""
     match request.WhichOneof("expiry"):
         case "ttl":
             return [*command, b"PX", b"%d" % ttl_ms(request.ttl, "ttl")]
@@ -208,21 +210,21 @@ def expiring(command: list[bytes], request: kv_pb2.SetRequest | kv_pb2.CompareAn
 
 
 def succeeded(reply: Reply) -> Reply:
-    """Return a reply that is no error; raise the error that it is."""
+    """Return ``reply``, or raise its error if it is an error reply."""
     if isinstance(reply, ErrorReply):
         raise reply.cause
     return reply
 
 
 def integer_of(reply: Reply) -> int:
-    """Return the integer that a command answered; raise the error that it answered instead."""
+    """Return an integer reply, or raise the error of an error reply."""
     number = succeeded(reply)
     assert isinstance(number, int), f"an integer was due, not {number!r}"
     return number
 
 
 def list_of(reply: Reply) -> list[Any]:
-    """Return the elements that a command answered, none for a null; raise the error that it answered instead."""
+    """Return the elements of an array reply (none for a null), or raise the error of an error reply."""
     elements = succeeded(reply)
     if elements is None or isinstance(elements, NullArray):
         return []
@@ -231,7 +233,7 @@ def list_of(reply: Reply) -> list[Any]:
 
 
 def bytes_of(reply: Reply) -> bytes | None:
-    """Return the string or null that a command answered; raise the error that it answered instead."""
+    """Return a string or null reply, or raise the error of an error reply."""
     text = succeeded(reply)
     assert text is None or isinstance(text, bytes), f"a string was due, not {text!r}"
     return text

@@ -1,7 +1,7 @@
-"""The call CompareAndSwap: a transaction of one comparison and one command.
+"""The CompareAndSwap call, built as a transaction with one comparison and one write.
 
-Guarantees: who is told that nothing was swapped is told in the same step which string is there instead.
-Leaves to the caller: running the command, once for its request id (grpc/edge).
+Guarantees: if the comparison fails, the current string is read in the same atomic step and returned.
+Leaves to the caller: running the command with request-id deduplication (grpc/edge).
 Reference: commands/internal/txn.
 """
 
@@ -17,7 +17,7 @@ from redan.kv.v1 import kv_pb2
 
 
 class CompareAndSwap:
-    """The call at one node."""
+    """Implements KVService.CompareAndSwap."""
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge

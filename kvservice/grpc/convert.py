@@ -1,11 +1,11 @@
-"""Replies as protobuf.
+"""Converts command replies to protobuf.
 
-Two ways to the same bytes: ``to_value`` builds a message for any reply; ``encode_values`` writes the wire format of
-many replies at once, the common kinds by hand. Measured with 256 replies of 64 bytes: 80 ns a reply by hand, 250 ns
-through generated classes at their best.
+``to_value`` builds a message for any reply. ``encode_values`` writes the wire format of many replies at once and
+encodes the common types by hand: for 256 replies of 64 bytes, 80 ns per reply against at best 250 ns with the generated
+classes.
 
-Guarantees: every reply has a value; what ``encode_values`` writes is read back as what ``to_value`` makes.
-Leaves to the caller: what a command's error means for the call as a whole (kvservice.grpc.status).
+Guarantees: every reply can be converted, and the output of ``encode_values`` decodes to what ``to_value`` builds.
+Leaves to the caller: what a command's error means for the call as a whole (grpc/status).
 Reference: Protocol Buffers encoding; redan.kv.v1.Value.
 """
 
@@ -30,15 +30,15 @@ VALUES_TAG: Final = b"\x1a"
 _BULK_TAG: Final = b"\x1a"
 _ARRAY_TAG: Final = b"\x3a"
 _ELEMENT_TAG: Final = b"\x0a"
-"""Of Value.bulk, Value.array and ArrayValue.values."""
+"""The tags of Value.bulk, Value.array and ArrayValue.values."""
 SHORT_BYTES_MAX: Final = 120
-"""Longest bulk reply whose two lengths, of the value and of the bytes, are one byte each."""
+"""The longest bulk reply for which both length prefixes, of the Value and of the bytes, take one byte."""
 
 _BULK_HEADS: Final = [VALUES_TAG + bytes((size + 2, 0x1A, size)) for size in range(SHORT_BYTES_MAX + 1)]
 """What precedes a bulk reply, by its length: the tag and length of the value, then those of Value.bulk (field 3)."""
 
 
-class ReplyTooLarge(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
+class ReplyTooLarge(OutcomeUnknownError):  # noqa: N818 - named like the other errors
     """The command ran, and its reply does not fit into a message."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
@@ -92,7 +92,7 @@ def to_value(reply: Reply) -> kv_pb2.Value:
 
 
 def to_error(error: RedanError) -> kv_pb2.CommandError:
-    """Return the error of one command among others."""
+    """Convert the error of a single command within a batch."""
     return kv_pb2.CommandError(
         code=code_of(error).value[0],
         reason=error.reason,
@@ -103,7 +103,7 @@ def to_error(error: RedanError) -> kv_pb2.CommandError:
 
 
 def varint(number: int) -> bytes:
-    """Return a number of at least 0 in protobuf's variable length."""
+    """Encode a non-negative integer as a protobuf varint."""
     out = bytearray()
     while number > 0x7F:
         out.append(number & 0x7F | 0x80)
@@ -113,9 +113,9 @@ def varint(number: int) -> bytes:
 
 
 def encode_values(replies: Iterable[Reply], limit_bytes: int, head: bytes = b"") -> bytes:
-    """Return replies as the field ``values`` of PipelineResponse, on the wire, behind ``head``; hot.
+    """Return ``head`` followed by the replies, encoded as the field ``values`` of PipelineResponse. Hot path.
 
-    A reply after which they would take more than ``limit_bytes`` together is replaced by the error ReplyTooLarge.
+    A reply that would take the total over ``limit_bytes`` is replaced by the error ReplyTooLarge.
     """
     out = [head]
     append = out.append
@@ -153,9 +153,9 @@ def encode_values(replies: Iterable[Reply], limit_bytes: int, head: bytes = b"")
 
 
 def _put_value(out: list[bytes], tag: bytes, reply: Reply) -> int:
-    """Append a field that has a reply as its Value, and return its length.
+    """Append a reply as a Value field, and return the field's length.
 
-    Texts and arrays of them are not copied here. The generated classes would copy each text four times.
+    Strings and arrays of strings are not copied; the generated classes would copy each string four times.
     """
     place = len(out)
     out.append(b"")

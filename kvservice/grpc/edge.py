@@ -1,8 +1,8 @@
-"""Where gRPC calls meet the service: sessions for calls, the header of responses, and the end of both.
+"""Connects gRPC calls to dispatch: gives each call a session, runs its commands and builds the response header.
 
-Guarantees: a call whose session is ended by others fails as ABORTED with outcome `unknown`, never as UNAVAILABLE, which
-retry policies repeat; what it had submitted may still be applied.
-Leaves to the caller: checking what is submitted (kvservice.grpc.commands).
+Guarantees: a call whose session is closed from outside fails as ABORTED with outcome `unknown`, because its commands
+may still be applied. It never fails as UNAVAILABLE, which retry policies would repeat.
+Leaves to the caller: validating the commands (grpc/commands).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
 
-class SessionEnded(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
+class SessionEnded(OutcomeUnknownError):  # noqa: N818 - named like the other errors
     """The node stops, or CLIENT KILL ended the stream."""
 
     reason = "SESSION_ENDED"
@@ -44,7 +44,7 @@ class Write(Protocol):
 
     @property
     def request_id(self) -> str:
-        """The identity of the write, empty if it has none."""
+        """The id that deduplicates retries of the write; empty if there is none."""
 
 
 class Read(Protocol):
@@ -60,7 +60,7 @@ class Read(Protocol):
 
 
 class Edge:
-    """The service as the gRPC servicers see it."""
+    """The interface through which gRPC servicers run commands."""
 
     def __init__(self, service: Service, members: Members, unsent: UnsentAnswers, loop: AbstractEventLoop) -> None:
         self.service = service
@@ -76,7 +76,7 @@ class Edge:
         return self._members.cluster_id
 
     def header(self) -> kv_pb2.ResponseHeader:
-        """Return the header of a response that is made now."""
+        """Return a response header with the current term and applied index."""
         service = self.service
         return kv_pb2.ResponseHeader(
             cluster_id=self.cluster_id,
@@ -86,11 +86,11 @@ class Edge:
         )
 
     async def read(self, context: CallContext, request: Read, args: Args) -> Reply:
-        """Run the read that a request asks for, as fresh as it asks. Raise InvalidField, SessionEnded."""
+        """Run a read in the request's database and read mode. Raise InvalidField, SessionEnded."""
         return await self.one(context, request.database, args, request.read_mode)
 
     async def once(self, context: CallContext, request: Write, args: Args) -> Reply:
-        """Run the write that a request asks for, once for its request id. Raise InvalidField, SessionEnded."""
+        """Run a write, deduplicated by the request's id. Raise InvalidField, SessionEnded."""
         return await self.one(context, request.database, once(self.service.table, args, request.request_id))
 
     async def one(
@@ -112,7 +112,7 @@ class Edge:
             return reply
 
     def check_size(self, reply: Reply) -> None:
-        """Refuse to encode a reply that cannot be sent: it would cost its size in memory once more."""
+        """Raise ReplyTooLarge for a reply that cannot be sent, before encoding doubles its memory."""
         size_bytes, size_bytes_max = size_of(reply), self.config.grpc_max_message_bytes
         if size_bytes > size_bytes_max:
             raise ReplyTooLarge(size_bytes, size_bytes_max)
@@ -121,10 +121,10 @@ class Edge:
     def session(
         self, context: CallContext, read_mode: kv_pb2.ReadMode = kv_pb2.READ_MODE_UNSPECIFIED
     ) -> Iterator[ApiSession]:
-        """Give a call a session, for as long as the block runs.
+        """Open a session for a call, for the duration of the ``with`` block.
 
-        Raise InvalidField for a read mode that is none, SessionEnded when others end the session meanwhile, and
-        ReplyDropped when its replies find no room.
+        Raise InvalidField for an unknown read mode, SessionEnded if the session is closed from outside, and
+        ReplyDropped if the client memory limit evicts it.
         """
         session = ApiSession(self.service, address_of(context), self._loop)
         session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)
@@ -142,6 +142,7 @@ class Edge:
         try:
             yield session
         except CancelledError:
+            # A cancellation by the client passes through. One caused by closing the session becomes a status.
             if not session.is_killed:
                 raise
             if (task := current_task()) is not None:

@@ -1,10 +1,11 @@
-"""Who watches which keys: those who watch the same keys in the same way share one feed, and its responses.
+"""Groups change-feed clients (gRPC Watch) by subscription: clients with the same keys and options share a feed.
 
-A response is encoded once for all of a feed. A change finds the feeds that it concerns by its key and by each length
-that a watched prefix has, so a thousand prefixes cost it no more than one does. Only ranges are looked at one by one.
+A response is encoded once per feed. A change is matched to feeds by one dictionary lookup for its key and one for each
+distinct prefix length, so a thousand prefixes of one length cost no more than one. Only ranges are checked one by one.
 
-Guarantees: a response that lies behind what a client was given is taken whole, one before it is left out.
-Leaves to the caller: the heads of responses, and the rest of one for a client that came in its middle (grpc/watching).
+Guarantees: a response that follows the client's position is delivered whole, and one that precedes it is skipped.
+Leaves to the caller: response headers, and the remainder of a response for a client whose position is inside it
+(grpc/watching).
 """
 
 from __future__ import annotations
@@ -21,23 +22,23 @@ from kvservice.keyspace.events import WHOLE
 from kvservice.state_machine.tables.history import Change, Keys, Position
 
 RESPONSE_BYTES: Final = 1024 * 1024
-"""A response ends with the change that reaches it: at most 2 MiB more, and clients take 4 MiB by default."""
+"""A response ends with the change that reaches this size. That adds at most 2 MiB, and clients accept 4 MiB."""
 BYTES_WAITING_MAX: Final = 4 * 1024 * 1024
-"""Who has more to read than that is given nothing more, and reads the history later."""
+"""A client with more queued than this stops getting live responses, and catches up from the history later."""
 SCOPES_MAX: Final = 16
-"""Up to so many are compared with each change before it is read from the history."""
+"""With up to this many feeds, changes are filtered by key range before they are read from the history."""
 
 
 class Scope(NamedTuple):
-    """Which keys are watched."""
+    """The key range that a change feed covers."""
 
     database: int
     first: bytes
     end: bytes | None
-    """The key behind the last one; None for no end."""
+    """The exclusive end of the range; None if unbounded."""
 
     def among(self, changes: list[Change]) -> list[Change]:
-        """Return the changes that concern one of them."""
+        """Return the changes that affect this range."""
         database, first, end = self
         return [
             change
@@ -48,30 +49,30 @@ class Scope(NamedTuple):
 
     @property
     def is_single_key(self) -> bool:
-        """Whether it is only one."""
+        """Whether the range is exactly one key."""
         return self.end == self.first + b"\0"
 
     @property
     def is_prefix(self) -> bool:
-        """Whether it is all keys that begin with ``first``."""
+        """Whether the range is exactly the keys that begin with ``first``."""
         return self.end == behind_prefix(self.first)
 
 
 class Packet(NamedTuple):
-    """A response, and which part of the log it is about."""
+    """An encoded response, and the span of the log that it covers."""
 
     encoded: bytes
     start: Position
     end: Position
-    """Where the next response goes on."""
+    """The position at which the next response starts."""
 
-    def SerializeToString(self) -> bytes:  # noqa: N802 - as messages have it
-        """Return the response as it is sent."""
+    def SerializeToString(self) -> bytes:  # noqa: N802 - protobuf's name
+        """Return the response in wire format."""
         return self.encoded
 
 
 class Draft:
-    """The changes of a response that is being made."""
+    """A response under construction."""
 
     __slots__ = ("end", "pieces", "size_bytes", "start")
 
@@ -81,7 +82,7 @@ class Draft:
         self.size_bytes = 0
 
     def fill(self, changes: list[Change], *, with_previous: bool) -> list[Change]:
-        """Take at least one of some changes, and more until the response is long enough; return the others."""
+        """Encode at least one change, and more until the response is full; return the remaining changes."""
         piece, count = encoded(changes, with_previous, RESPONSE_BYTES - self.size_bytes)
         self.pieces.append(piece)
         self.size_bytes += len(piece)
@@ -90,7 +91,7 @@ class Draft:
 
 
 def add_to(drafts: list[Draft], changes: list[Change], *, with_previous: bool) -> None:
-    """Encode changes into the last of some responses, and into new ones once that is long enough."""
+    """Append changes to the last draft, starting a new one whenever it is full."""
     while changes:
         if not drafts or drafts[-1].size_bytes >= RESPONSE_BYTES:
             drafts.append(Draft(changes[0].position))
@@ -98,49 +99,49 @@ def add_to(drafts: list[Draft], changes: list[Change], *, with_previous: bool) -
 
 
 class Watcher:
-    """One who watches."""
+    """One client of a change feed."""
 
     __slots__ = ("bytes_waiting", "feed", "is_forbidden", "is_live", "next", "waiting", "woken")
 
     def __init__(self, feed: Feed, start: Position) -> None:
         self.feed = feed
         self.next = start
-        """The first position that it has not been given."""
+        """The first position that has not been queued for this client."""
         self.is_live = False
-        """Whether it is given what happens; else it reads the history."""
+        """Whether the client gets its feed's live responses. Otherwise it is catching up from the history."""
         self.is_forbidden = False
-        """Whether it was found to have lost its right since its last response."""
+        """Whether a permission check has failed since the client's last response."""
         self.waiting: deque[Packet] = deque()
-        """What it was given and has not sent."""
+        """Responses that are queued and not yet sent."""
         self.bytes_waiting = 0
         self.woken: Future[None] | None = None
 
     def give(self, packet: Packet) -> None:
-        """Take a response that begins where the last one ended."""
+        """Queue the next response."""
         self.waiting.append(packet)
         self.bytes_waiting += len(packet.encoded)
         self.next = packet.end
         self.wake()
 
     def take(self) -> Packet:
-        """Return what is to be sent next."""
+        """Dequeue the next response to send."""
         packet = self.waiting.popleft()
         self.bytes_waiting -= len(packet.encoded)
         return packet
 
     def fall_behind(self) -> None:
-        """Be given nothing any more: from ``next`` on it reads the history."""
+        """Stop live responses; the client continues from ``next`` in the history."""
         self.is_live = False
         self.wake()
 
     def wake(self) -> None:
-        """End its pause."""
+        """Wake the client's task if it is waiting for a response."""
         if self.woken is not None and not self.woken.done():
             self.woken.set_result(None)
 
 
 class Feed:
-    """Those who watch the same keys in the same way."""
+    """The clients that watch the same keys with the same options."""
 
     __slots__ = ("scope", "watchers", "with_previous")
 
@@ -156,7 +157,7 @@ class Feeds:
     def __init__(self) -> None:
         self._all: dict[tuple[Scope, bool], Feed] = {}
         self._by_length: dict[int | None, dict[tuple[int, bytes], list[Feed]]] = {}
-        """Feeds by the length of their prefix, then by database and prefix. Those of single keys are under None."""
+        """Feeds by prefix length, then by database and prefix. Single-key feeds are under the length None."""
         self._of_range: list[Feed] = []
 
     def __bool__(self) -> bool:
@@ -167,11 +168,11 @@ class Feeds:
 
     @property
     def scopes(self) -> list[Keys] | None:
-        """The keys of all, if they are few."""
+        """The key ranges of all feeds, or None if there are more than SCOPES_MAX."""
         return [tuple(scope) for scope, _ in self._all] if len(self._all) <= SCOPES_MAX else None  # type: ignore[misc]
 
     def join(self, scope: Scope, start: Position, *, with_previous: bool) -> Watcher:
-        """Return a new watcher of some keys."""
+        """Add a client to the feed for a key range, creating the feed if necessary."""
         feed = self._all.get((scope, with_previous))
         if feed is None:
             feed = self._all[scope, with_previous] = Feed(scope, with_previous)
@@ -181,7 +182,7 @@ class Feeds:
         return watcher
 
     def leave(self, watcher: Watcher) -> None:
-        """Forget a watcher."""
+        """Remove a client, and its feed if no other client uses it."""
         feed = watcher.feed
         watcher.is_live = False
         del feed.watchers[watcher]
@@ -211,11 +212,12 @@ class Feeds:
             del self._by_length[length]
 
     def concerned(self, changes: list[Change]) -> dict[Feed, list[Change]]:
-        """Return the feeds that have some of these changes, each with its own in order."""
+        """Return the affected feeds, each with its changes in log order."""
         found: dict[Feed, list[Change]] = defaultdict(list)
         if WHOLE not in map(attrgetter("kind"), changes):
             self._sort(changes, found)
             return found
+        # A flush or swap affects every feed of its database, and must keep its place among the other changes.
         for change in changes:
             if change.kind != WHOLE:
                 self._sort([change], found)
@@ -226,7 +228,7 @@ class Feeds:
         return found
 
     def _sort(self, changes: list[Change], found: dict[Feed, list[Change]]) -> None:
-        """Add changes of single keys to those of their feeds; hot."""
+        """Append changes of individual keys to the lists of the feeds that they affect. Hot path."""
         for length, by_place in self._by_length.items():
             for change in changes:
                 if feeds := by_place.get((change.db, change.key[:length])):

@@ -1,23 +1,23 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""The sockets of gRPC clients, so that a turn of the event loop costs one Python call and not one for each call.
+"""The compiled gRPC front: serves all client sockets with one Python call per poll instead of one per RPC.
 
-libnghttp2 has the protocol: frames, compressed headers, windows, floods, GOAWAY. This file has sockets and connections.
-Two more are compiled with it: front_calls.pxi has what a stream of HTTP/2 is to gRPC, and front_fast_path.pxi the calls that
-need no servicer of their own. A ``Front`` has an epoll set of its own, which is one reader of the event loop.
+libnghttp2 implements HTTP/2: framing, HPACK, flow control, flood protection and GOAWAY. This file handles sockets and
+connections. It includes front_calls.pxi, which maps HTTP/2 streams to gRPC calls, and front_fast_path.pxi, which
+batches simple Get and Set calls. A ``Front`` owns an epoll set, which the event loop watches as a single reader.
 
 States of a connection::
 
-    GREETING ── the client's settings ──► SERVING ── GOAWAY, a wrong frame ──► PARTING ── the client closes ──► closed
-        └───────────── nothing for HANDSHAKE_TICKS, or silence, also to a ping ────────────────────────────────────▲
+    handshake ── client SETTINGS ──► serving ── GOAWAY, protocol error ──► lingering ── client closes ──► closed
+        └───────────── no input for HANDSHAKE_TICKS, or an unanswered keepalive ping ───────────────────────▲
 
-Guarantees: ``on_calls`` gets, once a turn, all calls whose request is complete and all streams that have begun. What is
-answered while it runs leaves with one system call for each connection. No client has more than a slice of a turn.
-What clients may have in memory before anybody takes it is bounded: headers, requests and their number. So are
-the answers that a client does not read; a stream that has begun is bounded by ``write`` instead. Unsent answers are
-reported to ``hold``. The calls that have some are reset when their connection is evicted, or is beyond its limit and
-reads nothing for a whole tick.
-Leaves to the caller: what a call does, deadlines, ``tick`` every few seconds, and ``flush`` after answers that are given
-outside of a turn. What is called from a turn must not raise.
+Guarantees: once per poll, ``on_calls`` receives all calls whose request is complete and all newly opened request
+streams. Responses given during that callback are sent with one system call per connection. A client is read one slice
+at a time. Memory is bounded for headers, for the size and number of requests not yet handed over, and for responses
+that a client does not read; a response stream that has started is bounded by ``write`` instead. Unsent response bytes
+are reported to ``hold``. Calls with unsent responses are reset when their connection is evicted, or when it is over its
+limit and reads nothing for a whole tick.
+Leaves to the caller: running the calls, deadlines, calling ``tick`` every few seconds, and calling ``flush`` after
+responding outside a poll. Callbacks made during a poll must not raise.
 Reference: RFC 9113; gRPC over HTTP/2; epoll(7).
 """
 
@@ -57,35 +57,35 @@ cdef extern from "<unistd.h>" nogil:
     int close(int descriptor)
 
 cdef enum:
-    # Clients are asked for in so many at a time, which the kernel then puts behind the others that are ready.
+    # Sockets per epoll_wait. The kernel moves the reported ones behind the other ready sockets, which is fair.
     EVENTS = 16
     ROUNDS_MAX = 16
-    # With so much to do the others of the event loop have their turn: some 2,000 short calls, or a dozen batches of 100.
+    # Input per poll before yielding to the event loop: about 2,000 short calls, or a dozen batches of 100.
     TURN_BYTES = 128 * 1024
-    # What is read of a client in one turn: some 300 short calls.
+    # Input per read from one client: about 300 short calls.
     SLICE_BYTES = 32 * 1024
-    # The same while nothing but a part of a long message comes.
+    # The read size while a client is sending only parts of a long message.
     READ_BYTES = 256 * 1024
-    # Of a connection; clients open another one, or wait.
+    # Concurrent streams per connection; beyond that, clients wait or open another connection.
     STREAMS_MAX = 1000
     WINDOW_BYTES = 1024 * 1024
-    # What is announced, and what is kept. gRPC's own libraries have the same limit.
+    # The header list size that is advertised and enforced. gRPC's own libraries have the same limit.
     HEADER_BYTES_MAX = 16 * 1024
-    # A message that a stream may have waiting before `write` asks to wait.
+    # Queued output per stream above which `write` asks its caller to wait.
     QUEUED_BYTES = 64 * 1024
-    # gRPC: whether a message is compressed, and four bytes of its length.
+    # gRPC's message prefix: a compression flag and a four-byte length.
     PREFIX_BYTES = 5
 
 TICK_SECONDS = 5.0
-"""How often ``tick`` is due."""
+"""How often the caller must call ``tick``."""
 HANDSHAKE_TICKS = 4
-"""So long a client has for its first words: 20 s."""
+"""Time for a client to send its SETTINGS frame: 20 s."""
 KEEPALIVE_TICKS = 12
-"""Who was silent for so long is asked whether it is there: 60 s."""
+"""Idle time after which a client is sent a keepalive ping: 60 s."""
 ANSWER_TICKS = 4
-"""So long it has for the answer: 20 s."""
+"""Time for the client to answer that ping: 20 s."""
 PARTING_TICKS = 2
-"""So long a client that was told to go may take to read that."""
+"""How long a closing connection lingers, so that the client can read the last frames."""
 
 cdef char[READ_BYTES] _received
 cdef nghttp2_session_callbacks* _callbacks
@@ -93,38 +93,38 @@ cdef nghttp2_option* _option
 
 
 cdef class Connection:
-    """One client."""
+    """One HTTP/2 connection."""
 
     cdef Front _front
     cdef readonly str peer
-    """Its address, as gRPC writes it."""
+    """The client's address in gRPC's notation, such as `ipv4:127.0.0.1:5000`."""
     cdef object _socket
     cdef object _tls
     cdef int _descriptor
     cdef nghttp2_session* _session
-    """NULL once nothing is said any more: what still comes is thrown away."""
+    """NULL once the connection is lingering; further input is discarded."""
     cdef set _calls
     cdef bytes _last_path
     cdef bytes _last_authorization
     cdef object _last_method
     cdef object _known
     cdef bytes _known_by
-    """What the caller of ``Call.let_in`` has given, and the header `authorization` by which the client was let in."""
+    """Cached authentication: the token passed to ``Call.let_in``, and the `authorization` header that was accepted."""
     cdef bint _last_is_stream
     cdef char* _out
     cdef size_t _size
     cdef size_t _room
     cdef size_t _slice
     cdef Py_ssize_t _unsent_bytes
-    """Of the messages of all its calls."""
+    """Unsent response bytes of all its calls."""
     cdef Py_ssize_t _counted_bytes
-    """What ``Front.hold`` was last told of them."""
+    """The value of ``_unsent_bytes`` last reported to ``Front.hold``."""
     cdef long long _sent_bytes
     cdef long long _sent_at_tick
-    """``_sent_bytes`` at the last tick, if it was beyond its limit then."""
+    """``_sent_bytes`` at the previous tick, to detect a client that has stopped reading."""
     cdef bint _was_backed_up
     cdef long long _heard
-    """Tick at which something came last."""
+    """The tick at which input last arrived."""
     cdef bint _has_spoken
     cdef bint _is_touched
     cdef bint _waits_for_room
@@ -136,11 +136,11 @@ cdef class Connection:
 
     @property
     def address(self) -> str:
-        """Where the client is, for the log."""
+        """The client's address, for log messages."""
         return self.peer.partition(":")[2]
 
     def evict(self) -> None:
-        """Reset the calls whose answers wait to be read. The others go on."""
+        """Reset the calls that have unsent responses. Other calls continue."""
         cdef Call call
         for call in self._calls:
             if call._sending is not None:
@@ -156,14 +156,14 @@ cdef class Connection:
         return 0
 
     cdef int _touch(self) except -1:
-        """Have the next flush send what there is to say."""
+        """Mark the connection for the next flush."""
         if not self._is_touched:
             self._is_touched = True
             self._front._touched.append(self)
         return 0
 
     cdef Py_ssize_t _read(self) except -1:
-        """Take a slice of what has arrived; return how much that was."""
+        """Read one slice and feed it to nghttp2; return the number of bytes read."""
         cdef size_t ready = len(self._front._ready)
         cdef ssize_t size = receive(self._descriptor, self._tls, _received, self._slice)
         if size <= 0:
@@ -171,17 +171,19 @@ cdef class Connection:
                 self._close()
             return 0
         if self._session == NULL:
+            # Lingering: discard the input.
             return 0
         self._heard = self._front._tick
         if redan_h2_receive(self._session, <const uint8_t*>_received, size) < 0:
             self._part()
             return size
+        # A read that completed no call is probably part of a long message, which is cheap to take in larger pieces.
         self._slice = READ_BYTES if <size_t>len(self._front._ready) == ready else SLICE_BYTES
         self._touch()
         return size
 
     cdef int _flush(self) except -1:
-        """Write what there is to say with one system call."""
+        """Collect the pending frames from nghttp2 and write them with one system call."""
         cdef const uint8_t* part = NULL
         cdef char* out
         cdef ssize_t size
@@ -213,6 +215,7 @@ cdef class Connection:
             self._count()
         cdef bint wants_write = nghttp2_session_want_write(self._session) != 0
         if not self._size and not wants_write and not nghttp2_session_want_read(self._session):
+            # nghttp2 is done with the session, as after a GOAWAY, and everything has been sent.
             return self._part()
         self._watch(self._size > 0 or wants_write)
         return 0
@@ -226,7 +229,7 @@ cdef class Connection:
             epoll_ctl(self._front._epoll, EPOLL_CTL_MOD, self._descriptor, &event)
 
     cdef int _end_calls(self) except -1:
-        """Forget all calls, and the session with them."""
+        """End all calls and free the nghttp2 session."""
         cdef Call call
         calls, self._calls = self._calls, set()
         for call in calls:
@@ -238,7 +241,7 @@ cdef class Connection:
         return 0
 
     cdef int _part(self) except -1:
-        """Say that nothing more comes. A socket that is closed with bytes unread would lose what was said last."""
+        """Start a lingering close. Closing a socket with unread input could make the client lose the last frames."""
         self._end_calls()
         self._heard = self._front._tick
         self._slice = READ_BYTES
@@ -257,10 +260,11 @@ cdef class Connection:
         return 0
 
     cdef int _look(self) except -1:
-        """Do what a tick asks for: say goodbye to who is not there, ask who is silent, give back unused memory."""
+        """Run the periodic checks: stalled output, timeouts, keepalive pings and idle buffers."""
         cdef long long silent = self._front._tick - self._heard
         cdef bint is_backed_up = self._unsent_bytes >= self._front.unsent_bytes_max > 0
         if is_backed_up and self._was_backed_up and self._sent_bytes == self._sent_at_tick:
+            # Over the output limit at two ticks in a row, and nothing was read in between.
             self._front.on_stalled(self.address, self._unsent_bytes)
             self.evict()
             is_backed_up = False
@@ -269,11 +273,13 @@ cdef class Connection:
             if silent >= PARTING_TICKS:
                 self._close()
         elif silent >= (KEEPALIVE_TICKS + ANSWER_TICKS if self._has_spoken else HANDSHAKE_TICKS):
+            # The client never sent its SETTINGS, or did not answer the keepalive ping.
             self._close()
         elif silent == KEEPALIVE_TICKS:
             nghttp2_submit_ping(self._session, NGHTTP2_FLAG_NONE, NULL)
             self._touch()
         elif silent and not self._size and self._room:
+            # An idle connection gives its output buffer back.
             free(self._out)
             self._out = NULL
             self._room = 0
@@ -296,26 +302,26 @@ cdef class Front:
     cdef Py_ssize_t _held_bytes
     cdef Py_ssize_t _waiting
     cdef public Py_ssize_t message_bytes_max
-    """Longest message that is taken."""
+    """Maximum size of a request message."""
     cdef public Py_ssize_t request_bytes_max
-    """Most bytes of requests that nobody has taken yet."""
+    """Maximum total size of the requests that no servicer has taken yet."""
     cdef public Py_ssize_t requests_max
-    """Most calls whose request is not complete."""
+    """Maximum number of calls whose request is still incomplete."""
     cdef public object on_empty
-    """Called when the last connection has closed, if it is not None."""
+    """Optional callback for when the last connection has closed."""
     cdef public tuple overloaded
-    """Arguments of ``finish`` for a call that is beyond the two."""
+    """Arguments of ``finish`` for a call that exceeds ``request_bytes_max`` or ``requests_max``."""
     cdef public Py_ssize_t unsent_bytes_max
-    """With so many bytes of answers that wait, a connection begins no call, and no call begins with a long answer."""
+    """Unsent response bytes per connection at which new calls are refused and long first responses are dropped."""
     cdef public tuple unread
     cdef public tuple dropped
-    """Arguments of ``finish`` for a call that is not begun then, and for one whose answer is not kept."""
+    """Arguments of ``finish`` for a call that is refused at that limit, and for one whose response is dropped."""
     cdef public object hold
-    """Told a connection and the bytes of its unsent answers; it may ``evict`` any connection."""
+    """Called with a connection and its unsent response bytes. It may ``evict`` any connection."""
     cdef public object on_stalled
-    """Told the address and the unsent bytes of a connection whose calls are reset because it does not read."""
+    """Called with the address and unsent bytes of a client whose calls are reset because it does not read."""
     cdef public object flush_soon
-    """Asks for a ``flush``."""
+    """Schedules a ``flush``."""
 
     def __cinit__(self, on_calls, find):
         # find(path) returns the method of a path, an object with `is_stream`; None if there is none.
@@ -338,21 +344,21 @@ cdef class Front:
             close(self._epoll)
 
     def fileno(self) -> int:
-        """Return the descriptor that is readable when a turn has something to do."""
+        """Return the epoll descriptor, which is readable when a client socket is ready."""
         return self._epoll
 
     @property
     def connections(self) -> int:
-        """How many connections there are."""
+        """The number of open connections."""
         return len(self._connections)
 
     @property
     def held_bytes(self) -> int:
-        """Bytes of requests that nobody has taken yet."""
+        """Total size of the requests that no servicer has taken yet."""
         return self._held_bytes
 
     def add(self, connected, peer: str) -> None:
-        """Take over a connected socket that does not block and has finished its handshake, if it has TLS."""
+        """Take over a connected non-blocking socket. Its TLS handshake, if any, must be complete."""
         cdef Connection connection = Connection.__new__(Connection)
         cdef epoll_event event
         cdef nghttp2_settings_entry[3] settings
@@ -375,7 +381,7 @@ cdef class Front:
         connection._flush()
 
     def turn(self) -> None:
-        """Read from all that are ready, have their calls answered, and write; hot."""
+        """Read from the ready sockets, dispatch their calls and write the responses. Hot path."""
         cdef epoll_event[EVENTS] events
         cdef int count, place
         cdef Py_ssize_t taken = 0
@@ -383,7 +389,7 @@ cdef class Front:
         cdef Call call
         for _ in range(ROUNDS_MAX):
             count = epoll_wait(self._epoll, events, EVENTS, 0)
-            # Nothing in this loop ends another connection than its own, so that the others' pointers stay good.
+            # Handling one connection never closes another, so the remaining event pointers stay valid.
             for place in range(count):
                 connection = <Connection>events[place].data.ptr
                 if events[place].events & EPOLLOUT:
@@ -396,15 +402,17 @@ cdef class Front:
             calls, self._ready = self._ready, []
             self._on_calls(calls)
         if self._heard:
+            # After `on_calls`, which is where a new request stream gets its `on_message` callback.
             calls, self._heard = self._heard, []
             for call in calls:
                 call._tell()
         self.flush()
 
     def flush(self) -> None:
-        """Write whatever has been answered, and tell those whom it concerns."""
+        """Write all pending responses, then run the ``on_room`` and ``on_closed`` callbacks that are due."""
         cdef Connection connection
         cdef Call call
+        # The callbacks may produce more output.
         while self._touched or self._roomy or self._gone:
             touched, self._touched = self._touched, []
             for connection in touched:
@@ -419,7 +427,7 @@ cdef class Front:
                     call.on_closed()
 
     def tick(self) -> None:
-        """Look after connections that say nothing; every TICK_SECONDS."""
+        """Run the periodic checks of all connections. Call every TICK_SECONDS."""
         cdef Connection connection
         self._tick += 1
         for connection in [*self._connections]:
@@ -427,7 +435,7 @@ cdef class Front:
         self.flush()
 
     def leave(self) -> None:
-        """Tell all clients that no new calls are taken here (GOAWAY); those under way go on."""
+        """Send GOAWAY to all clients: no new calls are accepted, and running calls continue."""
         cdef Connection connection
         for connection in [*self._connections]:
             if connection._session != NULL:
@@ -455,11 +463,11 @@ include "front_fast_path.pxi"
 
 
 nghttp2_option_new(&_option)
-# A window is given back when its bytes were taken, and not when they have come.
+# The flow-control window reopens when a servicer has taken the bytes, not when they arrive.
 nghttp2_option_set_no_auto_window_update(_option, 1)
-# To remember a connection's last thousand streams takes 230 kB, only to scold a client that goes on with one.
+# Remembering a connection's last thousand closed streams takes 230 kB, only to detect a client that reuses one.
 nghttp2_option_set_no_closed_streams(_option, 1)
-# Some clients send metadata with blanks at their ends, such as a token that is empty.
+# Some clients send metadata with leading or trailing whitespace, for example with an empty token.
 redan_h2_allow_blanks(_option)
 nghttp2_session_callbacks_new(&_callbacks)
 nghttp2_session_callbacks_set_on_begin_headers_callback(_callbacks, _on_begin_headers)

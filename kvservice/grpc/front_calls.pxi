@@ -1,21 +1,21 @@
-# What a stream of HTTP/2 is to gRPC: a call with messages in both directions and a status in its trailers. Compiled with
-# front.pyx. A call lives as long as its stream: the session has pointers to it, and ``Connection._calls`` a reference.
+# Maps an HTTP/2 stream to a gRPC call: messages in both directions and a status in the trailers. Included by front.pyx.
+# A call lives as long as its stream: nghttp2 holds pointers to it, and ``Connection._calls`` holds the reference.
 
 OK = 0
-"""The code of gRPC for success."""
+"""The gRPC status code for success."""
 cdef str UNKNOWN_METHOD = "UNKNOWN_METHOD"
 cdef str UNKNOWN_COMPRESSION = "UNKNOWN_COMPRESSION"
 cdef str MESSAGE_TOO_LONG = "MESSAGE_TOO_LONG"
 cdef str MALFORMED_STREAM = "MALFORMED_STREAM"
 
 cdef tuple _UNASKED = (b"accept-encoding", b"content-length", b"grpc-accept-encoding", b"te", b"user-agent")
-"""Headers of clients' libraries for which nobody here asks."""
+"""Headers that client libraries add and no servicer needs."""
 cdef dict _WINDOW_BITS = {b"gzip": MAX_WBITS + 16, b"deflate": MAX_WBITS}
-"""Of the compressions that are read."""
+"""zlib's window bits for each supported request compression."""
 cdef enum:
-    # A status with its details and what a call adds to it.
+    # Enough for a status, its details and the trailing metadata of a call.
     TRAILERS_MAX = 16
-    # A longer message is sent as it is behind its five bytes: a thousand who watch get the same one.
+    # A longer message is queued uncopied after its prefix: a thousand change-feed clients may share the same one.
     COPIED_BYTES_MAX = 4096
 
 
@@ -28,7 +28,7 @@ cdef inline nghttp2_nv _field(bytes name, bytes value) noexcept:
 
 
 cdef inline nghttp2_nv _constant(const char* name, size_t name_size, const char* value, size_t value_size) noexcept:
-    """Return a header that need not be copied."""
+    """Return a header that nghttp2 need not copy."""
     cdef nghttp2_nv made
     made.name, made.namelen = <uint8_t*>name, name_size
     made.value, made.valuelen = <uint8_t*>value, value_size
@@ -37,7 +37,7 @@ cdef inline nghttp2_nv _constant(const char* name, size_t name_size, const char*
 
 
 cdef bytes _framed(bytes message):
-    """Return a message behind gRPC's five bytes."""
+    """Return a message with gRPC's five-byte prefix."""
     cdef Py_ssize_t size = PyBytes_GET_SIZE(message)
     cdef bytes made = PyBytes_FromStringAndSize(NULL, PREFIX_BYTES + size)
     cdef char* at = PyBytes_AS_STRING(made)
@@ -47,36 +47,36 @@ cdef bytes _framed(bytes message):
 
 
 cdef bytes _prefix_of(Py_ssize_t size):
-    """Return gRPC's five bytes."""
+    """Return gRPC's five-byte prefix for an uncompressed message."""
     return bytes((0, size >> 24 & 255, size >> 16 & 255, size >> 8 & 255, size & 255))
 
 
 cdef class Call:
-    """One call."""
+    """One gRPC call, which is one HTTP/2 stream."""
 
     cdef Connection _connection
     cdef int32_t _stream_id
     cdef readonly object method
-    """What ``find`` has returned for its path."""
+    """The result of ``find`` for the call's path."""
     cdef readonly bytes timeout
     """The client's grpc-timeout, such as `5000m`, or None."""
     cdef readonly bytes authorization
-    """The client's header of that name, or None. It is the same object as long as a connection sends the same."""
+    """The `authorization` header, or None. Consecutive equal headers on a connection share one object."""
     cdef readonly list metadata
     """(name, value) of the client's other headers, or None."""
     cdef readonly bytes request
-    """The message of a call that has one."""
+    """The request message, unless the call has a request stream."""
     cdef public object on_message
-    """Of a call with a stream of requests: gets each message, and None behind the last."""
+    """For a request stream: called with each message, and with None after the last."""
     cdef public object on_closed
-    """Called once if the client goes, or is sent away here, before the call was finished."""
+    """Called once if the client disconnects or cancels, or the front aborts the call, before it has finished."""
     cdef public object on_room
-    """Called once when little waits to be sent, after ``write`` has asked for that."""
+    """Called once when the output queue has drained, after ``write`` asked its caller to wait."""
     cdef readonly bint is_complete
-    """Whether the client has said all that it will say."""
+    """Whether the client has ended its side of the stream."""
     cdef bint _is_closed
 
-    # What has come
+    # Receiving
     cdef bytes _encoding
     cdef size_t _header_bytes
     cdef uint8_t[PREFIX_BYTES] _prefix
@@ -84,15 +84,15 @@ cdef class Call:
     cdef Py_ssize_t _need
     cdef Py_ssize_t _have
     cdef list _parts
-    """Of the message that is not whole: ``_have`` of ``_need`` bytes."""
+    """The pieces of the incomplete message: ``_have`` of ``_need`` bytes."""
     cdef list _messages
-    """Of a stream: those that its servicer has not been told."""
+    """Messages of a request stream that have not been passed to ``on_message`` yet."""
     cdef Py_ssize_t _held
-    """Bytes that the front counts as held for it."""
+    """This call's share of the front's ``held_bytes``."""
     cdef Py_ssize_t _unread
-    """Messages that its servicer was told and has not accepted."""
+    """Number of received messages that the servicer has not accepted yet."""
     cdef size_t _owed
-    """Bytes of its window that the client gets back then."""
+    """Flow-control credit to return to the client once it has accepted them."""
     cdef bint _is_known
     cdef bint _is_stream
     cdef bint _is_waiting
@@ -100,12 +100,12 @@ cdef class Call:
     cdef bint _is_other_http
     cdef bint _has_told_end
 
-    # What is to be sent
+    # Sending
     cdef bytes _sending
     cdef Py_ssize_t _sent
     cdef list _queue
     cdef Py_ssize_t _queued
-    """Bytes of messages that the library has not taken. For the connection a message counts until all of it is."""
+    """Bytes that nghttp2 has not taken yet. The connection's count includes a message until all of it is taken."""
     cdef list _trailers
     cdef bint _has_begun
     cdef bint _is_finished
@@ -118,40 +118,43 @@ cdef class Call:
 
     @property
     def is_tls(self) -> bool:
-        """Whether the client came by TLS."""
+        """Whether the connection uses TLS."""
         return self._connection._tls is not None
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes of all answers of its connection that have not left."""
+        """Unsent response bytes of the whole connection."""
         return self._connection._unsent_bytes
 
     def let_in(self, known) -> None:
-        """Have ``sort_calls`` take calls of this client with the same `authorization`, as long as it is given the same."""
+        """Cache the call's `authorization` as accepted, for as long as ``sort_calls`` gets the same ``known``."""
         self._connection._known = known
         self._connection._known_by = self.authorization
 
     @property
     def is_over(self) -> bool:
-        """Whether it was finished, or its client has gone."""
+        """Whether the call has finished or its stream has closed."""
         return self._is_closed or self._is_finished
 
     # -- receiving
 
     cdef int _open(self) except -1:
-        """Look at the headers, which are complete."""
+        """Admit or refuse the call, once its headers are complete."""
         cdef Front front = self._connection._front
         self._is_known = True
         if self._is_other_http:
+            # Not gRPC: it gets HTTP status 415 when its request has ended.
             return 0
         if self._header_bytes > HEADER_BYTES_MAX:
             return self._refuse(MESSAGE_TOO_LONG, b"the headers are longer than %d bytes" % HEADER_BYTES_MAX)
         if self.method is None:
             return self._refuse(UNKNOWN_METHOD, b"")
         if self._connection._unsent_bytes >= front.unsent_bytes_max:
+            # The client is not reading its responses, so do no more work for it.
             code, text, trailers = front.unread
             return self._end_with(code, text, trailers)
         if self._is_stream:
+            # A streaming servicer starts now; a unary one starts when the request is complete.
             self._messages = []
             front._ready.append(self)
         elif front._waiting >= front.requests_max:
@@ -162,7 +165,7 @@ cdef class Call:
         return 0
 
     cdef int _receive(self, const uint8_t* text, size_t size) except -1:
-        """Take a piece of messages."""
+        """Reassemble length-prefixed messages from a chunk of a DATA frame."""
         cdef size_t part
         while size and not self._is_finished and not self._is_other_http:
             if self._prefix_size < PREFIX_BYTES:
@@ -193,7 +196,7 @@ cdef class Call:
         if at[0] > 1 or (at[0] and self._encoding is None):
             return self._refuse(MALFORMED_STREAM, b"a message is compressed, and no header says how")
         if at[0] and self._encoding not in _WINDOW_BITS:
-            # The specification wants to be told which ones are read.
+            # The specification requires listing the supported encodings.
             accepted = [(b"grpc-accept-encoding", b"identity,deflate,gzip")]
             return self._refuse(UNKNOWN_COMPRESSION, b"this compression is not known", accepted)
         return 0
@@ -224,7 +227,7 @@ cdef class Call:
         return 0
 
     cdef bytes _expanded(self, bytes message):
-        """Return a compressed message as it was, or refuse it and return None."""
+        """Decompress a message, or refuse the call and return None."""
         limit = self._connection._front.message_bytes_max
         reader = decompressobj(_WINDOW_BITS[self._encoding])
         try:
@@ -238,11 +241,11 @@ cdef class Call:
         if not reader.eof:
             self._refuse(MALFORMED_STREAM, b"a compressed message is not whole")
             return None
-        # As this it is in memory until somebody takes it.
+        # The decompressed size is what stays in memory until a servicer takes the message.
         return expanded if self._hold(max(0, len(expanded) - len(message))) else None
 
     cdef bint _hold(self, Py_ssize_t size) except -1:
-        """Count bytes in; refuse the call if clients have too many in memory. One alone may have a whole message."""
+        """Account for request bytes, or refuse the call at the front's limit. A call that is alone may exceed it."""
         cdef Front front = self._connection._front
         if front._held_bytes > self._held and front._held_bytes + size > front.request_bytes_max:
             self._refuse_as_overloaded()
@@ -252,7 +255,7 @@ cdef class Call:
         return True
 
     cdef int _let_go(self, Py_ssize_t kept) except -1:
-        """Count out what is held, but for so many bytes."""
+        """Release this call's request bytes from the front's count, except for ``kept`` bytes."""
         self._connection._front._held_bytes -= self._held - kept
         self._held = kept
         return 0
@@ -264,7 +267,7 @@ cdef class Call:
         return 0
 
     cdef int _hear(self, bint is_first) except -1:
-        """Pass on what a frame has brought."""
+        """Advance the call after a HEADERS or DATA frame."""
         cdef Front front = self._connection._front
         if self._is_closed:
             return 0
@@ -277,6 +280,7 @@ cdef class Call:
             if self._prefix_size or (self.request is None and not self._is_stream):
                 return self._refuse(MALFORMED_STREAM, b"the call ends without a whole message")
         if self._is_finished:
+            # The call was refused or has already been answered.
             return 0
         if self._is_stream:
             if (self._messages or self.is_complete) and not self._is_heard:
@@ -288,7 +292,7 @@ cdef class Call:
         return 0
 
     cdef int _tell(self) except -1:
-        """Give the servicer of a stream what has come."""
+        """Pass the received messages of a request stream to its servicer."""
         self._is_heard = False
         if self.on_message is None:
             return 0
@@ -301,7 +305,7 @@ cdef class Call:
         return 0
 
     def accept(self) -> None:
-        """Say that a message of a stream was taken, so that its client may send on."""
+        """Acknowledge one message of a request stream, so that the client's flow-control window can reopen."""
         self._unread -= 1
         if self._unread <= 0 and not self._is_closed:
             self._let_go(self._have)
@@ -313,7 +317,7 @@ cdef class Call:
     # -- sending
 
     def answer(self, bytes message) -> bool:
-        """End a call with its only message and the status OK; return whether the client gets that. Hot."""
+        """Finish with a single message and status OK; return whether the message was queued. Hot path."""
         if self._is_closed or self._is_finished:
             return False
         if not self._has_room(PyBytes_GET_SIZE(message)):
@@ -324,7 +328,7 @@ cdef class Call:
         return True
 
     def write(self, bytes message) -> bool:
-        """Send one of several messages; return whether the next should wait for ``on_room``."""
+        """Send one message of a response stream; return whether the caller should wait for ``on_room``."""
         if self._is_closed or self._is_finished:
             return False
         if not self._has_begun and not self._has_room(PyBytes_GET_SIZE(message)):
@@ -334,7 +338,7 @@ cdef class Call:
         return self._queued > QUEUED_BYTES
 
     cdef bint _has_room(self, Py_ssize_t size) noexcept:
-        """Tell whether a first message may wait for the client. Short ones are bounded by the number of streams."""
+        """Return whether a call's first response may be queued. Short ones are bounded by the number of streams."""
         return size <= COPIED_BYTES_MAX or self._connection._unsent_bytes < self._connection._front.unsent_bytes_max
 
     cdef int _drop_answer(self) except -1:
@@ -350,7 +354,7 @@ cdef class Call:
         return self._begin()
 
     cdef int _put(self, bytes part) except -1:
-        """Put bytes behind those that wait to be sent."""
+        """Append bytes to the output queue."""
         self._queued += PyBytes_GET_SIZE(part)
         self._connection._unsent_bytes += PyBytes_GET_SIZE(part)
         if self._sending is None:
@@ -362,12 +366,12 @@ cdef class Call:
         return 0
 
     def send_headers(self) -> None:
-        """Send the headers before there is a message."""
+        """Send the response headers ahead of the first message."""
         if not self._is_closed and not self._is_finished:
             self._begin()
 
     def finish(self, code: int = OK, bytes text = b"", list trailers = None) -> None:
-        """End the call with a status, behind what was written before; ``text`` is ASCII without control characters."""
+        """End the call with a status, after any queued messages. ``text`` must be printable ASCII."""
         cdef nghttp2_nv[TRAILERS_MAX + 2] fields
         cdef size_t count
         if self._is_closed or self._is_finished:
@@ -381,6 +385,7 @@ cdef class Call:
         if self._has_begun:
             self._begin()
             return
+        # Nothing has been sent yet, so one HEADERS frame carries everything (gRPC's "Trailers-Only").
         self._has_begun = True
         fields[0] = _constant(":status", 7, "200", 3)
         fields[1] = _constant("content-type", 12, "application/grpc", 16)
@@ -396,12 +401,12 @@ cdef class Call:
         return count
 
     cdef int _refuse(self, str reason, bytes text, list trailers = None) except -1:
-        """End a call that its client has got wrong."""
+        """End a call because of a client error."""
         code, message, details = refused(reason, text)
         return self._end_with(code, message, details if trailers is None else details + trailers)
 
     cdef int _end_with(self, code, bytes text, list trailers) except -1:
-        """End a call before its time; a servicer that runs hears of it."""
+        """Abort the call with a status, and notify its servicer if one is running."""
         self.finish(code, text, trailers)
         self._stop_waiting()
         self._let_go(0)
@@ -410,14 +415,14 @@ cdef class Call:
         return 0
 
     cdef int _respond_to_other_http(self) except -1:
-        """Tell a client that does not speak gRPC so, in the words of HTTP."""
+        """Answer a request that is not gRPC with HTTP status 415."""
         cdef nghttp2_nv field = _constant(":status", 7, "415", 3)
         self._is_finished = self._has_begun = True
         redan_h2_respond(self._connection._session, self._stream_id, &field, 1, NULL)
         return self._connection._touch()
 
     cdef int _begin(self) except -1:
-        """Send the headers unless they have gone, and say that there is more to send."""
+        """Submit the response headers if necessary, and tell nghttp2 that there is data to send."""
         cdef nghttp2_nv[2] fields
         cdef redan_h2_provider provider
         if not self._has_begun:
@@ -435,14 +440,14 @@ cdef class Call:
         return self._connection._touch()
 
     cdef int _reset(self) except -1:
-        """Drop what waits to be sent. No status can follow half a message; gRPC reads this as RESOURCE_EXHAUSTED."""
+        """Reset the stream, since no status can follow half a message. Clients report this as RESOURCE_EXHAUSTED."""
         nghttp2_submit_rst_stream(
             self._connection._session, NGHTTP2_FLAG_NONE, self._stream_id, NGHTTP2_ENHANCE_YOUR_CALM
         )
         return self._end()
 
     cdef int _end(self) except -1:
-        """Learn that the stream has ended."""
+        """Release the call's resources after its stream has closed."""
         if self._is_closed:
             return 0
         self._is_closed = True
@@ -458,7 +463,7 @@ cdef class Call:
         return 0
 
 
-# -- what libnghttp2 calls
+# -- libnghttp2 callbacks
 
 
 cdef ssize_t _next_bytes(
@@ -470,7 +475,7 @@ cdef ssize_t _next_bytes(
     nghttp2_data_source* source,
     void* user_data,
 ) noexcept:
-    """Give the library what a call sends next, and its trailers behind the last of it."""
+    """Copy a call's queued output into nghttp2's buffer, and submit the trailers after the last byte."""
     cdef Call call = <Call>source.ptr
     cdef size_t given = 0, size
     cdef nghttp2_nv[TRAILERS_MAX] fields
@@ -491,6 +496,7 @@ cdef ssize_t _next_bytes(
         call._connection._front._roomy.append(call.on_room)
         call.on_room = None
     if call._sending is None and call._is_finished:
+        # The data ends here, but the stream ends with the trailers.
         flags[0] |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM
         if call._trailers is None:
             fields[0] = _constant("grpc-status", 11, "0", 1)
@@ -499,6 +505,7 @@ cdef ssize_t _next_bytes(
             size = call._put_trailers(fields)
             nghttp2_submit_trailer(session, stream_id, fields, size)
     elif given == 0:
+        # The stream is open but has nothing to send; `_begin` resumes it.
         call._is_deferred = True
         return NGHTTP2_ERR_DEFERRED
     return given
@@ -534,7 +541,7 @@ cdef int _on_header(
         return 0
     call = <Call>found
     connection = call._connection
-    # As RFC 9113 counts the length of a header list.
+    # The header list size as RFC 9113 defines it.
     call._header_bytes += name_size + value_size + 32
     if call._header_bytes > HEADER_BYTES_MAX:
         call.metadata = None
@@ -572,7 +579,7 @@ cdef inline bint _is_same(bytes known, const char* text, size_t size) noexcept:
 
 
 cdef int _take_path(Connection connection, Call call, const char* text, size_t size) except -1:
-    """Find the method of a call. A client asks for the same few all the time."""
+    """Look up a call's method. The last path is cached, because clients repeat the same few methods."""
     cdef Front front = connection._front
     if not _is_same(connection._last_path, text, size):
         path = PyBytes_FromStringAndSize(text, size)
@@ -595,7 +602,7 @@ cdef int _on_data(
         if not call._is_closed:
             call._receive(text, size)
         if call._unread > 0 and not call._is_finished:
-            # The connection's window is for all of its calls; a servicer that takes its time holds up its own only.
+            # Reopen only the connection's window, so that a slow servicer holds up its own stream and no other.
             call._owed += size
             nghttp2_session_consume_connection(session, size)
             return 0
@@ -620,7 +627,7 @@ cdef int _on_frame(nghttp2_session* session, const nghttp2_frame* frame, void* u
 
 
 cdef int _on_sent(nghttp2_session* session, const nghttp2_frame* frame, void* user_data) noexcept:
-    """Behind the last frame of a call whose client still speaks: tell it to stop, as gRPC asks for."""
+    """After a call's last frame, reset the stream if the client is still sending, as gRPC requires."""
     cdef void* found
     if frame.hd.type == NGHTTP2_HEADERS and frame.hd.flags & NGHTTP2_FLAG_END_STREAM:
         found = nghttp2_session_get_stream_user_data(session, frame.hd.stream_id)

@@ -1,9 +1,9 @@
-"""What a servicer gets with a call that the compiled front has taken: the context of grpc.aio.
+"""An implementation of grpc.aio's ServicerContext for calls that arrive through the compiled front.
 
-Guarantees: metadata, status with details, streams and deadlines reach servicer and client as they do by grpc.aio. A
-stream's client that does not read is waited for, and one whose messages are not read may send a window more.
+Guarantees: metadata, status details, streams and deadlines behave as with grpc.aio. Writing to a response stream waits
+while the client does not read. A client whose messages are not being read can send at most one more window.
 Leaves to the caller: running the servicer and ending the call (grpc/front_server). Responses are never compressed.
-Reference: gRPC over HTTP/2 (status messages, binary metadata, time-outs).
+Reference: gRPC over HTTP/2 (status messages, binary metadata, timeouts).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ BINARY: Final = "-bin"
 
 
 class Call(Protocol):
-    """A call as the front has it (grpc/front_calls.pxi)."""
+    """The interface of the compiled ``Call`` (grpc/front_calls.pxi)."""
 
     method: Any
     timeout: bytes | None
@@ -45,23 +45,23 @@ class Call(Protocol):
 
     @property
     def is_tls(self) -> bool:
-        """Whether the client came by TLS."""
+        """Whether the connection uses TLS."""
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes of all answers of its connection that have not left."""
+        """Unsent response bytes of the whole connection."""
 
     def let_in(self, known: object) -> None:
-        """Remember that the client may call."""
+        """Cache the connection's credentials as accepted."""
 
     def accept(self) -> None:
-        """Let the client send on."""
+        """Acknowledge a message of the request stream, so that the client can send more."""
 
     def answer(self, message: bytes) -> bool:
-        """End with a message; return whether the client gets it."""
+        """Finish with a single message; return whether it was queued."""
 
     def write(self, message: bytes) -> bool:
-        """Send one of several messages; return whether the next should wait."""
+        """Send one message of a response stream; return whether the caller should wait for ``on_room``."""
 
     def send_headers(self) -> None:
         """Send the headers."""
@@ -71,12 +71,12 @@ class Call(Protocol):
 
 
 def quoted(text: str) -> bytes:
-    """Return the message of a status as it has to be in a header."""
+    """Percent-encode a status message for the grpc-message header."""
     return b"".join(b"%c" % byte if 32 <= byte < 127 and byte != 37 else b"%%%02X" % byte for byte in text.encode())
 
 
 def seconds_of(timeout: bytes | None) -> float | None:
-    """Return what a client's grpc-timeout means; None if there is none, or it is no time: grpc.aio ignores it then."""
+    """Parse a grpc-timeout header. Return None if it is missing or malformed; grpc.aio ignores those too."""
     if not timeout or not timeout[:-1].isdigit() or len(timeout) > DIGITS_MAX + 1 or timeout[-1:] not in UNIT_SECONDS:
         return None
     return int(timeout[:-1]) * UNIT_SECONDS[timeout[-1:]]
@@ -92,18 +92,18 @@ def encoded(metadata: Iterable[tuple[str, str | bytes]]) -> list[tuple[bytes, by
 
 
 def ending_of(error: RedanError) -> tuple[int, bytes, list[tuple[bytes, bytes]]]:
-    """Return what ``Call.finish`` takes to end a call with an error."""
+    """Return the arguments of ``Call.finish`` for an error."""
     status = rpc_status.to_status(status_of(error))
     return status.code.value[0], quoted(status.details), encoded(status.trailing_metadata)
 
 
 def refused(reason: str, text: bytes) -> tuple[int, bytes, list[tuple[bytes, bytes]]]:
-    """Return how a call ends that never reaches a servicer (grpc/transport_errors)."""
+    """Return the arguments of ``Call.finish`` for a call that the front itself refuses (grpc/transport_errors)."""
     return ending_of(BY_REASON[reason](text.decode()))
 
 
 DEADLINE_EXCEEDED: Final = ending_of(CommitTimeout())
-"""How a call ends whose client has given up while something was done for it."""
+"""The arguments of ``Call.finish`` for a call whose deadline passes while it runs."""
 
 
 def text_of(value: bytes) -> str:
@@ -115,7 +115,7 @@ def text_of(value: bytes) -> str:
 
 
 def _decoded(name: bytes, value: bytes) -> tuple[str, str | bytes]:
-    """Return a header as metadata; what is no base64 stays as it came."""
+    """Convert a header to a metadata item. A binary value that is not valid base64 is left unchanged."""
     key = name.decode("latin-1")
     if key.endswith(BINARY):
         try:
@@ -144,16 +144,16 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         self._code = grpc.StatusCode.OK
         self._details = ""
         self.deadline_s: float | None = None
-        """When the client gives up, by the event loop's clock."""
+        """The call's deadline, on the event loop's clock."""
 
-    # -- the client and what it sent
+    # -- the request
 
     def peer(self) -> str:
         """Return the address of the client."""
         return self._call.peer
 
     def invocation_metadata(self) -> Any:
-        """Return the client's headers, but for those of its library."""
+        """Return the request metadata, without the headers that client libraries add."""
         call = self._call
         headers = [_decoded(name, value) for name, value in call.metadata or ()]
         if call.authorization is not None:
@@ -161,11 +161,11 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         return tuple(headers)
 
     def time_remaining(self) -> float | None:  # type: ignore[override]  # as grpc.aio does, and its stubs do not say
-        """Return in how many seconds the client gives up; None if it does not."""
+        """Return the seconds until the deadline, or None if the call has none."""
         return None if self.deadline_s is None else max(0.0, self.deadline_s - self._loop.time())
 
     def receive(self) -> None:
-        """Have the front pass on the messages of a stream of requests."""
+        """Start queueing the messages of a request stream."""
         self._messages = Queue()
         self._call.on_message = self._messages.put_nowait
 
@@ -185,15 +185,15 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         while (message := await self.read()) is not grpc.aio.EOF:
             yield parse(message)
 
-    # -- what it gets
+    # -- the response
 
     @property
     def unsent_bytes(self) -> int:
-        """Bytes of all answers of the client's connection that have not left."""
+        """Unsent response bytes of the whole connection."""
         return self._call.unsent_bytes
 
     async def send_initial_metadata(self, initial_metadata: Any) -> None:
-        """Send the headers now; nobody here has any of his own."""
+        """Send the response headers now. Custom initial metadata is not supported."""
         assert not initial_metadata, "headers of a servicer are not sent"
         self._call.send_headers()
         self._flush_soon()
@@ -233,11 +233,11 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         await self.abort(status.code, status.details, status.trailing_metadata)
 
     def set_trailing_metadata(self, trailing_metadata: Any) -> None:
-        """Set what goes out beside the status."""
+        """Set the trailing metadata."""
         self._trailing = [*trailing_metadata]
 
     def trailing_metadata(self) -> Any:
-        """Return what goes out beside the status."""
+        """Return the trailing metadata."""
         return tuple(self._trailing)
 
     def set_code(self, code: grpc.StatusCode) -> None:
@@ -245,33 +245,33 @@ class FrontContext(grpc.aio.ServicerContext[Any, Any]):
         self._code = code
 
     def code(self) -> grpc.StatusCode:
-        """Return that status."""
+        """Return the status code."""
         return self._code
 
     def set_details(self, details: str) -> None:
-        """Set the text of that status."""
+        """Set the status message."""
         self._details = details
 
     def details(self) -> str:
-        """Return that text."""
+        """Return the status message."""
         return self._details
 
-    # -- what a port without TLS and compression has no answer for
+    # -- compression and client identity, which the front does not support
 
     def set_compression(self, compression: grpc.Compression) -> None:
-        """Do nothing: a response is sent as it is."""
+        """Do nothing: responses are never compressed."""
 
     def disable_next_message_compression(self) -> None:
-        """Do nothing: a response is sent as it is."""
+        """Do nothing: responses are never compressed."""
 
     def peer_identities(self) -> Iterable[bytes] | None:
-        """Return None: a certificate names no user."""
+        """Return None: client certificates do not identify users."""
         return None
 
     def peer_identity_key(self) -> str | None:
-        """Return None: a certificate names no user."""
+        """Return None: client certificates do not identify users."""
         return None
 
     def auth_context(self) -> Mapping[str, Iterable[bytes]]:
-        """Tell how the connection is secured."""
+        """Return the transport security type of the connection."""
         return {"transport_security_type": [b"ssl" if self._call.is_tls else b"insecure"]}

@@ -1,18 +1,18 @@
-# Calls that ask for no more than GET key or SET key value, for all clients of a turn together. Compiled with front.pyx.
-# They are known by their bytes: a request with any other field, also one that is not thought of yet, is none of them.
+# The fast path: batches the Get and Set calls of one poll that have no options. Included by front.pyx.
+# Requests are recognized by their bytes, so one with any other field, including a future one, takes the general path.
 
 cdef enum:
-    # Longer ones go one by one: a group must not hold up the event loop.
+    # Longer requests are handled one by one, so that a batch cannot block the event loop.
     PLAIN_BYTES_MAX = 16 * 1024
 
 
 cdef class FastPathCalls:
-    """Calls of one method, and their commands."""
+    """A batch of calls to one method, and the Redis command for each."""
 
     cdef readonly list calls
     cdef readonly list commands
     cdef readonly Py_ssize_t size_bytes
-    """Of their requests."""
+    """Total size of the requests."""
     cdef readonly bint has_timeouts
 
     def __cinit__(self):
@@ -27,7 +27,7 @@ cdef class FastPathCalls:
         return 0
 
     def answer(self, bytes message) -> int:
-        """Answer all calls with one message; return how many were there to get it."""
+        """Answer all calls with the same message; return how many were still open."""
         cdef Call call
         cdef Py_ssize_t answered = 0
         cdef bytes framed = _framed(message)
@@ -40,9 +40,9 @@ cdef class FastPathCalls:
         return answered
 
     def answer_each(self, list replies, bytes head, Py_ssize_t value_bytes_max) -> tuple[int, list]:
-        """Answer each call with a message that begins with ``head`` and has the reply as its field 2, unless it is None.
+        """Answer each call with ``head`` followed by its reply as field 2, which is omitted for None.
 
-        Return how many were there to get it, and (call, reply) for what is neither a text nor None, or too long.
+        Return the number answered, and (call, reply) for each reply that is not a string or None, or is too long.
         """
         cdef Call call
         cdef Py_ssize_t place, answered = 0
@@ -69,7 +69,7 @@ cdef class FastPathCalls:
 
 
 cdef bytes _framed_value(bytes head, bytes value):
-    """Return a message of ``head`` and a field 2, behind gRPC's five bytes. A long value is left out at its end."""
+    """Return a prefixed message of ``head`` and field 2. The caller appends the bytes of a long value."""
     cdef Py_ssize_t before = PyBytes_GET_SIZE(head), length = PyBytes_GET_SIZE(value), rest = length
     cdef uint8_t[12] field
     cdef int field_size = 1
@@ -93,7 +93,7 @@ cdef bytes _framed_value(bytes head, bytes value):
 
 
 cdef bytes _text_of(const uint8_t** place, const uint8_t* end, uint8_t tag):
-    """Read a field of bytes with this tag; None if there is another, or it is not whole."""
+    """Read a length-delimited field with this tag; return None if the tag differs or the field is truncated."""
     cdef const uint8_t* at = place[0]
     cdef Py_ssize_t size = 0
     cdef int shift = 0
@@ -117,9 +117,9 @@ cdef bytes _text_of(const uint8_t** place, const uint8_t* end, uint8_t tag):
 def sort_calls(
     list calls, get, set_, known, Py_ssize_t key_bytes_max, Py_ssize_t value_bytes_max
 ) -> tuple[FastPathCalls, FastPathCalls, list, list]:
-    """Find the plain calls of the two methods among all of a turn; hot.
+    """Pick the fast-path Get and Set calls out of the calls of one poll. Hot path.
 
-    Return the GETs, the SETs, those whose client has not shown yet that it may call (``Call.let_in``), and the others.
+    Return the Gets, the Sets, the candidates whose credentials are not cached yet (``Call.let_in``), and all others.
     """
     cdef Call call
     cdef FastPathCalls gets = FastPathCalls.__new__(FastPathCalls), sets = FastPathCalls.__new__(FastPathCalls)

@@ -1,12 +1,12 @@
-"""A gRPC server on the compiled front, with the face of grpc.aio's: the same handlers and servicers run on it.
+"""A gRPC server on the compiled front, with the interface of grpc.aio's server, so that the same servicers run on both.
 
-Each call that ``take_plain`` leaves is a task with its servicer, as with grpc.aio. The twin, where the module was not
-built or is not wanted, is grpc.aio itself (grpc/server).
+Every call that ``take_plain`` does not handle runs its servicer in a task, as with grpc.aio. If the compiled module is
+missing or disabled, grpc.aio itself is the fallback (grpc/server).
 
-Guarantees: deadlines, cancellation and status reach servicers and clients as they do by grpc.aio. Connections are
-bounded: one more is closed at once. Who is told to go may finish: GOAWAY, some time for calls that run, and the status
-CANCELLED for those that take longer.
-Leaves to the caller: the sockets to listen at, limits (``front``), certificates.
+Guarantees: deadlines, cancellation and status behave as with grpc.aio. A connection over the limit is closed
+immediately. Shutdown is graceful: clients get GOAWAY, running calls get a grace period, and calls that outlast it end
+with CANCELLED.
+Leaves to the caller: binding the sockets, setting the limits (``front``), and certificates.
 """
 
 from __future__ import annotations
@@ -31,23 +31,23 @@ from persistence.compiled import load
 _front: Final[Any] = load("kvservice.grpc.front")
 
 BACKLOG: Final = 4096
-"""Connections that the kernel may hold for us."""
+"""The listen backlog."""
 ACCEPTS_MAX: Final = 100
-"""Connections taken in one turn of the event loop."""
+"""Connections accepted per event-loop iteration."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
 PARTING_SECONDS: Final = 0.5
-"""What clients get to read their last answers, beside the time that calls have."""
+"""Time for clients to read their last responses at shutdown, after the grace period."""
 
 log = Log("grpc")
 
 
 def is_built() -> bool:
-    """Tell whether there is a compiled front."""
+    """Return whether the compiled front is available."""
     return _front is not None
 
 
 class Asked(NamedTuple):
-    """What a generic handler is asked with."""
+    """The call details passed to a generic handler, like grpc.HandlerCallDetails."""
 
     method: str
     invocation_metadata: tuple[Any, ...] = ()
@@ -74,7 +74,7 @@ class FrontServer:
         self.front.flush_soon = self.flush_soon
         self.front.on_stalled = lambda address, size: log.warning(Event.CLIENT_TOO_SLOW, address=address, bytes=size)
         self.take_plain: Callable[[list[Call]], list[Call]] | None = None
-        """Gets all calls of a turn that have come whole, and returns those that need their servicers."""
+        """Optional fast path: receives the ready calls of a poll and returns those that need their servicers."""
         self._connections_max = connections_max
         self._handlers: list[Any] = []
         self._methods: dict[bytes, Method] = {}
@@ -85,17 +85,17 @@ class FrontServer:
         self._ticks: asyncio.TimerHandle | None = None
         self._is_flush_due = False
 
-    # -- what generated code and our own registers services with
+    # -- service registration, as in grpc.aio
 
     def add_generic_rpc_handlers(self, handlers: Iterable[Any]) -> None:
         """Add services."""
         self._handlers += handlers
 
     def add_registered_method_handlers(self, service: str, handlers: Mapping[str, Any]) -> None:
-        """Do nothing: generated code adds the same methods by the other call too."""
+        """Do nothing: generated code also registers these methods through ``add_generic_rpc_handlers``."""
 
     def find(self, path: bytes) -> Method | None:
-        """Return the method of a path, for each the same object."""
+        """Return the method for a path, always as the same object, or None if there is none."""
         if path in self._methods:
             return self._methods[path]
         asked = Asked(path.decode("latin-1"))
@@ -107,7 +107,7 @@ class FrontServer:
     # -- connections
 
     def start(self, listeners: list[socket.socket]) -> None:
-        """Serve whoever connects to these bound sockets."""
+        """Start serving on these bound sockets."""
         self._listeners = listeners
         self._loop.add_reader(self.front.fileno(), self.front.turn)
         for listener in listeners:
@@ -116,7 +116,7 @@ class FrontServer:
         self._ticks = self._loop.call_later(_front.TICK_SECONDS, self._tick)
 
     def start_tls(self, listeners: list[socket.socket], tls: ClientTls) -> None:
-        """Serve by TLS too, at these bound sockets."""
+        """Also serve TLS, on these bound sockets."""
 
         async def secure(connected: socket.socket) -> None:
             address = connected.getpeername()
@@ -136,7 +136,7 @@ class FrontServer:
             except (BlockingIOError, ConnectionAbortedError):
                 return
             except OSError as error:
-                # No file is left for this client; the kernel keeps it until one is.
+                # Out of file descriptors. The client stays in the kernel's backlog; retry later instead of spinning.
                 log.warning(Event.ACCEPT_FAILED, error=str(error))
                 self._loop.remove_reader(listener)
                 self._loop.call_later(ACCEPT_AGAIN_SECONDS, self._listen_again, listener)
@@ -162,7 +162,7 @@ class FrontServer:
         self.front.tick()
 
     async def stop(self, grace: float | None) -> None:
-        """Take no new calls, give those that run some seconds, and close."""
+        """Refuse new calls, give running calls ``grace`` seconds, then close all connections."""
         listeners, self._listeners = self._listeners, []
         for listener in listeners:
             self._loop.remove_reader(listener)
@@ -179,7 +179,7 @@ class FrontServer:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
         self.front.flush()
-        # A connection without calls ends by itself now, once its client has read what there is.
+        # After GOAWAY, a connection without calls closes once its client has read the remaining output.
         if self.front.connections:
             empty = asyncio.Event()
             self.front.on_empty = empty.set
@@ -191,7 +191,7 @@ class FrontServer:
     # -- calls
 
     def _begin(self, calls: list[Call]) -> None:
-        """Begin the calls of a turn."""
+        """Start a servicer task for each call of a poll that the fast path does not take."""
         for call in calls if self.take_plain is None else self.take_plain(calls):
             method: Method = call.method
             context = FrontContext(call, method.handler.response_serializer, self._loop, self.flush_soon)
@@ -207,7 +207,7 @@ class FrontServer:
                 task.add_done_callback(partial(_cancel, timer))
 
     def _expire(self, call: Call, task: asyncio.Task[None]) -> None:
-        """End a call whose client has given up."""
+        """End a call whose deadline has passed."""
         call.finish(*DEADLINE_EXCEEDED)
         task.cancel()
         self.flush_soon()
@@ -229,6 +229,7 @@ class FrontServer:
                 respond = handler.stream_unary if method.is_stream else handler.unary_unary
                 context.respond(await respond(request, context))
         except grpc.aio.AbortError:
+            # `context.abort` has already sent the status.
             pass
         except asyncio.CancelledError:
             call.finish(*ending_of(SessionEnded()))
@@ -241,7 +242,7 @@ class FrontServer:
             self.flush_soon()
 
     def flush_soon(self) -> None:
-        """Write once for all calls that this turn of the event loop answers."""
+        """Schedule one flush for all responses of this event-loop iteration."""
         if not self._is_flush_due:
             self._is_flush_due = True
             self._loop.call_soon(self._flush)
@@ -256,5 +257,5 @@ def _cancel(timer: asyncio.TimerHandle, _task: object) -> None:
 
 
 def as_server(server: FrontServer) -> grpc.aio.Server:
-    """Return a server as code for grpc.aio takes it."""
+    """Cast the server to the type that generated grpc.aio code expects."""
     return cast(grpc.aio.Server, server)

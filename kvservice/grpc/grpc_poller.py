@@ -1,19 +1,19 @@
-"""What gRPC's core is told: to wait with the poller of its completion queue, to log nothing, and who knows names.
+"""Configures gRPC's C core through environment variables: poller, logging and DNS resolver.
 
-The default instead of that poller, the event engine, reads with threads of its own, which wake the thread of the
-completion queue, which wakes the event loop. Without it there is one thread to wake. Measured here, ping-pong of 100
-bytes on a stream between two processes: 215 us and 300 us of processor with the poller, 395 and 475 with the engine;
-three nodes, 50 clients: SET at pipeline 16 13 % faster, GET without pipelining 5 to 15 %.
+Poller: the default event engine reads on its own threads, which wake the completion queue's thread, which wakes the
+event loop. The completion queue's own poller needs one wakeup. A 100-byte round trip on a stream between two processes
+takes 215 us (300 us of processor time) instead of 395 us (475 us). On three nodes with 50 clients, SET at pipeline
+depth 16 is 13 % faster, and GET without pipelining 5 to 15 %.
 
-It logs nothing: its lines, one or more for each handshake that fails, are no JSON and say what is in our own log
-(``peer_unreachable``), once for each reason.
+Logging: the core writes one or more non-JSON lines for each failed handshake. Redan logs ``peer_unreachable`` instead,
+once per reason.
 
-Names are looked up as the system does it, /etc/hosts first. gRPC's own resolver waits for a DNS server also where the
-name stands there, so nodes would not find each other while that server does not answer.
+Resolver: the system resolver consults /etc/hosts first. gRPC's own waits for a DNS server even for names listed there,
+so nodes would not find each other during a DNS outage.
 
-Guarantees: what the environment says itself stays. gRPC prints ``Unknown experiment`` should it drop the choice
-(tests/kvservice/grpc/test_grpc_poller.py sees that first).
-Leaves to the caller: to call it before gRPC is imported.
+Guarantees: variables that are already set are kept. If gRPC drops the poller option, it prints ``Unknown experiment``,
+which tests/kvservice/grpc/test_grpc_poller.py detects.
+Leaves to the caller: calling these functions before gRPC is imported.
 Reference: grpc/doc/environment_variables.md; grpc/src/core/lib/experiments/experiments.yaml.
 """
 
@@ -33,15 +33,15 @@ OF_THE_SYSTEM: Final = "native"
 
 
 def prefer_system_names(environ: MutableMapping[str, str]) -> None:
-    """Have gRPC look names up as every other program on this machine."""
+    """Make gRPC use the system's DNS resolver."""
     environ.setdefault(RESOLVER_VARIABLE, OF_THE_SYSTEM)
 
 
 def prefer_poller(environ: MutableMapping[str, str]) -> None:
-    """Have gRPC do without its event engine in this process."""
+    """Disable gRPC's event engine in this process."""
     environ.setdefault(VARIABLE, WITHOUT_ENGINE)
 
 
 def keep_quiet(environ: MutableMapping[str, str]) -> None:
-    """Have gRPC's core write nothing to standard error of this process."""
+    """Stop gRPC's core from logging to standard error."""
     environ.setdefault(VERBOSITY_VARIABLE, SILENT)

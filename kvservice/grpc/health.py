@@ -1,12 +1,13 @@
-"""Health checks as gRPC clients know them: is a service worth calling, and is this node the leader.
+"""The standard gRPC health service, which reports liveness, readiness and leadership.
 
-Layout: `""`, `readiness` and `redan.kv.v1.KVService` serve while the node is ready for clients; `leader` while it is
-ready and leads, so that a stock client with round_robin and a health check for `leader` follows the leader by itself;
-`liveness` and `redan.cluster.v1.ClusterService` serve as long as the event loop turns.
+Service names: `""`, `readiness` and `redan.kv.v1.KVService` are SERVING while the node is ready for clients. `leader`
+is SERVING while the node is ready and is the leader, so a stock client with round_robin and a health check on `leader`
+follows the leader automatically. `liveness` and `redan.cluster.v1.ClusterService` are SERVING as long as the event loop
+runs.
 
-Guarantees: ``Check`` tells the state of this moment, ``Watch`` tells a change within ``POLL_SECONDS``. A watcher that
-does not read delays nobody.
-Leaves to the caller: what ready means.
+Guarantees: ``Check`` returns the current status, and ``Watch`` reports a change within ``POLL_SECONDS``. A client that
+does not read delays no other.
+Leaves to the caller: the definition of readiness.
 Reference: grpc.health.v1.
 """
 
@@ -31,7 +32,7 @@ WHEN_LEADING: Final = ("leader",)
 Watching = grpc.aio.ServicerContext[Any, Any]
 
 
-class UnknownService(RequestError):  # noqa: N818 - named as the rest of the tree
+class UnknownService(RequestError):  # noqa: N818 - named like the other errors
     """There is no service of the name whose health is asked for."""
 
     grpc_status = "NOT_FOUND"
@@ -39,7 +40,7 @@ class UnknownService(RequestError):  # noqa: N818 - named as the rest of the tre
 
 
 class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # the library has no types
-    """The standard health service. grpcio's own holds a lock while it writes to a watcher, so one could stop all."""
+    """Replaces grpcio's health servicer, which holds a lock while it writes, so that one slow client blocks all."""
 
     def __init__(self, health: NodeHealth, is_leader: Callable[[], bool]) -> None:
         self._health = health
@@ -47,11 +48,11 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # th
         self._is_stopping = False
 
     def stop(self) -> None:
-        """Say of everything that it does not serve, and end the watches."""
+        """Report NOT_SERVING for every service, and end the health ``Watch`` streams."""
         self._is_stopping = True
 
     def status_of(self, service: str) -> int | None:
-        """Return the status of a service now, None if there is none of that name."""
+        """Return the current status of a service, or None if the name is unknown."""
         if service in ALWAYS:
             serving = True
         elif service in WHEN_READY:
@@ -64,14 +65,14 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # th
         return int(statuses.SERVING if serving and not self._is_stopping else statuses.NOT_SERVING)
 
     async def Check(self, request: Any, context: Watching) -> Any:  # noqa: N802 - the name of the call
-        """Tell the status of one service."""
+        """Return the status of one service."""
         status = self.status_of(request.service)
         if status is None:
             await end_with(context, UnknownService(f"there is no health of '{request.service:.64}'"))
         return health_pb2.HealthCheckResponse(status=status)
 
     async def Watch(self, request: Any, context: Watching) -> AsyncIterator[Any]:  # noqa: N802 - the name of the call
-        """Tell the status of one service, and each change of it."""
+        """Stream the status of one service, and every change of it."""
         last: int | None = None
         while True:
             is_last = self._is_stopping

@@ -1,9 +1,9 @@
-"""The key-value service: every typed call as a command, and its reply as a response.
+"""The gRPC key-value service: translates each typed call to a Redis command, and its reply to a response.
 
-Guarantees: a call takes the one write path of all commands; what its fields say wrong is refused by name before that.
-A write with a request id runs once.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
-Reference: redan/kv/v1/kv.proto; the Redis command that each call runs has its name in the code.
+Guarantees: calls take the same write path as all other commands. An invalid field is refused first, with an error that
+names it. A write with a request id runs at most once.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
+Reference: redan/kv/v1/kv.proto.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ TTL_NEVER = -1
 
 
 class KeyValueService:
-    """Calls of redan.kv.v1.KVService; methods have the names of the calls."""
+    """Implements the string, key and generic calls of redan.kv.v1.KVService."""
 
     def __init__(self, edge: Edge, gate: Gate, loop: AbstractEventLoop) -> None:
         self._edge = edge
@@ -192,7 +192,7 @@ class KeyValueService:
     async def scan_stream(
         self, request: kv_pb2.ScanStreamRequest, context: CallContext
     ) -> AsyncGenerator[kv_pb2.ScanStreamResponse, None]:
-        """SCAN to the end. A page without keys is not sent, but for the last, which says that it is."""
+        """SCAN to the end. Empty pages are skipped, except for the last, which marks the end."""
         walk = read_walk(request, self._edge)
         with self._edge.session(context, request.read_mode) as session:
             session.db = walk.database
@@ -218,7 +218,7 @@ class KeyValueService:
         return kv_pb2.ExecuteResponse(header=self._edge.header(), value=to_value(reply))
 
     async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> kv_pb2.TxnResponse:
-        """Run commands that depend on what is there, as EXEC does."""
+        """Evaluate comparisons and run the success or failure commands, atomically."""
         command = txn(request, self._config, self._edge.service.table)
         reply = succeeded(await self._edge.once(context, request, command))
         assert isinstance(reply, list)

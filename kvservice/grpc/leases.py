@@ -1,7 +1,8 @@
-"""Calls about leases as commands.
+"""The lease calls of KVService, each translated to an internal command.
 
-Guarantees: as kvservice.grpc.kv.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls). Keys are attached by Set (grpc/kv).
+Guarantees: the same as grpc/kv.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls). Set attaches keys to a lease
+(grpc/kv).
 Reference: redan/kv/v1/kv.proto; commands/internal/leases.
 """
 
@@ -24,15 +25,15 @@ from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
 TTL_MS: Final = range(1_000, 30 * 86_400_000 + 1)
-"""A shorter lease would end with every failover; a longer one is a key with a deadline."""
+"""A shorter lease would expire at every failover. For a longer one, use a key with a TTL."""
 ASKED: Final = b"leases"
-"""What page tokens of LeaseList are tied to."""
+"""The query that LeaseList's page tokens are bound to."""
 PAGE_MAX: Final = 10_000
 PAGE_DEFAULT: Final = 1_000
 
 
 def duration_of(milliseconds: int) -> Duration:
-    """Return a duration."""
+    """Convert milliseconds to a Duration."""
     duration = Duration()
     duration.FromMilliseconds(milliseconds)
     return duration
@@ -45,7 +46,7 @@ class LeaseCalls:
         self._edge = edge
 
     async def _write(self, context: CallContext, request_id: str, args: Args) -> int:
-        """Run a write, once for its request id, that answers a number."""
+        """Run a write that returns an integer, deduplicated by its request id."""
         return integer_of(await self._edge.one(context, 0, once(self._edge.service.table, args, request_id)))
 
     async def _check_keys(self, context: CallContext, lease_id: int, name: bytes, *arguments: bytes) -> None:
@@ -54,10 +55,10 @@ class LeaseCalls:
         with self._edge.session(context) as session:
             if (forbids := session.forbids) is None:
                 return
-            session.forbids = None  # the node asks for the keys, and the caller does not see them
+            session.forbids = None  # this read is the node's own; the caller never sees the keys
             session.read_as(kv_pb2.READ_MODE_LINEARIZABLE)
             [reply] = await session.run([[GET, lease_number(lease_id), b"1"]])
-        # The call itself tells of a lease that is gone: with a request id it may have its first answer.
+        # Leave a missing lease to the call itself: a retry with a request id may still get its first reply.
         if isinstance(reply, ErrorReply) and reply.cause.reason == LeaseNotFound.reason:
             return
         for _database, key in list_of(reply)[2]:

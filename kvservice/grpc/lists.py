@@ -1,8 +1,8 @@
-"""Calls about lists as commands.
+"""The list calls of KVService, each translated to a Redis command.
 
-Guarantees: as kvservice.grpc.kv.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
-Reference: redan/kv/v1/kv.proto; the Redis command that each call runs has its name in the code.
+Guarantees: the same as grpc/kv.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
+Reference: redan/kv/v1/kv.proto.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ INTO: Final = {
     kv_pb2.LIST_END_HEAD: b"LEFT",
     kv_pb2.LIST_END_TAIL: b"RIGHT",
 }
-"""Redis's names of the ends, for what comes in."""
+"""Redis's name for the list end to push to; the default is the tail."""
 OUT_OF: Final = {**INTO, kv_pb2.LIST_END_UNSPECIFIED: b"LEFT"}
-"""For what goes out."""
+"""The same for the end to pop from; the default is the head."""
 
 
 class ListCalls:

@@ -1,7 +1,7 @@
-"""Calls about locks as commands.
+"""The lock calls of KVService, each translated to an internal command.
 
-Guarantees: as kvservice.grpc.kv. A call that waits ends with its deadline, and takes its place back.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
+Guarantees: the same as grpc/kv. A waiting call ends at its deadline and leaves the lock's queue.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
 Reference: redan/kv/v1/kv.proto; commands/internal/locks, dispatch/clients/lock_calls.
 """
 
@@ -20,7 +20,7 @@ from redan.kv.v1 import kv_pb2
 
 
 def _give_up(session: ApiSession) -> None:
-    """End the wait of a call whose time is over."""
+    """Stop waiting for the lock, because the wait has timed out."""
     if session.awaited is not None and session.awaited.give_up is not None:
         session.awaited.give_up()
 

@@ -1,8 +1,7 @@
-"""What /metrics says of gRPC calls.
+"""Prometheus metrics of gRPC calls.
 
-Guarantees: counting costs a call nothing beyond plain integers (kvservice.grpc.calls); a method that was never called
-has no lines.
-Leaves to the caller: rendering and serving (kvservice.http.admin).
+Guarantees: a call only increments integers (grpc/calls). A method that was never called has no samples.
+Leaves to the caller: rendering and serving the metrics (http/admin).
 Reference: Prometheus naming practice; grpc.StatusCode for the values of the label ``code``.
 """
 
@@ -19,7 +18,7 @@ from kvservice.node.metrics import cumulated
 
 
 class CallMetrics(Collector):
-    """Calls by method and code, their durations, and what is in memory of them."""
+    """Collects call counts by method and status code, call durations, and request memory."""
 
     def __init__(self, gate: Gate) -> None:
         self._gate = gate

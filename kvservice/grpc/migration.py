@@ -1,7 +1,7 @@
-"""The calls of MigrationService as commands.
+"""The gRPC migration service, which `redan import` uses to load keys and replay commands.
 
-Guarantees: as kvservice.grpc.kv. A replayed command that cannot run is reported and does not stop the others.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
+Guarantees: the same as grpc/kv. A replayed command that cannot run is reported and does not stop the others.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
 Reference: redan/migration/v1/migration.proto; commands/internal/importing.
 """
 
@@ -29,7 +29,7 @@ SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
 
 
 def migration_calls(gate: Gate, edge: Edge) -> Mapping[str, Any]:
-    """Return what makes the handler of each method."""
+    """Return a handler factory for each method."""
     service = MigrationService(edge)
     calls: dict[str, UnaryCall] = {
         "ImportKeys": service.import_keys,
@@ -103,7 +103,7 @@ class MigrationService:
         return pb.ReplayResponse(refusals=refusals)
 
     def _spec_for(self, args: Args) -> CommandSpec:
-        """Return the row of a command that may be replayed. Raise RequestError."""
+        """Return the spec of a command that may be replayed. Raise RequestError otherwise."""
         # The usual error would quote the arguments, which are the user's values.
         if args and self._table.find(args[0]) is None:
             raise RequestError("Redan does not have this command")

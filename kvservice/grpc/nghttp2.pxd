@@ -1,7 +1,7 @@
-"""The part of libnghttp2 that the gRPC front uses, by one name for old and new releases.
+"""The part of libnghttp2 that the gRPC front uses, under names that work with old and new releases.
 
-New releases have functions of their own with `nghttp2_ssize` and may be built without the old ones; old releases have
-the old ones only. In between both are there, so any version between the two will do as the border.
+New releases have variants with `nghttp2_ssize` and may be built without the old functions; old releases have only the
+old ones. Releases in between have both, so the exact version threshold does not matter.
 Reference: nghttp2.h.
 """
 

@@ -1,12 +1,12 @@
-"""What leads from one page of a list to the next: the place where it goes on, tied to what is asked for.
+"""Page tokens: the position at which a listing continues, bound to the query that produced it.
 
-Layout of a token, in URL-safe base64 without padding: version u8, check u32, both big endian, and the place as the call
-that lists understands it. The check is the CRC-32 of what the list asks for; from version 2 on, behind the name of the
-cluster. Places do not depend on the node or the time, so a token is good for any node, and for any time.
+Layout, in URL-safe base64 without padding: version u8, checksum u32, both big endian, then the position in the listing
+call's own format. The checksum is the CRC-32 of the query, preceded from version 2 on by the cluster id. Positions do
+not depend on the node or the time, so a token is valid on any node and never expires.
 
-Guarantees: a token of another request is refused, and from version 2 on one of another cluster too. Version 2 is given
-once every member reads it.
-Leaves to the caller: what a place is, and whether one is well-formed.
+Guarantees: a token from another query is refused, and from version 2 on also one from another cluster. Version 2 is
+issued only once every member can read it.
+Leaves to the caller: the meaning and validation of the position.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from kvservice.grpc.status import InvalidField
 OLDEST_VERSION: Final = 1
 VERSION: Final = 2
 VERSION_LEVEL: Final = 2
-"""The feature level of the cluster from which on every member reads it."""
+"""The cluster feature level at which every member can read VERSION."""
 
 _HEAD: Final = Struct(">BI")
 
 
 def new_token(edge: Edge, asked: bytes, place: bytes) -> str:
-    """Return the token of the page that begins at a place."""
+    """Return the token for the page of the query ``asked`` that starts at ``place``."""
     version = VERSION if edge.service.machine.level >= VERSION_LEVEL else OLDEST_VERSION
     return urlsafe_b64encode(_HEAD.pack(version, _check_of(edge, asked, version)) + place).decode().rstrip("=")
 
 
 def place_in(edge: Edge, token: str, asked: bytes) -> bytes:
-    """Return the place in a token; none in an empty one, of the first page. Raise InvalidField."""
+    """Return the position in a token, or b"" for the empty token of the first page. Raise InvalidField."""
     if not token:
         return b""
     try:

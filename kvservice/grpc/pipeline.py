@@ -1,19 +1,19 @@
-"""Streams of batches: the fast way in for many commands.
+"""The Pipeline call: a bidirectional stream of command batches, for high throughput.
 
-A reader takes batches from the stream, checks and submits them; a writer sends their responses in the same order. Both
-run at once, so that many batches wait for the same commit.
+A reader task validates and submits batches while a writer sends their responses in the same order, so many batches can
+wait for the same commit.
 
-Guarantees: one response for each batch, in order, with one value for each command. What went wrong with the stream is
-said after the responses to all batches before. A client that does not read is not read from: at most ``BATCHES_MAX``
-batches of ``BATCH_BYTES`` together (or one, if it is longer) wait for their replies or to be read, and none is run
-while ``output_buffer_bytes_max`` of replies wait. A stream that others
-end is over at once, and its client is told so after the response that is under way, whenever it reads that.
-Leaves to the caller: admission of the call and its end.
+Guarantees: each batch gets one response, in order, with one value per command. A stream error is reported after the
+responses to all earlier batches. A client that does not read is not read from: at most ``BATCHES_MAX`` batches, of
+``BATCH_BYTES`` in total (or a single longer one), are outstanding, and no batch is run while
+``output_buffer_bytes_max`` of replies are unsent. A stream that is closed from outside stops immediately, and its
+client gets the status after the response that is being sent.
+Leaves to the caller: admitting the call and sending its status.
 
-Hot: per command 470 ns to decode, 220 if the commands of the batch differ in arguments of fixed lengths only
-(grpc/batch_wire), 40 ns to check and 90 ns to encode the reply, of 1.8 us for a SET all in all (batches of 256, 64-byte
-values); a batch costs some 300 us beside, so 64 commands and more a batch are what it is for. RESP in a bytes field
-would save a third, and bring a second format with a guard of its own into the API: not worth it.
+Cost, with batches of 256 and 64-byte values: a SET takes 1.8 us in all, of which 470 ns is decoding (220 ns for uniform
+batches, grpc/batch_wire), 40 ns validation and 90 ns encoding the reply. Each batch adds about 300 us, so the call pays
+off from about 64 commands per batch. RESP in a bytes field would save a third, but would add a second format with its
+own validation to the API.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
 BATCHES_MAX: Final = 64
-"""As many chunks as a RESP connection may have waiting for a commit."""
+"""The same limit as for the pending submissions of a RESP connection."""
 BATCH_BYTES: Final = 16 * 1024 * 1024
 COMMANDS_MAX: Final = 10_000
 """A larger batch would hold the event loop for more than 20 ms."""
 HEADER_BYTES: Final = 512
-"""Room in a response for what is not values."""
+"""Space reserved in a response for the fields other than the values."""
 
 
 class Batch(NamedTuple):
@@ -55,11 +55,11 @@ class Batch(NamedTuple):
     replies: Future[list[Reply]]
     refused: list[tuple[int, RequestError]]
     selects: bool
-    """Whether the first reply is that of a SELECT that was put in front."""
+    """Whether a SELECT was prepended, whose reply must be dropped."""
 
 
 class Pipeline:
-    """One stream."""
+    """One Pipeline stream."""
 
     def __init__(self, edge: Edge, gate: Gate, context: CallContext, loop: AbstractEventLoop) -> None:
         self._edge = edge
@@ -67,20 +67,20 @@ class Pipeline:
         self._context = context
         self._loop = loop
         self._batches: Queue[Batch | RedanError | None] = Queue(BATCHES_MAX)
-        """Batches in order; an error or None is the end."""
+        """Submitted batches in order. An error or None ends the stream."""
         self._bytes = 0
         """Bytes of requests whose responses have not been written."""
         self._room = Event()
         self._database = 0
-        """What the last batch selected, perhaps not yet in effect."""
+        """The database that the last batch selected; its SELECT may not have run yet."""
         self._read_mode = kv_pb2.READ_MODE_UNSPECIFIED
-        """How the session reads."""
+        """The session's current read mode."""
         self._last: Future[list[Reply]] | None = None
         """The replies to the last batch that had commands to run."""
 
     async def serve(self) -> None:
-        """Run the stream to its end. Raise what the client did wrong, or SessionEnded."""
-        # gRPC would refuse the status of a call whose first message, with these in front, waits for a client to read.
+        """Run the stream to its end. Raise the client's error, if any, or SessionEnded."""
+        # Send the headers now: grpc.aio refuses a status while they are queued with a first message that is unread.
         await self._context.send_initial_metadata(())
         sessions = self._edge.service.this_node.sessions
         with self._edge.session(self._context) as session:
@@ -89,6 +89,7 @@ class Pipeline:
 
             session.on_killed = task.cancel
             session.is_pipeline = True
+            # Registering the session makes it visible to CLIENT LIST and CLIENT KILL.
             sessions[session.id] = session
             reader: Task[None] = self._loop.create_task(self._read(session))
             try:
@@ -106,6 +107,7 @@ class Pipeline:
                 if not isinstance(raw, bytes):  # grpc.aio.EOF
                     await put(None)
                     return
+                # Backpressure: wait until the writer has sent earlier responses. A single batch is always admitted.
                 while self._bytes and (
                     self._bytes + len(raw) > BATCH_BYTES
                     or session.kept_bytes >= self._edge.config.output_buffer_bytes_max
@@ -116,6 +118,7 @@ class Pipeline:
         except grpc.aio.InternalError:
             await put(SessionEnded())  # the client has gone
         except Exception as exception:
+            # Queue the error, so that the earlier batches are answered first.
             await put(self._gate.as_error("Pipeline", exception))
 
     async def _submit(self, session: ApiSession, raw: bytes) -> Batch:
@@ -135,10 +138,11 @@ class Pipeline:
                     field = f"commands[{at}].request_id"
                     commands[at] = once(self._edge.service.table, commands[at], request_id, field)
         if refused:
+            # The other commands still run. The writer puts the errors back at their positions.
             commands = [args for position, args in enumerate(commands) if position not in wrong]
         if request.read_mode or self._read_mode:
             await self._read_as(session, request.read_mode, commands)
-        # A batch can be held back with others of the stream, so the database has to travel with the commands.
+        # This batch may be queued behind earlier ones, so switch the database in order, with a SELECT.
         selects = database != self._database and bool(commands)
         if selects:
             self._database = database
@@ -151,9 +155,10 @@ class Pipeline:
         return Batch(request.batch_id, size_bytes, replies, refused, selects)
 
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
-        """Let the session read as a batch asks, once all before is answered. Raise InvalidField."""
+        """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
         known(IS_STALE, read_mode, "read_mode")
         if read_mode and any(map(self._edge.service.table.may_write, commands)):
+            # A batch with writes ignores the requested read mode.
             read_mode = kv_pb2.READ_MODE_UNSPECIFIED
         if read_mode != self._read_mode:
             if self._last is not None:
@@ -162,7 +167,7 @@ class Pipeline:
             session.read_as(read_mode)
 
     async def _write(self, session: ApiSession) -> None:
-        # A call for each batch, so that an idle stream keeps nothing of its last one.
+        # One function call per batch, so that an idle stream keeps no reference to its last batch.
         while await self._write_next(session):
             pass
 
@@ -192,7 +197,7 @@ class Pipeline:
 
 
 def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[str]]:
-    """Return a request, its commands and their request ids, none if no command has one. Raise NotAMessage."""
+    """Decode a batch into the request, its commands and their request ids (may be empty). Raise NotAMessage."""
     try:
         uniform = read_uniform_batch(raw)
         if uniform is not None:
@@ -201,7 +206,7 @@ def _read_batch(raw: bytes) -> tuple[kv_pb2.PipelineRequest, list[Args], list[st
     except DecodeError:
         raise NotAMessage("the request is not a redan.kv.v1.PipelineRequest") from None
     _check_count(len(request.commands))
-    # Kept in a list: each pass over ``request.commands`` itself makes its messages anew.
+    # Make a list, because every iteration over ``request.commands`` creates the message objects again.
     messages = list(request.commands)
     return request, [message.args[:] for message in messages], [message.request_id for message in messages]
 

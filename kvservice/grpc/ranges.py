@@ -1,9 +1,9 @@
-"""The calls Range and DeleteRange: keys in the order of their bytes.
+"""The Range and DeleteRange calls, which work on keys in byte order.
 
-The place in a page token (grpc/page_tokens) is the last key that was looked at.
+The position in a page token (grpc/page_tokens) is the last key that was examined.
 
-Guarantees: a key that is there from the first page to the last is on one of them, and on no other. What a DeleteRange
-removes was put in order before, on every node, so that nobody is held up.
+Guarantees: a key that exists throughout a listing appears on exactly one page. Before a DeleteRange, every node builds
+its ordered key index, so that the deletion does not stall other clients.
 Leaves to the caller: nothing.
 Reference: commands/internal/key_ranges.
 """
@@ -36,31 +36,31 @@ from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
 
 RENEWED_MS: Final = 600_000
-"""How often the log says that the order is in use: nodes drop it after an hour."""
+"""How often use of the ordered key index is recorded in the log. Nodes drop an unused index after an hour."""
 
 
 class Listing(NamedTuple):
-    """Which keys are asked for."""
+    """The key range and direction of a query."""
 
     database: int
     first: bytes
     end: bytes | None
-    """The key behind the last one; None for no end."""
+    """The exclusive end of the range; None if unbounded."""
     reverse: bool = False
 
     @property
     def asked(self) -> bytes:
-        """What a token is tied to."""
+        """The query as bytes, which page tokens are bound to."""
         end = b"-" if self.end is None else self.end
         return b"range:%d:%d:%d:%b:%b" % (self.database, self.reverse, len(self.first), self.first, end)
 
     def behind(self, place: bytes) -> Listing:
-        """Return what is left behind a key."""
+        """Return the part of the range that remains after the key ``place``."""
         return self._replace(end=place) if self.reverse else self._replace(first=place + b"\0")
 
 
 class RangeCalls:
-    """The calls at one node."""
+    """Implements KVService.Range and KVService.DeleteRange."""
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
@@ -103,7 +103,7 @@ class RangeCalls:
         return kv_pb2.DeleteRangeResponse(header=self._edge.header(), deleted=deleted)
 
     async def _put_in_order(self, context: CallContext, listing: Listing) -> None:
-        """Let every node put its keys in order, unless they are, and wait for the leader."""
+        """Make every node build its ordered key index if it may lack one, and wait until the leader has it."""
         machine = self._edge.service.machine
         db = machine.databases[listing.database]
         if db.range_logged_ms > machine.clock.stamp_ms - RENEWED_MS or db.key_count <= AT_ONCE_KEYS:
@@ -114,7 +114,7 @@ class RangeCalls:
 
 
 def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, config: Config) -> Listing:
-    """Return which keys a request asks for, all if it does not say. Raise InvalidField."""
+    """Return the key range of a request; all keys if it names none. Raise InvalidField."""
     database = check_database(request.database, config)
     if request.WhichOneof("keys") == "range":
         return Listing(database, *check_range(request.range, config))

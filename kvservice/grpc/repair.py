@@ -1,8 +1,8 @@
-"""The repair service: in which keys the members differ, and the operator's choice of the one to trust.
+"""The gRPC repair service: lists the keys on which members differ, and repairs them from a trusted member.
 
-Guarantees: only a user who may do everything is served.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls); the work (cluster/comparison,
-cluster/repair).
+Guarantees: only an unrestricted user is served.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls). The work is done in
+cluster/comparison and cluster/repair.
 Reference: redan/repair/v1/repair.proto.
 """
 
@@ -28,7 +28,7 @@ KEYS_MAX: Final = 1000
 
 
 def repair_calls(gate: Gate, edge: Edge, vitals: Vitals | None) -> Mapping[str, Any]:
-    """Return what makes the handler of each method."""
+    """Return a handler factory for each method."""
     service = RepairService(edge, vitals)
     calls: dict[str, UnaryCall] = {"CompareMembers": service.compare_members, "RepairMembers": service.repair_members}
     return {name: partial(unary, gate, call=call) for name, call in calls.items()}
@@ -68,7 +68,7 @@ class RepairService:
         return pb.RepairMembersResponse(repaired=outcome.repaired, left=left)
 
     def _repairs(self, context: CallContext) -> Repairs:
-        """Return who does the work. Raise Loading, NoPermission."""
+        """Authorize the caller and return the comparison and repair objects. Raise Loading, NoPermission."""
         with self._edge.session(context) as session:
             if session.forbids is not None:
                 raise NoPermission("this shows or replaces any key, so it needs a user with the rules +@all ~* &*")

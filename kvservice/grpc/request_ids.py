@@ -1,7 +1,7 @@
-"""Request ids of calls: how a write becomes one that runs once.
+"""Request-id deduplication for gRPC calls: wraps a write so that retries with the same id apply it only once.
 
-Guarantees: what no request id helps (reads, commands that the service will refuse) passes as it is.
-Leaves to the caller: nothing; the answer, first or remembered, is an answer like any other.
+Guarantees: reads, and commands that dispatch will refuse, are left unchanged.
+Leaves to the caller: nothing; a remembered reply looks the same as the first one.
 Reference: commands/internal/request_ids, commands/internal/blocked_request_ids, state_machine/tables/request_ids;
 google.aip.dev/155 (request identification).
 """
@@ -17,7 +17,7 @@ from kvservice.state_machine.tables.request_ids import ID_BYTES_MAX
 
 
 def once(table: CommandTable, command: Args, request_id: str, field: str = "request_id") -> Args:
-    """Return a command that runs once for a request id; the command itself if it needs none. Raise InvalidField."""
+    """Wrap a write for deduplication by ``request_id``; return any other command as it is. Raise InvalidField."""
     if not request_id:
         return command
     encoded = request_id.encode()

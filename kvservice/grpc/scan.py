@@ -1,8 +1,8 @@
-"""Pages of keys. The place in a token (grpc/page_tokens) is the cursor of SCAN, which depends on names of keys only.
+"""Paging for the Scan calls. A page token (grpc/page_tokens) holds the SCAN cursor, which depends only on key names.
 
-Guarantees: a key that exists from the first page to the last is on one of them. Keys and values of a page together stay
-below what a client takes by default.
-Leaves to the caller: sending.
+Guarantees: a key that exists throughout a scan appears on some page. A page's keys and values together stay below
+gRPC's default message limit.
+Leaves to the caller: sending the pages.
 """
 
 from __future__ import annotations
@@ -19,13 +19,15 @@ from redan.kv.v1 import kv_pb2
 PAGE_SIZE_DEFAULT: Final = 1000
 PAGE_SIZE_MAX: Final = 10_000
 PAGE_BYTES: Final = 2 * 1024 * 1024
-"""Keys, and again values, of a page: with both a page stays under 4 MiB, the longest message clients take by default,
-unless a single key is longer."""
+"""The limit for a page's keys, and separately for its values.
+
+Together they stay under the 4 MiB that clients accept by default, unless a single key is longer.
+"""
 CURSOR_BYTES: Final = 8
 
 
 class Walk(NamedTuple):
-    """What a scan asks for, and where it stands."""
+    """The parameters and current cursor of a scan."""
 
     database: int
     match: bytes
@@ -35,14 +37,14 @@ class Walk(NamedTuple):
 
 
 class Page(NamedTuple):
-    """Keys found, and where to go on; cursor 0 is the end."""
+    """One page of keys and the next cursor, which is 0 at the end."""
 
     entries: list[kv_pb2.ScanEntry]
     cursor: int
 
 
 def read_walk(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, edge: Edge) -> Walk:
-    """Return what a request asks for. Raise InvalidField."""
+    """Validate a request and return its scan parameters. Raise InvalidField."""
     database = check_database(request.database, edge.config)
     match = check_key(request.match, "match", edge.config)
     cursor = cursor_in(edge, request.page_token, _asked(database, match))
@@ -50,7 +52,7 @@ def read_walk(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, edge: Edge
 
 
 def page_size_of(asked: int) -> int:
-    """Return how many elements a page is to have. Raise InvalidField."""
+    """Validate a requested page size and apply the default. Raise InvalidField."""
     if asked > PAGE_SIZE_MAX:
         raise InvalidField("page_size", f"is {asked}, allowed are 0..{PAGE_SIZE_MAX}")
     return asked or PAGE_SIZE_DEFAULT
@@ -62,7 +64,7 @@ def token_of(edge: Edge, walk: Walk, cursor: int) -> str:
 
 
 def token_at(edge: Edge, asked: bytes, cursor: int) -> str:
-    """Return a token for a cursor of what is asked for, empty for 0."""
+    """Return the page token for a cursor of the query ``asked``; empty for cursor 0."""
     return new_token(edge, asked, cursor.to_bytes(CURSOR_BYTES)) if cursor else ""
 
 
@@ -77,11 +79,11 @@ def cursor_in(edge: Edge, token: str, asked: bytes) -> int:
 
 
 async def read_page(session: ApiSession, walk: Walk) -> Page:
-    """Return the page at the walk's cursor; the session stands at the walk's database."""
+    """Return the page at the scan's cursor. The session must have the scan's database selected."""
     cursor, keys = await _scan(session, walk, walk.page_size)
     size = walk.page_size
     while size > 1 and sum(map(len, keys)) > PAGE_BYTES:
-        # Keys are long here: look at fewer. The walk is read-only, so that the first look costs nothing but its time.
+        # The keys are too long for one page, so retry with fewer. SCAN is read-only, so a retry only costs time.
         size //= min(8, size)
         cursor, keys = await _scan(session, walk, max(1, size))
     if not walk.with_values or not keys:

@@ -1,7 +1,7 @@
-"""Pages of the fields of a hash or the members of a set.
+"""Paging for the HashScan and SetScan calls.
 
-Guarantees: as kvservice.grpc.scan; a token names the key too.
-Leaves to the caller: sending.
+Guarantees: the same as grpc/scan. A page token is also bound to the key.
+Leaves to the caller: sending the pages.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from kvservice.grpc.scan import PAGE_BYTES, cursor_in, page_size_of, token_at
 from redan.kv.v1 import kv_pb2
 
 FEWER: Final = 8
-"""A page that became too long is read again with so many times fewer elements."""
+"""A page that is too large is read again with its COUNT divided by this."""
 
 
 async def read_members(
     edge: Edge, context: CallContext, command: bytes, request: kv_pb2.HashScanRequest | kv_pb2.SetScanRequest
 ) -> tuple[list[bytes], str]:
-    """Return the texts on the page that a request asks for, and the token of the next one. Raise InvalidField."""
+    """Return the strings on the requested page, and the next page token. Raise InvalidField."""
     key = check_key(request.key, "key", edge.config)
     match = check_value(request.match, "match", edge.config)
     database = check_database(request.database, edge.config)

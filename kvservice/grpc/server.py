@@ -1,16 +1,16 @@
-"""The gRPC server of clients: key-value, cluster, backup, migration, repair, health and reflection on one port.
+"""The gRPC server for clients: key-value, cluster, backup, migration, repair, health and reflection on one port.
 
-The compiled front serves them (grpc/front_server), and grpc.aio where that was not built or is not wanted. Then it
-takes several servers of grpc.aio, which share the port. One of them takes one call, or one new stream, a
-turn of the event loop; a turn of a busy node has thousands of commands. Measured here, three nodes, a connection for
-each client: of 1,000 streams opened at once 480 had had no answer after 18 s with one server, all had with 8; 50
-clients made 1,250 unary Sets a second with one server (3 an entry), 2,450 with 8, 3,150 with 32 and 3,200 with 64.
+It runs on the compiled front (grpc/front_server), or on grpc.aio if the front is missing or disabled. A grpc.aio server
+accepts only one call or new stream per event-loop iteration, and an iteration of a busy node runs thousands of
+commands, so several servers share the port. On three nodes with one connection per client, 50 clients make 1,250 unary
+Sets per second with one server, 2,450 with 8, 3,150 with 32 and 3,200 with 64. Of 1,000 streams opened at once, one
+server leaves 480 unanswered after 18 s, and 8 servers none.
 
-Guarantees: an address that is taken is an OSError before anything is served, also when the process that has it is one
-of ours. Clients that ping every ten seconds stay connected. A connection has no age limit: it would cut the streams of
-pipelines. When the server stops, no call that may have been applied ends as UNAVAILABLE.
-Health checks and reflection need no password: load balancers have none, and both say nothing of the data.
-Leaves to the caller: what ready means, and stopping the service before the server.
+Guarantees: an address in use raises OSError before anything is served, even if another Redan process has it. Clients
+that ping every ten seconds stay connected. Connections have no maximum age, which would cut Pipeline streams. At
+shutdown, no call that may have been applied ends as UNAVAILABLE. Health checks and reflection need no password: load
+balancers have none, and neither reveals data.
+Leaves to the caller: the definition of readiness, and stopping dispatch before the server.
 Reference: gRPC core, grpc_types.h (channel arguments).
 """
 
@@ -67,13 +67,13 @@ if TYPE_CHECKING:
     from kvservice.health.monitor import Vitals
 
 SERVERS: Final = 32
-"""That share the port; the kernel gives each its part of the connections."""
+"""The number of grpc.aio servers that share the port; the kernel spreads connections over them."""
 CONNECTIONS_A_SERVER: Final = 32
-"""Each has room for so many at least: with few files there are fewer servers, as their parts differ in size."""
+"""The minimum connection limit per server. The spread is uneven, so a low open-file limit means fewer servers."""
 HANDSHAKE_MS: Final = 20_000
-"""Who connects and says nothing is cut off after it."""
+"""A client that connects and sends nothing is disconnected after this time."""
 STOP_SECONDS: Final = 2.0
-"""What calls get to end by themselves, after they were told to."""
+"""The grace period for running calls at shutdown."""
 REFLECTION_V1: Final = "grpc.reflection.v1.ServerReflection"
 
 log = Log("grpc")
@@ -89,7 +89,7 @@ def options(config: Config, connections_max: int) -> list[tuple[str, int]]:
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_MS),
         ("grpc.keepalive_time_ms", 60_000),
         ("grpc.keepalive_timeout_ms", 20_000),
-        # What a ping waits for its answer is this one; without it, a minute whatever the time-out above says.
+        # This is the real timeout of a ping. Without it a ping waits a minute, whatever keepalive_timeout_ms says.
         ("grpc.http2.ping_timeout_ms", 20_000),
         ("grpc.keepalive_permit_without_calls", 1),
         # Clients often ping every 10 to 30 s; the default of 5 minutes answers that with GOAWAY too_many_pings.
@@ -102,9 +102,9 @@ class ApiServer:
 
     def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None = None) -> None:
         self.address: HostPort = service.config.grpc_addr
-        """Where it listens; the port is the true one once it has started."""
+        """The listening address. After ``start`` it has the port that was actually bound."""
         self.tls_address: HostPort | None = None
-        """Where it listens with TLS, once it has started."""
+        """The TLS listening address, set by ``start``."""
         unsent = UnsentAnswers(service.config, service.this_node.buffers)
         self.gate = Gate(service.config, service.this_node.rights, unsent, _log_defect)
         """Counts of calls, by method."""
@@ -118,7 +118,7 @@ class ApiServer:
         self._turn: Turn | None = None
 
     async def start(self) -> None:
-        """Bind and serve. Raise OSError when the address cannot be had."""
+        """Bind and serve. Raise OSError if the address cannot be bound."""
         config = self._service.config
         loop = asyncio.get_running_loop()
         edge = self._edge = Edge(self._service, self._members, self.gate.unsent, loop)
@@ -149,7 +149,7 @@ class ApiServer:
             log.info(Event.LISTENING, plane="grpc_tls", address=str(self.tls_address))
 
     async def _start_front(self, register: Callable[[grpc.aio.Server], None]) -> int:
-        """Serve by the compiled front; return the port."""
+        """Start the compiled front and return its port."""
         listeners = await bound("grpc_addr", self._service.config.grpc_addr)
         server = FrontServer(grpc_connections_max())
         register(as_server(server))
@@ -164,7 +164,7 @@ class ApiServer:
         return int(listeners[0].getsockname()[1])
 
     def _limit(self, server: FrontServer) -> None:
-        """Give the front the bounds of what the gate lets in, for requests that are not complete, and of answers."""
+        """Configure the front's limits on incomplete requests and unsent responses."""
         config, front = self._service.config, server.front
         front.message_bytes_max = config.grpc_max_message_bytes
         front.request_bytes_max = config.query_buffer_bytes_max
@@ -180,18 +180,18 @@ class ApiServer:
         setting: str = "grpc_addr",
         opens: Callable[[grpc.aio.Server], Callable[[str], int]] = attrgetter("add_insecure_port"),
     ) -> int:
-        """Serve the address of a setting by grpc.aio; return the port."""
+        """Start grpc.aio servers on the address in ``setting`` and return the port."""
         config = self._service.config
         address: HostPort = getattr(config, setting)
         addresses = await grpc_addresses(setting, address)
-        # The plain port and the TLS port share the open files.
+        # The plaintext port and the TLS port share the open-file limit.
         connections_max = max(1, grpc_connections_max() // (1 if config.grpc_tls_addr is None else 2))
         servers = min(SERVERS, max(1, connections_max // CONNECTIONS_A_SERVER))
         port = address.port
         for _ in range(servers):
             server = grpc.aio.server(
                 options=options(config, connections_max // servers),
-                # The gate has the bound itself, and says more when it refuses; this one is for calls that pass it by.
+                # The Gate enforces maxclients with a better error. This limit is for services that bypass it.
                 maximum_concurrent_rpcs=2 * config.maxclients,
             )
             register(server)
@@ -248,7 +248,7 @@ class ApiServer:
 
 
 def _key_value_calls(gate: Gate, service: KeyValueService, watching: Watching, edge: Edge) -> Mapping[str, Any]:
-    """Return what makes the handler of each method of KVService."""
+    """Return a handler factory for each method of KVService."""
     hashes, lists, sets, sorted_sets = HashCalls(edge), ListCalls(edge), SetCalls(edge), SortedSetCalls(edge)
     ranges = RangeCalls(edge)
     leases, locks = LeaseCalls(edge), LockCalls(edge)
@@ -314,7 +314,7 @@ def _key_value_calls(gate: Gate, service: KeyValueService, watching: Watching, e
 
 
 def _cluster_calls(gate: Gate, service: ClusterService, node: Service) -> Mapping[str, Any]:
-    """Return what makes the handler of each method of ClusterService."""
+    """Return a handler factory for each method of ClusterService."""
     calls = {
         "Status": service.status,
         "ListMembers": service.list_members,
@@ -331,7 +331,7 @@ def _cluster_calls(gate: Gate, service: ClusterService, node: Service) -> Mappin
 
 
 def _backup_calls(gate: Gate, service: BackupService) -> Mapping[str, Any]:
-    """Return what makes the handler of each method of BackupService."""
+    """Return a handler factory for each method of BackupService."""
     return {
         "BeginBackup": lambda method: unary(gate, method, service.begin_backup),
         "ReadSnapshot": lambda method: server_streaming(gate, method, service.read_snapshot),
@@ -341,7 +341,7 @@ def _backup_calls(gate: Gate, service: BackupService) -> Mapping[str, Any]:
 
 
 def _register(server: grpc.aio.Server, service: ServiceDescriptor, handlers: Mapping[str, Any]) -> str:
-    """Add a service, every method of it; return its name."""
+    """Register the methods of a service and return its full name."""
     by_name = {method.name: handlers[method.name](method) for method in service.methods if method.name in handlers}
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(service.full_name, by_name),))
     return service.full_name
@@ -349,7 +349,7 @@ def _register(server: grpc.aio.Server, service: ServiceDescriptor, handlers: Map
 
 @cache
 def _describe_reflection_v1() -> None:
-    """Describe reflection by the name v1, once for all servers: it takes 5 ms."""
+    """Register the descriptor of reflection v1, derived from v1alpha. Cached, because it takes 5 ms."""
     v1alpha = descriptor_pb2.FileDescriptorProto()
     reflection_pb2.DESCRIPTOR.CopyToProto(v1alpha)
     described = text_format.MessageToString(v1alpha).replace("v1alpha", "v1")

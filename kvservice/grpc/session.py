@@ -1,10 +1,10 @@
-"""The caller behind a gRPC call or stream: submits batches of commands and gets their replies as one list each.
+"""The session of a gRPC call or stream: submits batches of commands and collects each batch's replies in a list.
 
-Guarantees: a batch's future ends once, with exactly one reply for each of its commands, in order; or it is cancelled
-when the session ends. One future for a batch, nothing for a command. Replies count in the node's budget
-(node/client_buffers) until the next batch is run, in a pipeline until they are released.
-Leaves to the caller: bounding how many batches wait.
-States: open → closed, for good; what is delivered after that is dropped, and its outcome is unknown to the client.
+Guarantees: a batch's future completes once, with one reply per command in order, or is cancelled when the session ends.
+There is one future per batch and none per command. Replies count towards the node's client memory limit
+(node/client_buffers) until the next batch runs or, in a pipeline, until they are released.
+Leaves to the caller: limiting the number of outstanding batches.
+States: open → closed. Replies delivered after closing are dropped, so the client does not learn the outcome.
 """
 
 from __future__ import annotations
@@ -25,21 +25,22 @@ from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
 WAY_BACK: Final = 0.1
-"""This share of the time that a caller gives is left for the way of the answer,"""
+"""The share of a call's timeout that is reserved for the response to reach the client."""
 WAY_BACK_SECONDS_MAX: Final = 0.1
-"""and no more than this."""
+"""The upper bound on that reserve."""
 IS_STALE: Final = {
     kv_pb2.READ_MODE_UNSPECIFIED: None,
     kv_pb2.READ_MODE_LINEARIZABLE: False,
     kv_pb2.READ_MODE_STALE: True,
 }
-"""What each read mode of a request says to the service."""
+"""The value of ``Session.is_stale`` for each read mode."""
 
 
 def patience(seconds: float) -> float:
-    """Return how long may be waited to begin what a caller gives so many seconds for.
+    """Return how long a command may wait to be started, given the call's timeout.
 
-    It is a little less: a client ends a call by its own clock, and would not learn otherwise that nothing was done.
+    It is slightly less than the timeout, so that the client learns that nothing was applied before its own deadline
+    ends the call.
     """
     return seconds - min(seconds * WAY_BACK, WAY_BACK_SECONDS_MAX)
 
@@ -54,26 +55,26 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         self._service = service
         self._loop = loop
         self.is_killed = False
-        """Whether others ended the session: CLIENT KILL, a stop of the node, a failure of the disk."""
+        """Whether the session was closed from outside: by CLIENT KILL, a shutdown or a disk failure."""
         self.on_killed: Callable[[], object] = lambda: None
         self.is_evicted = False
-        """Whether it was killed because all clients together held too much."""
+        """Whether the session was closed because of the node's client memory limit."""
         self.is_pipeline = False
         self.kept_bytes = 0
-        """Memory of the replies that have come and are not released."""
+        """Memory of the replies that have been delivered and not yet released."""
         self._kept: dict[Future[list[Reply]], int] = {}
 
     def end_in(self, seconds: float) -> None:
-        """Give up after so long."""
+        """Set the session's deadline from the call's remaining time."""
         self.due_s = self._service.forwarder.now() + patience(seconds)
 
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
-        """Let reads be as fresh as a request asks, from now on; nothing may be pending. Raise InvalidField."""
+        """Set the read mode for later commands. No command may be pending. Raise InvalidField."""
         self.is_stale = known(IS_STALE, read_mode, "read_mode")
         self.look_at_state()
 
     def run(self, commands: list[Args]) -> Future[list[Reply]]:
-        """Submit commands, at least one and each with a name, and return the future of their replies."""
+        """Submit a non-empty list of non-empty commands, and return the future of their replies."""
         future: Future[list[Reply]] = self._loop.create_future()
         if self.is_closed:
             future.cancel()
@@ -89,13 +90,13 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         return future
 
     def _end_hold(self) -> None:
-        """Refuse what CLIENT PAUSE has held all the time."""
+        """Fail a call that CLIENT PAUSE has held until its deadline."""
         if self._service.holds.has(self) and len(self.waiting) == 1 and not (self.pending or self.collected):
             self.backlog.clear()
             self.waiting.popleft()[1].set_exception(DeadlinePassed())
 
     def complete(self, submission: Future[list[Reply]], replies: list[Reply]) -> None:
-        """End the future of a batch, unless its caller has given it up."""
+        """Complete a batch's future unless it was cancelled, and account for large replies."""
         if not submission.done():
             submission.set_result(replies)
         if self.coming_bytes or size_of(replies) > SHORT_BYTES_MAX:
@@ -105,18 +106,18 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             self._count_buffers()
 
     def release(self, submission: Future[list[Reply]]) -> None:
-        """Learn that the replies of a batch have been sent."""
+        """Release the memory accounted for a batch's replies, once they have been sent."""
         if submission in self._kept:
             self.kept_bytes -= self._kept.pop(submission)
             self._count_buffers()
 
     def count_coming(self, size_bytes: int) -> None:
-        """Count a part of a reply that will be delivered later; without room the session is ended."""
+        """Account for part of a reply that is delivered later. The client memory limit may close the session."""
         self.coming_bytes += size_bytes
         self._count_buffers()
 
     def evict(self) -> None:
-        """End the session, because all clients together hold too much."""
+        """Close the session because the node's client memory limit is exceeded."""
         self.is_evicted = True
         self.close()
 
@@ -131,7 +132,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
             self.on_killed()
 
     def forget(self) -> None:
-        """Drop whatever waits: nobody is there to be answered."""
+        """Close the session and cancel its outstanding batches."""
         self.is_closed = True
         self.due_s = 0.0
         self.backlog.clear()

@@ -1,8 +1,8 @@
-"""Calls about sets as commands.
+"""The set calls of KVService, each translated to a Redis command.
 
-Guarantees: as kvservice.grpc.kv.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
-Reference: redan/kv/v1/kv.proto; the Redis command that each call runs has its name in the code.
+Guarantees: the same as grpc/kv.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
+Reference: redan/kv/v1/kv.proto.
 """
 
 from __future__ import annotations

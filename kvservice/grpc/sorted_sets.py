@@ -1,8 +1,8 @@
-"""Calls about sorted sets as commands.
+"""The sorted-set calls of KVService, each translated to a Redis command.
 
-Guarantees: as kvservice.grpc.kv.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
-Reference: redan/kv/v1/kv.proto; the Redis command that each call runs has its name in the code.
+Guarantees: the same as grpc/kv.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
+Reference: redan/kv/v1/kv.proto.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ class SortedSetCalls:
             args = [b"ZRANGE", key, b"%d" % request.offset, b"%d" % last]
         else:
             bounds = _bounds(request, self._config)
-            # From the highest on, Redis wants the highest bound first. Places are counted from there.
+            # With REV, Redis expects the higher score or lexical bound first. Ranks just count from the other end.
             args = [b"ZRANGE", key, *(bounds[::-1] if request.reverse and by != "rank" else bounds)]
             if by != "rank":
                 args += [b"BYSCORE" if by == "score" else b"BYLEX", b"LIMIT", b"%d" % request.offset]
@@ -144,7 +144,7 @@ class SortedSetCalls:
         return kv_pb2.SortedSetPopResponse(header=self._edge.header(), key=key, entries=self._scored(members))
 
     def _scored(self, reply: Sequence[Any]) -> list[kv_pb2.ScoredMember]:
-        """Return members with their scores, which a reply has side by side or in pairs."""
+        """Convert a reply of members and scores, given either as a flat list or as pairs."""
         self._edge.check_size([*reply])
         pairs = reply if reply and isinstance(reply[0], list) else zip(reply[::2], reply[1::2], strict=True)
         return [kv_pb2.ScoredMember(member=member, score=score) for member, score in pairs]
@@ -159,7 +159,7 @@ def _number(number: float, field: str) -> bytes:
 def _bounds(
     request: kv_pb2.SortedSetRemoveRequest | kv_pb2.SortedSetRangeRequest | kv_pb2.SortedSetCountRequest, config: Config
 ) -> list[bytes]:
-    """Return the two bounds of a request's range as commands have them. Raise InvalidField."""
+    """Return the two bounds of a request's range as command arguments. Raise InvalidField."""
     by = request.WhichOneof("range")
     if by == "rank":
         assert not isinstance(request, kv_pb2.SortedSetCountRequest)

@@ -1,11 +1,10 @@
-"""Errors as gRPC sees them: the status of a call with its details, and what a caller may conclude.
+"""Maps Redan's errors to a gRPC status with details, including whether the request may have been applied.
 
-Details: google.rpc.ErrorInfo {reason, domain "redan", metadata outcome, prefix, and what the error adds};
-google.rpc.BadRequest with the fields that are wrong; google.rpc.RetryInfo where trying again on the same node soon is
-what helps.
+Details: google.rpc.ErrorInfo {reason, domain "redan", metadata outcome, prefix, and the error's own metadata};
+google.rpc.BadRequest with the invalid fields; google.rpc.RetryInfo if a prompt retry on the same node can succeed.
 
-Guarantees: each class of kvservice.errors has a status, through its own attributes; no text of an error can break a
-call, whatever bytes of a client it repeats.
+Guarantees: every class in kvservice.errors has a status, defined by its attributes. An error text cannot break a call,
+whatever client bytes it quotes.
 Leaves to the caller: ending the call.
 Reference: google.rpc.Status and error_details.proto; redan.kv.v1.Outcome.
 """
@@ -24,12 +23,12 @@ from redan.kv.v1 import kv_pb2
 
 DOMAIN: Final = "redan"
 RETRY_DELAY_MS: Final = 100
-"""What UNAVAILABLE suggests: an election or the end of a drain takes a few hundred ms."""
+"""The retry delay suggested with UNAVAILABLE: an election or the end of a drain takes a few hundred ms."""
 TEXT_BYTES_MAX: Final = 1024
 """Errors travel in HTTP/2 trailers, which clients bound to 8 KiB by default; the text is in them up to three times."""
 
 
-class InvalidField(RequestError):  # noqa: N818 - named as the rest of the tree
+class InvalidField(RequestError):  # noqa: N818 - named like the other errors
     """A field of a request is out of its range."""
 
     reason = "INVALID_FIELD"
@@ -46,15 +45,15 @@ def code_of(error: RedanError) -> grpc.StatusCode:
 
 
 def outcome_of(error: RedanError) -> kv_pb2.Outcome:
-    """Return what a caller may conclude from an error."""
-    # The reason stays when an error comes from another node, or is kept for a request id; its class does not.
+    """Return whether the request was rejected, was not applied, or has an unknown outcome."""
+    # Compare the reason: it survives forwarding and request-id deduplication, and the class does not.
     if error.reason == FailedAfterWrites.reason:
         return kv_pb2.OUTCOME_UNKNOWN
     if isinstance(error, RequestError):
         return kv_pb2.OUTCOME_REJECTED
     if isinstance(error, NotAppliedError):
         return kv_pb2.OUTCOME_NOT_APPLIED
-    # OutcomeUnknownError, and whatever is of no known class: the careful answer.
+    # OutcomeUnknownError, and any unclassified error, for which this is the safe answer.
     return kv_pb2.OUTCOME_UNKNOWN
 
 

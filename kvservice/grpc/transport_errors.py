@@ -1,8 +1,8 @@
-"""Errors of calls that never reach a servicer: their method, headers or messages are not as gRPC has them.
+"""Errors for calls that never reach a servicer because their method, headers or message framing is invalid.
 
-Guarantees: by the compiled front, such a call ends with details as any other does. grpc.aio ends most of them by
-itself, with the same code and without details; only unknown methods come here from there too.
-Leaves to the caller: noticing.
+Guarantees: with the compiled front, these calls end with status details like any other. grpc.aio refuses most of them
+itself, with the same code and no details; it uses only UnknownMethod from here.
+Leaves to the caller: detecting the errors.
 Reference: gRPC over HTTP/2; google.rpc.Code.
 """
 
@@ -13,7 +13,7 @@ from typing import Final
 from kvservice.errors import RequestError
 
 
-class UnknownMethod(RequestError):  # noqa: N818 - named as the rest of the tree
+class UnknownMethod(RequestError):  # noqa: N818 - named like the other errors
     """This version of the program has no such call."""
 
     grpc_status = "UNIMPLEMENTED"
@@ -21,21 +21,21 @@ class UnknownMethod(RequestError):  # noqa: N818 - named as the rest of the tree
     default_text = "this node has no such method"
 
 
-class UnknownCompression(RequestError):  # noqa: N818 - named as the rest of the tree
+class UnknownCompression(RequestError):  # noqa: N818 - named like the other errors
     """A message is compressed in a way that is not read here."""
 
     grpc_status = "UNIMPLEMENTED"
     reason = "UNKNOWN_COMPRESSION"
 
 
-class MessageTooLong(RequestError):  # noqa: N818 - named as the rest of the tree
+class MessageTooLong(RequestError):  # noqa: N818 - named like the other errors
     """A request, or its headers, are longer than the node takes."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "MESSAGE_TOO_LONG"
 
 
-class MalformedStream(RequestError):  # noqa: N818 - named as the rest of the tree
+class MalformedStream(RequestError):  # noqa: N818 - named like the other errors
     """The messages of a call are cut, too many, or cannot be expanded."""
 
     grpc_status = "INTERNAL"

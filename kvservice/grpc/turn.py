@@ -1,17 +1,17 @@
-"""Plain Gets and Sets of all clients in a turn of the event loop, as two groups of commands.
+"""The gRPC fast path: runs the simple Gets and Sets of all clients in one poll as two batches of commands.
 
-With its servicer a call is a task, a session, a future, and messages that generated code reads and makes. A group has
-one session for all of its calls, and nothing else for each of them but its command and its answer.
+Through its servicer, each call costs a task, a session, a future and two protobuf messages. A batch has one session for
+all its calls, and per call only the command and the response.
 
-Order: is a call plain, and its client let in (grpc/front_fast_path.pxi) → are there too many calls, or too many bytes
-of them → the service, as for the commands of any caller → responses → counts. A call that is not let through here goes
-to its servicer, which says why it is refused.
+Order: check that the call has no options and its client is authenticated (grpc/front_fast_path.pxi) → check the limits
+on calls and request bytes → submit to dispatch like any other commands → respond → update the metrics. A call that
+fails a check goes to its servicer, which runs it or produces the error.
 
-What waits for a leader ends when the first of its callers gives up: nothing was done for any of them, so the others are
-run again.
+A batch that is waiting for a leader fails as soon as one of its callers gives up. None of its commands has run then, so
+the other calls are resubmitted.
 
-Guarantees: a call does, answers and counts what it would with its servicer (grpc/kv, grpc/calls).
-Leaves to the caller: writing, after ``take``, what was answered at once.
+Guarantees: a call has the same effect, response and metrics as through its servicer (grpc/kv, grpc/calls).
+Leaves to the caller: flushing, after ``take``, the responses that were produced immediately.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ SERVICE: Final = kv_pb2.DESCRIPTOR.services_by_name["KVService"]
 GET: Final[MethodDescriptor] = SERVICE.methods_by_name["Get"]
 SET: Final[MethodDescriptor] = SERVICE.methods_by_name["Set"]
 VALUE_HEAD_BYTES: Final = 6
-"""What precedes a value in a response: its tag and its length."""
+"""The size of the tag and length that precede the value in a response."""
 
 log = Log("grpc")
 
@@ -54,7 +54,7 @@ def path_of(method: MethodDescriptor) -> bytes:
 
 
 class Others(NamedTuple):
-    """Plain calls that are run again; as the front's own, but made and answered one by one."""
+    """Resubmitted fast-path calls, with the interface of the compiled FastPathCalls."""
 
     calls: list[Call]
     commands: list[list[bytes]]
@@ -62,7 +62,7 @@ class Others(NamedTuple):
     has_timeouts: bool
 
     def answer(self, message: bytes) -> int:
-        """Answer all calls with one message; return how many were there to get it."""
+        """Answer all calls with the same message; return how many were still open."""
         there = [call for call in self.calls if not call.is_over]
         for call in there:
             call.answer(message)
@@ -74,7 +74,7 @@ class Others(NamedTuple):
 
 
 class Group(CollectingSession[None]):
-    """The plain calls of one method, and their caller as the service sees it."""
+    """A batch of fast-path calls to one method, and the session that submits their commands."""
 
     def __init__(self, turn: Turn, method: MethodDescriptor, plain: Any, started_ns: int) -> None:
         edge = turn.edge
@@ -86,9 +86,9 @@ class Group(CollectingSession[None]):
         self._is_read = method is GET
         self._plain = plain
         self._uncounted = len(plain.calls)
-        """Calls that have not ended with a status yet, or whose clients have gone."""
+        """The number of calls not yet counted under a status code."""
         self._run_again = 0
-        """Calls that another group has now."""
+        """The number of calls that were resubmitted in another batch."""
         self._timer: TimerHandle | None = None
         self._stats = turn.gate.stats_of(method)
         self._stats.running += self._uncounted
@@ -97,7 +97,7 @@ class Group(CollectingSession[None]):
         self._watches_clients = False
 
     def run(self) -> None:
-        """Submit the commands; hot."""
+        """Submit the commands. Hot path."""
         if self._turn.edge.service.is_forwarding:
             self.watch_clients()
         self.waiting.append((len(self._plain.calls), None))
@@ -108,20 +108,21 @@ class Group(CollectingSession[None]):
                 self._expire()
 
     def complete(self, _submission: None, replies: list[Reply]) -> None:
-        """Answer the calls; hot."""
+        """Answer the calls. Hot path."""
         if type(replies[0]) is ErrorReply and type(replies[0].cause) is DeadlinePassed:
+            # The batch timed out before any command was started, so calls with time left can be retried.
             self._run_others()
         else:
             try:
                 (self._answer_reads if self._is_read else self._answer_writes)(replies)
             except Exception as error:
-                # An entry may be being applied, and it is not at fault.
+                # This may run while a log entry is being applied, which must not fail because of a response.
                 log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
                 self._refuse(self._plain.calls, SessionEnded())
         self._end()
 
     def close(self, after_replies: bool = True) -> None:
-        """End the calls from outside; what they asked for may still be applied."""
+        """Abort the calls. Their commands may still be applied."""
         if not self.is_closed:
             self._refuse(self._plain.calls, SessionEnded())
             self.waiting.clear()
@@ -130,7 +131,7 @@ class Group(CollectingSession[None]):
             self._end()
 
     def watch_clients(self) -> None:
-        """Learn who goes: what waits for a leader can still be kept from being done."""
+        """Track cancellations, so that a write that is still waiting for a leader can be withdrawn."""
         if self._is_read or self._watches_clients:
             return
         self._watches_clients = True
@@ -140,11 +141,11 @@ class Group(CollectingSession[None]):
             self._part()
 
     def _part(self) -> None:
-        """Have the service give back what it has not sent on."""
+        """Expire the session's deadline, so that dispatch fails the commands that it has not forwarded yet."""
         self.due_s = 0.0
 
     def _run_others(self) -> None:
-        """Refuse those who have given up, and run the others again."""
+        """Fail the calls that have timed out or been cancelled, and resubmit the others."""
         waited_s = (perf_counter_ns() - self._started_ns) / 1e9
         given_up: list[Call] = []
         others = Others([], [], 0, self._plain.has_timeouts)
@@ -186,11 +187,11 @@ class Group(CollectingSession[None]):
                     refused.setdefault(reply.cause, []).append(call)
             for error, calls in refused.items():
                 self._refuse(calls, error)
-        # Those that were refused are over.
+        # `answer` skips the calls that were just refused.
         self._count("OK", self._plain.answer(message))
 
     def _refuse(self, calls: list[Call], error: RedanError) -> None:
-        """End calls with an error, but for those that are over."""
+        """End the calls that are still open with an error."""
         ending = ending_of(error)
         calls = [call for call in calls if not call.is_over]
         for call in calls:
@@ -198,7 +199,7 @@ class Group(CollectingSession[None]):
         self._count(error.grpc_status, len(calls))
 
     def _expire(self) -> None:
-        """End the calls whose clients have given up, and look again when the next one will have."""
+        """End the calls whose deadlines have passed, and set a timer for the next deadline."""
         waited_s = (perf_counter_ns() - self._started_ns) / 1e9
         left_s: list[float] = []
         first_s = inf
@@ -221,11 +222,11 @@ class Group(CollectingSession[None]):
             self._stats.by_code[code] = self._stats.by_code.get(code, 0) + calls
 
     def _end(self) -> None:
-        """Count all calls out."""
+        """Release the batch's reservations and record its metrics."""
         self.is_closed = True
         if self._timer is not None:
             self._timer.cancel()
-        # As with a servicer: the client has gone, or its deadline has passed.
+        # As with a servicer, the remaining calls were cancelled by their clients or timed out.
         self._count("CANCELLED", self._uncounted)
         if self._watches_clients:
             for call in self._plain.calls:
@@ -242,7 +243,7 @@ class Group(CollectingSession[None]):
 
 
 class Turn:
-    """Takes the plain calls of each turn."""
+    """Picks the fast-path calls out of each poll and runs them in batches."""
 
     def __init__(
         self,
@@ -252,20 +253,20 @@ class Turn:
         find: Callable[[bytes], object],
         flush_soon: Callable[[], None],
     ) -> None:
-        # find: returns the method of a path, as calls have it.
+        # find(path) returns the same method object that the front puts into `Call.method`.
         self.edge = edge
         self.gate = gate
         self.loop = loop
         self.flush_soon = flush_soon
         self.open: set[Group] = set()
-        """Groups that wait for their replies."""
+        """Batches that are waiting for their replies."""
         self.is_taking = False
-        """Whether what is answered now will be written without ``flush_soon``."""
+        """Whether ``take`` is running, in which case the front flushes without ``flush_soon``."""
         self._get, self._set = find(path_of(GET)), find(path_of(SET))
         self._rules = ("", False, 0)
         edge.service.on_switched.add(self._leader_changed)
         self._known = object()
-        """Stands for the rules by which clients were let in: others, another object."""
+        """A token for the current authentication rules. Replacing it invalidates every connection's cached check."""
 
     def _leader_changed(self) -> None:
         if self.edge.service.is_forwarding:
@@ -273,7 +274,7 @@ class Turn:
                 group.watch_clients()
 
     def take(self, calls: list[Call]) -> list[Call]:
-        """Begin what is plain, and return the other calls; hot."""
+        """Start the fast-path calls and return all others. Hot path."""
         config = self.edge.config
         if self.edge.service.looks_at_each:
             return calls
@@ -284,13 +285,15 @@ class Turn:
         gets, sets, strangers, others = _front.sort_calls(
             calls, self._get, self._set, self._known, config.key_bytes_max, config.value_bytes_max
         )
+        # These calls go to their servicers this time; later calls with the same credentials take the fast path.
         for call in strangers:
             if self._lets_in(call):
                 call.let_in(self._known)
         others += strangers
         self.is_taking = True
         try:
-            # Reads first: a client that waits for its answers cannot tell, and they need not wait for the others.
+            # Reads go first, so that they need not wait for the writes. The calls are concurrent, so any order is
+            # valid.
             for method, plain in ((GET, gets), (SET, sets)):
                 if plain.calls and not self._begin(method, plain):
                     others += plain.calls
@@ -304,7 +307,7 @@ class Turn:
             group.close()
 
     def _begin(self, method: MethodDescriptor, plain: Any) -> bool:
-        """Run a group, unless clients have too much under way."""
+        """Run a batch; return False if that would exceed the limit on calls or request bytes."""
         if self.gate.running + len(plain.calls) > self.edge.config.maxclients:
             return False
         try:
@@ -315,12 +318,12 @@ class Turn:
         return True
 
     def run_again(self, method: MethodDescriptor, plain: Others, started_ns: int) -> None:
-        """Run calls that nothing was done for, though others have come since."""
+        """Resubmit calls whose commands never started. They were admitted before, so the limits are not checked."""
         self.gate.request_bytes += plain.size_bytes
         self.loop.call_soon(Group(self, method, plain, started_ns).run)
 
     def _lets_in(self, call: Call) -> bool:
-        """Tell whether a client may call whatever it likes; who is refused is told so by the servicer."""
+        """Return whether a call comes from an unrestricted user. Authentication errors are left to the servicer."""
         rights = self.edge.service.this_node.rights
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:

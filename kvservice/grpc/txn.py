@@ -1,7 +1,7 @@
-"""The call Txn as one command: what it compares, and the commands that it may run.
+"""Builds one internal command from a Txn request: its comparisons and its success and failure commands.
 
-Guarantees: what cannot run inside others is refused by the name of its field, and nothing of the call runs.
-Leaves to the caller: running the command (grpc/kv), once for its request id (grpc/request_ids).
+Guarantees: a command that cannot run in a transaction is refused with the name of its field, and nothing runs.
+Leaves to the caller: running the command (grpc/kv) with request-id deduplication (grpc/request_ids).
 Reference: commands/internal/txn.
 """
 
@@ -31,7 +31,7 @@ from kvservice.settings.config import Config
 from redan.kv.v1 import kv_pb2
 
 PARTS_MAX: Final = 10_000
-"""Comparisons, and commands of each kind: as many as a batch of Pipeline has."""
+"""The maximum number of comparisons, and of commands per branch; the same as for a Pipeline batch."""
 WORDS: Final = {
     kv_pb2.COMPARE_RESULT_UNSPECIFIED: EQUAL,
     kv_pb2.COMPARE_RESULT_NOT_EQUAL: OTHER,
@@ -39,7 +39,7 @@ WORDS: Final = {
     kv_pb2.COMPARE_RESULT_LESS: LESS,
 }
 VERSION_WORDS: Final = {kv_pb2.COMPARE_RESULT_UNSPECIFIED: VERSION, kv_pb2.COMPARE_RESULT_NOT_EQUAL: OTHER_VERSION}
-"""A key gets its version when it is read, not when it changes. So greater and less would say nothing about changes."""
+"""Versions are assigned when a key is read, not when it changes, so ordering them would be meaningless."""
 
 
 def txn(request: kv_pb2.TxnRequest, config: Config, table: CommandTable) -> Args:
@@ -87,7 +87,7 @@ def _comparison(compare: kv_pb2.Compare, field: str, config: Config) -> Comparis
 def _commands(
     commands: Sequence[kv_pb2.Command], field: str, config: Config, table: CommandTable, specs: list[CommandSpec]
 ) -> list[Args]:
-    """Return the commands of one field, and add their rows to ``specs``."""
+    """Validate and return the commands of one branch, and append their specs to ``specs``."""
     found: list[Args] = []
     for position, command in enumerate(commands):
         args = command.args[:]

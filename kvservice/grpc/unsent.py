@@ -1,11 +1,11 @@
-"""Large answers of gRPC calls between their command and their client: when they are encoded, and what they may hold.
+"""Paces the encoding of large gRPC responses, and limits their memory until they are sent.
 
-The compiled front counts what it was given itself, and can drop it (grpc/front.pyx). grpc.aio cannot take a message
-back, so its messages are counted here until it has sent them, and a new one is refused if there is no room.
+The compiled front accounts for its queued responses itself and can drop them (grpc/front.pyx). grpc.aio cannot take a
+message back, so its messages are counted here until they are sent, and a new one is refused if there is no room.
 
-Guarantees: large answers are encoded about TURN_BYTES a turn of the event loop, so that other clients are served in
-between and a call that was cancelled meanwhile costs nothing.
-Leaves to the caller: counting replies that are not encoded yet (grpc/session).
+Guarantees: about TURN_BYTES of large responses are encoded per event-loop iteration, so other clients are served in
+between, and a call that is cancelled meanwhile is never encoded.
+Leaves to the caller: accounting for replies that are not encoded yet (grpc/session).
 """
 
 from __future__ import annotations
@@ -23,28 +23,28 @@ from kvservice.node.client_buffers import ClientBuffers
 from kvservice.settings.config import Config
 
 SHORT_BYTES_MAX: Final = 4096
-"""Shorter answers are bounded by the number of calls."""
+"""Responses up to this size are not tracked; the limit on calls bounds their memory."""
 TURN_BYTES: Final = 4 * 1024 * 1024
 LOOK_SECONDS: Final = 0.02
-"""Between two looks at a client that is beyond its limit."""
+"""How often a stream checks whether its client is back under the output limit."""
 
 
 class UnsentAnswers:
-    """Those of all calls of one server."""
+    """Tracks the large unsent responses of one server."""
 
     def __init__(self, config: Config, buffers: ClientBuffers) -> None:
         self._config = config
         self._buffers = buffers
         self._turn_bytes = 0
         self._by_peer: dict[str, int] = {}
-        """What grpc.aio has not sent yet, by connection."""
+        """Bytes that grpc.aio has not sent yet, by connection."""
 
     async def wait_to_encode(
         self, context: grpc.aio.ServicerContext[bytes, bytes], size_bytes: int, *, is_stream: bool = False
     ) -> None:
-        """Return when an answer may be encoded. Raise ReplyDropped if it would find no room.
+        """Wait until a response may be encoded. Raise ReplyDropped if there is no room for it.
 
-        A stream waits for a client that is beyond its limit; the only answer of a call is refused then.
+        If the client is over its output limit, a stream waits, while a unary call fails.
         """
         if size_bytes <= SHORT_BYTES_MAX:
             return
@@ -62,7 +62,7 @@ class UnsentAnswers:
         self._turn_bytes += size_bytes
 
     def count(self, context: grpc.aio.ServicerContext[bytes, bytes], size_bytes: int) -> Callable[[], None] | None:
-        """Count a message that grpc.aio is about to get; return what to call once it has left. Raise ReplyDropped."""
+        """Account for a message before grpc.aio gets it; return a callback for when it is sent. Raise ReplyDropped."""
         if size_bytes <= SHORT_BYTES_MAX or isinstance(context, FrontContext):
             return None
         if not self._buffers.may_pin(size_bytes):

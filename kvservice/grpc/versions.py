@@ -1,8 +1,8 @@
-"""Reading a key with its version, for gRPC and HTTP.
+"""Reads a key together with its version, for the gRPC and HTTP APIs.
 
-Guarantees: version and content are of one moment. Reading a version that was read shortly before writes nothing to the
-log. The content is read by the usual command of its type, so the caller needs the right to that command.
-Leaves to the caller: the session with its database, and checking the key.
+Guarantees: the version and the content are read atomically. Reading a version that was read recently writes nothing to
+the log. The content is read with the standard command for its type, so the caller's ACL must allow that command.
+Leaves to the caller: providing a session with the right database, and validating the key.
 Reference: commands/internal/versions.
 """
 
@@ -26,13 +26,13 @@ READS: Final[dict[bytes, list[bytes]]] = {
     b"zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
     b"stream": [b"XRANGE", b"-", b"+"],
 }
-"""For each type, the command that reads all of a key, and what stands behind the key."""
+"""For each type, the command that reads the whole value, and the arguments that follow the key."""
 TRIES_MAX: Final = 8
-"""One try may find that the key has lost its version. Each further one is for a key that has got another type."""
+"""One attempt may find that the key has lost its version. The others are for a key whose type changes meanwhile."""
 
 
 class Versioned(NamedTuple):
-    """A key at one moment."""
+    """A key's version, type and content at one point in time."""
 
     version: int
     type_name: bytes

@@ -1,7 +1,7 @@
-"""How long a call waits for a value.
+"""Converts the `wait` field of a blocking call to a Redis timeout.
 
-Guarantees: a wait has an end.
-Leaves to the caller: the deadline of the call, which ends it too.
+Guarantees: the timeout is finite.
+Leaves to the caller: the call's deadline, which also ends the wait.
 """
 
 from __future__ import annotations

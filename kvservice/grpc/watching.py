@@ -1,20 +1,20 @@
-"""Watch: a stream of the changes of some keys, from the history that every node keeps (state_machine/tables/history).
+"""The change feed (gRPC Watch, not Redis WATCH): streams key changes from the history that every node keeps.
 
-States of one who watches::
+States of a client::
 
-    BEHIND ── reads the history from its place on ──► at its end ──► LIVE
-       ▲                                                              │
-       └────── more came than it has read (grpc/feeds) ────────────────┘
+    catching up ── reads the history from its position ──► reaches the end ──► live
+         ▲                                                                      │
+         └────────────── too many unsent responses (grpc/feeds) ────────────────┘
 
-Whoever is live is given the responses of its feed, which are made once for all who watch the same keys. Responses are
-given in rounds, and a round of many is followed by a longer pause: so a thousand who watch get fewer and longer
-responses, and the node has time for others. Those who are behind read one after the other, each as far as it can. If
-each read only a little at a time, none would catch up while keys change quickly. Whoever is behind further than the
-history goes is told COMPACTED.
+A live client gets the responses of its feed, which are encoded once for all clients that watch the same keys. Responses
+are distributed in rounds, and the pause after a round grows with its number of clients. A thousand clients thus get
+fewer, longer responses, and the node has time for other work. Clients that are catching up read one at a time, each as
+far as it can; with small interleaved reads, none would catch up while keys change quickly. A client whose position is
+older than the history gets COMPACTED.
 
-Guarantees: each change is told once, in the order of the log, if the client resumes with ``next`` of the last response.
-Leaves to the caller: decoding, admission, errors as status (kvservice.grpc.calls).
-Reference: etcd's Watch, whose revisions are indexes of entries here.
+Guarantees: each change is delivered once, in log order, provided the client resumes from ``next`` of its last response.
+Leaves to the caller: decoding, admission, and mapping errors to a status (grpc/calls).
+Reference: state_machine/tables/history; etcd's Watch, with log indexes in place of revisions.
 """
 
 from __future__ import annotations
@@ -41,27 +41,27 @@ from kvservice.state_machine.tables.history import Position
 from redan.kv.v1 import kv_pb2
 
 GIVEN_TOGETHER: Final = 32
-"""So many clients are given their responses in one turn of the event loop: sending them takes 3 ms."""
+"""Responses handed to clients per event-loop iteration. Sending them takes 3 ms."""
 ROUND_SECONDS_MIN: Final = 0.001
 SECONDS_A_WATCHER: Final = 0.0001
-"""A round begins no sooner than so long after the one before, for each watcher of that: 0.1 s for a thousand."""
+"""The minimum time between the starts of two rounds, per client in the first: 0.1 s for a thousand clients."""
 READ_BYTES: Final = BYTES_WAITING_MAX // 2
 READ_TURNS_MAX: Final = 100
-"""A client that is behind reads so much of the history, in so many turns of the event loop, before the next one may."""
+"""A client that is catching up yields to the next after READ_BYTES, or after this many event-loop iterations."""
 SHARED_BYTES_MAX: Final = 32 * 1024 * 1024
-"""Of responses from the history that are kept for others who are behind."""
+"""The size of the cache of responses built from the history, which other clients that catch up can reuse."""
 RENEWED_SECONDS: Final = 600.0
-"""How often the log is told that somebody still watches."""
+"""How often the node records in the log that the change feed is still in use."""
 LOOK_SECONDS: Final = 0.002
 LOOKS_MAX: Final = 500
-"""This node may learn of the first Watch a little later than the leader."""
+"""How many times to poll for this node to apply an entry that the leader has already applied."""
 NAME_BYTES: Final = 16
-"""Of an entry that is waited for."""
+"""The length of the random request id that identifies such an entry."""
 PROGRESS_MS: Final = range(100, 3_600_001)
 PROGRESS_SECONDS: Final = 10.0
 
 
-class Compacted(RequestError):  # noqa: N818 - named as the rest of the tree
+class Compacted(RequestError):  # noqa: N818 - named like the other errors
     """The changes that were asked for are not kept any more."""
 
     grpc_status = "OUT_OF_RANGE"
@@ -72,7 +72,7 @@ class Compacted(RequestError):  # noqa: N818 - named as the rest of the tree
         self.metadata = {"first_index": str(first_index)}
 
 
-class NotReached(RequestError):  # noqa: N818 - named as the rest of the tree
+class NotReached(RequestError):  # noqa: N818 - named like the other errors
     """The log is not as far as the place that was asked for, which is of another cluster or of a lost state."""
 
     grpc_status = "OUT_OF_RANGE"
@@ -80,7 +80,7 @@ class NotReached(RequestError):  # noqa: N818 - named as the rest of the tree
 
 
 class Watching:
-    """All who watch at one node."""
+    """Serves all change-feed clients of one node."""
 
     def __init__(self, edge: Edge, loop: AbstractEventLoop) -> None:
         self._edge = edge
@@ -92,29 +92,29 @@ class Watching:
         self._feeds = Feeds()
         self._callers: dict[Watcher, ApiSession] = {}
         self._passed: Position = (0, 0)
-        """Up to here changes were passed on to feeds."""
+        """Changes before this position have been distributed to the feeds."""
         self._drafts: dict[Feed, list[Draft]] = {}
         """The responses of the next round."""
         self._settled: Position = (0, 0)
-        """Up to here all who are live were given their changes."""
+        """Changes before this position have been queued for all live clients."""
         self._is_busy = False
-        """Whether a round is under way, or the pause behind it."""
+        """Whether a round, or the pause after it, is in progress."""
         self._given: Iterator[tuple[Watcher, Packet]] = iter(())
-        """What is still to be given."""
+        """The responses of the current round that have not been queued for their clients yet."""
         self._next_round_s = 0.0
         self._reading = Lock()
-        """Held by the one who reads the history: in each turn of the event loop only one does."""
+        """Held by the client that is reading the history, so that only one does per event-loop iteration."""
         self._readers = 0
-        """How many hold that or wait for it."""
+        """The number of clients that hold or await ``_reading``."""
         self._shared: dict[tuple[Feed, Position], Packet] = {}
-        """What they were given, by its start: after a failover many go on at the same place."""
+        """Responses from the history, by feed and start: after a failover, many clients resume at one position."""
         self._shared_bytes = 0
         self._renewal: TimerHandle | None = None
         edge.service.this_node.rights.on_change.append(self._rights_changed)
         edge.service.divergence.on_refusing.append(self._rights_changed)
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[Packet, None]:
-        """Tell of changes until the client has gone."""
+        """Stream changes until the client disconnects."""
         scope, pause_seconds = self._scope_of(request), _pause_of(request)
         try:
             with self._edge.session(context) as session:
@@ -125,13 +125,16 @@ class Watching:
                 await self._keep(session)
                 start = (request.start.index, request.start.place) if request.HasField("start") else self._now
                 if start > self._now:
+                    # The client may be resuming from a node that was ahead of this one.
                     await self._reach(session, start)
                 watcher = self._join(scope, start, with_previous=request.with_previous)
                 self._callers[watcher] = session
                 try:
+                    # Check again, because permissions may have changed during the waits above.
                     self._check_rights(session, scope)
                     self._check(watcher)
                     watcher.is_live = not self._history.since(start, 1)
+                    # An empty first response tells the client that the feed is established, and at which position.
                     yield self._packet(Draft(start))
                     while True:
                         packet = await self._next(watcher, pause_seconds)
@@ -141,11 +144,12 @@ class Watching:
                     del self._callers[watcher]
                     self._feeds.leave(watcher)
         except SessionEnded:
+            # The feed changes no key, so the outcome is not in doubt: the client can resume on another node.
             raise ShuttingDown from None
 
     @property
     def _now(self) -> Position:
-        """The position behind all that is applied."""
+        """The position just after the last applied change."""
         machine = self._machine
         return self._history.next_in(machine.index) if machine.is_paused else (machine.index + 1, 0)
 
@@ -164,7 +168,7 @@ class Watching:
         raise InvalidField("keys", "has to be a key, a prefix or a range")
 
     def _check_rights(self, session: ApiSession, scope: Scope) -> None:
-        """Raise NoPermission if the caller may not read all that it wants to watch, or why this node tells nobody."""
+        """Raise if the caller may not read the whole key range, or if this node has diverged."""
         if (refusal := self._edge.service.divergence.refusal) is not None:
             raise type(refusal)
         rights = self._edge.service.this_node.rights
@@ -176,12 +180,12 @@ class Watching:
                 raise found.error(session.user)
 
     def _rights_changed(self) -> None:
-        # Not at once: an entry is being applied.
+        # Deferred, because this is called while an entry is being applied.
         if self._callers:
             self._loop.call_soon(self._wake_forbidden)
 
     def _wake_forbidden(self) -> None:
-        """End the pause of those who have lost their right: it is checked before each response."""
+        """Wake the clients that have lost their permission, so that the check before each response ends them."""
         for watcher, session in self._callers.items():
             try:
                 self._check_rights(session, watcher.feed.scope)
@@ -190,7 +194,7 @@ class Watching:
                 watcher.wake()
 
     async def _keep(self, session: ApiSession) -> None:
-        """Let every node keep changes from now on, unless they do."""
+        """Make every node record changes from now on, unless they already do."""
         if self._is_kept():
             return
         [reply] = await session.run([[WATCH]])
@@ -202,9 +206,9 @@ class Watching:
         raise Loading("this node is far behind the leader")
 
     async def _reach(self, session: ApiSession, start: Position) -> None:
-        """Wait until this node is as far as a client has been at another one. Raise NotReached if no node is."""
+        """Wait until this node has applied the log up to ``start``. Raise NotReached if the log is shorter."""
         name = token_bytes(NAME_BYTES)
-        # Once this entry is applied here, so is all that was committed before.
+        # A barrier: once this entry is applied here, so is everything that was committed before it.
         [reply] = await session.run([[ONCE, name, WATCH]])
         succeeded(reply)
         for _ in range(LOOKS_MAX):
@@ -216,17 +220,17 @@ class Watching:
         raise Loading("this node is far behind the leader")
 
     def _is_kept(self) -> bool:
-        """Whether changes are kept, and will be until this node has said that somebody watches."""
+        """Return whether changes are being recorded, and will be at least until this node's next renewal."""
         watched_ms = self._machine.notifications.table.watched_ms
         return watched_ms > self._machine.clock.stamp_ms - RENEWED_SECONDS * 1000
 
     def _check(self, watcher: Watcher) -> None:
-        """Raise Compacted if something is missing of what a client has not been given."""
+        """Raise Compacted if the history no longer reaches back to the client's position."""
         if watcher.next < self._history.first:
             raise Compacted(self._history.first_index)
 
     async def _next(self, watcher: Watcher, pause_seconds: float) -> Packet:
-        """Return the next response; one without changes after a pause, or if the client has lost its right."""
+        """Return the next response; an empty one after ``pause_seconds`` without changes or on a lost permission."""
         while not watcher.waiting:
             if watcher.is_forbidden:
                 watcher.is_forbidden = False
@@ -241,12 +245,13 @@ class Watching:
             finally:
                 timer.cancel()
             if watcher.is_live and not watcher.waiting:
+                # A progress notification. During a round, changes after `_settled` may still be on their way.
                 watcher.next = max(watcher.next, self._settled if self._is_busy else self._now)
                 return self._packet(Draft(watcher.next))
         return watcher.take()
 
     async def _catch_up(self, watcher: Watcher) -> None:
-        """Give a client that is behind some of the history; at its end it is live. Raise Compacted."""
+        """Queue part of the history for a client that is catching up; at the end it goes live. Raise Compacted."""
         self._readers += 1
         try:
             async with self._reading:
@@ -254,7 +259,7 @@ class Watching:
                 for _ in range(READ_TURNS_MAX):
                     self._read(watcher)
                     await sleep(0)
-                    # What it was given is sent before it is told COMPACTED.
+                    # If the history has moved past the client, return, so that its queue is sent before COMPACTED.
                     if watcher.is_live or watcher.bytes_waiting >= READ_BYTES or watcher.next < self._history.first:
                         return
         finally:
@@ -263,7 +268,7 @@ class Watching:
                 self._shared, self._shared_bytes = {}, 0
 
     def _read(self, watcher: Watcher) -> None:
-        """Give a client that is behind the responses that others got from its place on, and one more of the history."""
+        """Queue the cached responses that continue from a client's position, then one more from the history."""
         while (packet := self._shared.get((watcher.feed, watcher.next))) is not None:
             watcher.give(packet)
             if watcher.bytes_waiting >= READ_BYTES:
@@ -273,14 +278,16 @@ class Watching:
             draft = Draft(watcher.next)
             its = draft.fill(its, with_previous=watcher.feed.with_previous)
             if not its:
+                # Every matching change fitted, so the response also covers the changes that did not match.
                 draft.end = changes[-1].behind
             packet = self._packet(draft)
             watcher.give(packet)
-            # A short one from the end of the history would give each who follows one more response.
+            # Do not cache a short response from the end of the history: each later client would need an extra one.
             if (its or len(changes) == CHANGES_TOGETHER) and self._shared_bytes < SHARED_BYTES_MAX:
                 self._shared[watcher.feed, packet.start] = packet
                 self._shared_bytes += len(packet.encoded)
         if its:
+            # The response was full; the next call continues after it.
             return
         if len(changes) == CHANGES_TOGETHER:
             watcher.next = changes[-1].behind
@@ -288,7 +295,7 @@ class Watching:
             watcher.is_live = True
             watcher.next = max(watcher.next, self._now)
 
-    # -- passing on ---------------------------------------------------------------------------------------------------
+    # -- distributing live changes ------------------------------------------------------------------------------------
 
     def _join(self, scope: Scope, start: Position, *, with_previous: bool) -> Watcher:
         if not self._feeds:
@@ -299,15 +306,15 @@ class Watching:
         return self._feeds.join(scope, start, with_previous=with_previous)
 
     def _changed(self) -> None:
-        """Learn of a change, whose entry is still being applied, or that all were forgotten."""
+        """Schedule distribution. Called while an entry is being applied, or when the history has been reset."""
         if not self._is_busy and self._feeds:
             self._is_busy = True
             self._loop.call_soon(self._pass_on)
 
     def _pass_on(self) -> None:
-        """Give changes to the feeds that they concern, some in each turn, and then the feeds' responses to clients."""
+        """Distribute new changes to their feeds, a slice per event-loop iteration, then start a round."""
         if self._passed < self._history.first:
-            # An entry was larger than the history, or the state was replaced.
+            # Changes were lost: an entry was larger than the history, or the state was replaced.
             self._drafts = {}
             for watcher in self._callers:
                 watcher.fall_behind()
@@ -321,6 +328,7 @@ class Watching:
         elif self._feeds and self._drafts:
             self._begin_round()
         else:
+            # Nothing to send: go idle until the next change.
             self._drafts = {}
             self._is_busy = False
             self._history.on_change = self._changed
@@ -337,12 +345,14 @@ class Watching:
         self._give(self._passed)
 
     def _give(self, end: Position) -> None:
-        """Give some clients their responses of a round, which they send in this turn of the event loop."""
+        """Queue the next slice of a round's responses for their clients."""
         some = list(islice(self._given, GIVEN_TOGETHER))
         for watcher, packet in some:
             if not watcher.is_live or watcher.next >= packet.end:
+                # The client gets these changes from the history, or already has them.
                 continue
             if watcher.bytes_waiting > BYTES_WAITING_MAX:
+                # A slow client must not accumulate responses; it will read the history at its own pace.
                 watcher.fall_behind()
             elif watcher.next <= packet.start:
                 watcher.give(packet)
@@ -355,7 +365,7 @@ class Watching:
             self._loop.call_later(max(0.0, self._next_round_s - self._loop.time()), self._pass_on)
 
     def _give_rest(self, watcher: Watcher, packet: Packet) -> None:
-        """Give a client that came in the middle of a response the rest of it."""
+        """Queue the remainder of a response for a client whose position is inside it."""
         if watcher.next < self._history.first:
             watcher.fall_behind()
             return
@@ -368,7 +378,7 @@ class Watching:
             watcher.give(self._packet(draft))
 
     def _renew(self) -> None:
-        """Tell the log that somebody still watches."""
+        """Record in the log that the change feed is still in use, so that nodes keep recording changes."""
         self._renewal = None
         if self._feeds:
             self._edge.service.ask(0, [[WATCH]], lambda _replies: None)
@@ -384,7 +394,7 @@ class Watching:
 
 
 def _pause_of(request: kv_pb2.WatchRequest) -> float:
-    """Return after how many seconds without a change progress is told. Raise InvalidField."""
+    """Return the seconds without a change after which a progress notification is sent. Raise InvalidField."""
     if not request.HasField("progress_interval"):
         return PROGRESS_SECONDS
     milliseconds = ttl_ms(request.progress_interval, "progress_interval")

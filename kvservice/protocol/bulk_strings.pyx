@@ -1,7 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Many texts as RESP: a tenth of the time that Python takes, which is most of what a long LRANGE or XRANGE takes.
+"""Compiled RESP encoding of arrays of strings, ten times as fast as Python. Encoding dominates a long LRANGE or XRANGE.
 
-The twin is the loop in encoding.py. That of ``measured`` is in reply_size.py.
+The Python fallbacks are in encoding.py and, for ``measured``, in reply_size.py.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -16,7 +16,7 @@ cdef extern from "Python.h":
 
 
 cdef int DEPTH_MAX = 8
-"""Lists that stand deeper are left to the twin."""
+"""More deeply nested lists are left to the Python fallback."""
 
 # As in reply_size.py.
 cdef enum:
@@ -38,7 +38,7 @@ cdef inline int digits_of(Py_ssize_t number) noexcept:
 
 
 cdef inline char *put_number(char *out, char mark, Py_ssize_t number) noexcept:
-    """Write a mark, a number and a line end; return where they end."""
+    """Write a type byte, a number and CRLF; return the end of the output."""
     cdef int digits = digits_of(number), digit
     out[0] = mark
     for digit in range(digits):
@@ -49,7 +49,7 @@ cdef inline char *put_number(char *out, char mark, Py_ssize_t number) noexcept:
 
 
 cdef Py_ssize_t bytes_of(object items, Py_ssize_t null_size, int depth) except -2:
-    """Return what the texts of a list take, and those of lists in it; -1 if anything else is among them."""
+    """Return the encoded size of a list's elements, or -1 if one is not a string, None or a list of those."""
     cdef Py_ssize_t at, size, total = 0
     cdef PyObject *item
     for at in range(PyList_GET_SIZE(items)):
@@ -70,7 +70,7 @@ cdef Py_ssize_t bytes_of(object items, Py_ssize_t null_size, int depth) except -
 
 
 cdef char *put(object items, char *out, bytes null) except NULL:
-    """Write texts and lists of them; return where they end."""
+    """Write strings, nulls and nested lists; return the end of the output."""
     cdef Py_ssize_t at, size
     cdef PyObject *item
     for at in range(PyList_GET_SIZE(items)):
@@ -118,12 +118,12 @@ cdef Py_ssize_t size_of(object reply, set seen) except -1:
 
 
 def measured(reply, set seen=None):
-    """Return the size of a reply. With ``seen``, a long text counts only the first time that it appears."""
+    """Estimate the size of a reply. With ``seen``, a long string that appears repeatedly is counted once."""
     return size_of(reply, seen)
 
 
 def encoded(texts, bytes null):
-    """Return texts, and arrays of them, with ``null`` for None; None if anything else is among them."""
+    """Encode strings and nested arrays, writing ``null`` for None. Return None if any other type is among them."""
     cdef Py_ssize_t size = bytes_of(texts, PyBytes_GET_SIZE(null), 0)
     if size < 0:
         return None
