@@ -1,30 +1,29 @@
-"""The driver of the consensus core. The order is law and stands here only:
+"""The driver of the Raft core. Safety depends on the order of these steps, which is implemented only here:
 
-1. *persist*: hand hard state and entries to the log; its thread makes one write and one fdatasync of all that waits;
-2. *send*: messages that promise nothing; a leader's entries go out beside its own disk;
-3. *commit*: once the log reports them durable, the messages that promise something go out (votes, acknowledgements),
-   and the core counts this node's own disk;
-4. *apply*: committed entries change the state machine, in order; a follower with many bytes of them does 3 first;
-5. *answer*: the state machine answers whom the batch names, and reads that were confirmed are run.
+1. *persist*: hand the hard state and entries to the log, whose thread makes one write and one fdatasync per batch;
+2. *send*: send the messages that promise nothing. A leader sends entries while its own disk is writing them;
+3. *commit*: once the log reports them durable, send the promises (votes and acknowledgements), and let the core count
+   this node's own copy;
+4. *apply*: apply committed entries in order. A follower with a large backlog finishes step 3 first;
+5. *answer*: the state machine answers the clients of each batch, and confirmed reads are run.
 
-Crash points stand between the steps: replication/crash_points. Applying an entry has an order of its own: who it
-belongs to is looked up → crash point ``applying`` → the machine applies and answers → a change of members is told →
-crash point ``applied``. Reads that were confirmed run after the entries that they wait for.
+There are crash points between the steps (replication/crash_points). Applying one entry goes: look up its batch → crash
+point ``applying`` → the state machine applies and answers → a membership change is announced → crash point ``applied``.
+Confirmed reads run after the entries that they wait for.
 
-A tick is 10 ms. Ticks that would only count may be made up for later, all at once. Whoever does so asks
-``ticks_until_due`` how long nothing has to happen, sets ``on_event``, and comes back with ``pass_ticks``. Anything else
-that happens meanwhile (a message, a proposal, a report of the log) may restart a timer or need the next tick. So it
-calls ``on_event`` first, for the ticks up to then to be counted.
+A tick is 10 ms. Ticks that would only advance counters may be delivered later, all at once: the caller asks
+``ticks_until_due``, sets ``on_event``, and later calls ``pass_ticks``. Any other input (a message, a proposal, a
+durability report) may restart a timer or need the next tick, so it first calls ``on_event`` to have the ticks counted.
 
-Guarantees: an entry is applied once, in order, after it is committed; a promise is sent after what it rests on is
-durable. Nothing is applied while the machine loads a snapshot or is at a long entry, or before the entries of earlier
-runs. Whoever proposes or reads is answered for once (replication/waiters). ``pass_ticks(n)`` leaves the same state,
-entries and messages as n calls of ``tick``. No task, future or lock for a proposal. No clock, no thread, no event loop:
-whatever waits goes through a port and comes back as a call.
-Leaves to the caller: calling on one thread only (the event loop's), a tick every 10 ms, the content of entries, and
-that messages come from members of the group.
+Guarantees: an entry is applied once, in order, after it is committed. A promise is sent only after the state that it
+depends on is durable. Nothing is applied while the state machine loads a snapshot or works on a long entry, or before
+the entries of earlier runs. Each proposal and read gets one answer (replication/waiters). ``pass_ticks(n)`` produces
+the same state, entries and messages as n calls of ``tick``. A proposal needs no task, future or lock. There is no
+clock, thread or event loop here: slow work goes out through a port, and its result comes back as a call.
+Leaves to the caller: calling from one thread only (the event loop's), a tick every 10 ms, the content of entries, and
+checking that messages come from members of the group.
 Reference: etcd-io/raft ``doc.go``, the numbered duties of the caller; Raft thesis, sections 3.8 and 10.2.1, and chapter
-4: a configuration takes effect when it is applied.
+4. Here a configuration takes effect when it is applied.
 """
 
 from __future__ import annotations
@@ -61,37 +60,37 @@ __all__ = ["OUTCOME_TIMEOUT_MS", "TICK_MS", "Node", "no_crash"]
 
 TICK_MS: Final = 10
 OUTCOME_TIMEOUT_MS: Final = 2000
-"""How long after the loss of leadership the fate of a proposal may stay open: several elections."""
+"""How long a proposal's outcome may stay open after leadership is lost: several elections."""
 FETCH_BYTES_MAX: Final = 1 << 20
 """Read for a peer at once: as much as goes into one append."""
 LARGE_BYTES: Final = 16 << 10
-"""With more not applied, a follower acknowledges first what it has received: the leader's clients wait for that."""
+"""With a larger backlog, a follower acknowledges before it applies, because the leader's clients wait for that."""
 LATE_TICKS_MAX: Final = 2
-"""After so many ticks it applies, whatever its disk does."""
+"""After this many ticks the follower applies anyway, even if its disk has not finished."""
 UNAPPLIED_BYTES_MAX: Final = 256 << 20
-"""Entries are refused while more waits to be applied: a follower that loads a snapshot does not fill its memory."""
+"""A follower drops appends while its backlog is larger, so that loading a snapshot does not fill its memory."""
 KEPT_BYTES: Final = 64 << 20
-"""Log kept beyond the snapshots for a peer that is not further behind, up or not: its restart costs no snapshot."""
+"""Log kept beyond the snapshots for a peer, up or down, that lags by no more. Its restart then needs no snapshot."""
 
 LEADER = Role.LEADER
 CONFIGURATION = EntryKind.CONFIGURATION
 ALONE_TICKS: Final = 100
-"""A leader without peers has nobody to show itself to: a second."""
+"""A leader without peers sends no heartbeats, so one wake-up a second is enough."""
 
 
 class Node:
     """One node of one consensus group."""
 
     on_event: Callable[[], None] | None = None
-    """Set by who lets ticks go by uncounted: called before the next thing that happens here."""
+    """Set by a caller that defers ticks. It is called before the node handles its next input."""
     proposed_index = 0
     """Index of the last entry with commands that this node proposed since its start."""
     keeps_log = False
-    """Set while a snapshot of another node is awaited, behind which this log is to be applied once more."""
+    """Suspends purging while a repair waits for another node's snapshot, on which this log will be replayed."""
     _unfinished = 0
-    """Index of the entry that the machine goes on with in later turns; 0: there is none."""
+    """The index of a long entry that the state machine applies over several event-loop turns; 0 if there is none."""
     _restore_next: InstallSnapshot | None = None
-    """A snapshot that came while the machine was at another one, or at a long entry."""
+    """A snapshot that arrived while the state machine was busy with another one, or with a long entry."""
 
     def __init__(
         self,
@@ -112,10 +111,10 @@ class Node:
         on_damage: Callable[[StorageError], None] = lambda _error: None,
         on_failed: Callable[[StorageError], None] = lambda _error: None,
     ) -> None:
-        # steady_clock_ms: one that nobody sets, and that goes on while the machine sleeps. last_stamp_ms: the latest
-        # stamp in the log, which may be ahead of the machine's and of the wall clock. soon: calls back once what was
-        # sent is on its way. on_damage: old entries cannot be read, so a peer is sent a snapshot; it has to be of the
-        # state as it is now. on_failed: committed ones cannot be; the node has stopped.
+        # steady_clock_ms: a monotonic clock that keeps running during suspend. last_stamp_ms: the latest timestamp in
+        # the log, which may be ahead of the state machine and of the wall clock. soon: schedules a callback after
+        # pending sends. on_damage: old entries are unreadable, so a peer needs a snapshot of the current state.
+        # on_failed: committed entries are unreadable, and the node has stopped.
         reader = reader if reader is not None else InlineReader(storage)
         self._wall_clock_ms = wall_clock_ms
         self.log_time = LogTime(wall_clock_ms, steady_clock_ms, max(machine.stamp_ms, last_stamp_ms))
@@ -135,12 +134,12 @@ class Node:
         self._taken: deque[Entry] = deque()
         """Entries that the core counts as applied, and that wait behind a long one."""
         self._is_change_applied = False
-        """Whether a change of members was applied that the log has not been told to be committed."""
+        """Whether a membership change was applied whose commit index has not been written to the log yet."""
         self.is_stopped = False
         self.reads_at_once = False
-        """Whether reads may run on the applied state without asking: this node is the only voter, and leads."""
+        """Whether reads may skip ReadIndex, because this node is the leader and the only voter."""
         self.bytes_pending = 0
-        """Payload bytes proposed here whose fate is not known."""
+        """Payload bytes of local proposals whose outcome is still open."""
         self._storage = storage
         self.reader = reader
         self._on_damage = on_damage
@@ -148,26 +147,25 @@ class Node:
         self._large_bytes = large_bytes
         self._outcome_ticks = outcome_timeout_ms // TICK_MS
         self._ticks = 0
-        """Those that have passed."""
         self._soon = soon
         self._late_tick = 0
-        """When to apply what waits for an acknowledgement to go first, if that takes so long; 0: nothing waits."""
+        """The tick at which to stop deferring the apply step in favour of an acknowledgement; 0 if not deferring."""
         self._outbox = Outbox(self.transport, crash_point)
         self._unpersisted: deque[tuple[int, int, int, int, list[tuple[str, Message]]]] = deque()
-        """(token, term, last index and its term, promises) of what the log was given and has not reported durable."""
+        """(token, term, last index, last term, promises) of each write that the log has not yet reported durable."""
         self._token = 0
         self._leadership: tuple[str | None, bool, int] = (None, False, raft.term)
-        """What the machine was told last: leader, whether it is this node, term."""
+        """The leadership last reported to the state machine: leader, whether it is this node, term."""
         self._is_advancing = False
         self._is_advance_due = False
         self._incarnations: dict[str, int] = {}
-        """The newest life of each peer that a message came from. Bound: the members."""
+        """The newest incarnation (process start) seen of each peer. Bound: the members."""
         self._purged_before = 0
 
     # -- life ----------------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Tell who the members are; campaign at once where there is no other voter: then its disk is all it needs."""
+        """Announce the configuration. A sole voter campaigns at once, since it needs only its own disk."""
         self._tell_configuration(self.raft.configuration)
         self._campaign_if_alone()
         self._advance()
@@ -195,7 +193,7 @@ class Node:
         self._advance()
 
     def ticks_until_due(self) -> int:
-        """Return how many ticks from now one has to come in time, if nothing else happens before."""
+        """Return for how many ticks the caller may sleep, unless other input arrives."""
         raft = self.raft
         if self._is_counting_down:
             return 1
@@ -204,7 +202,7 @@ class Node:
         return raft.ticks_until_due()
 
     def pass_ticks(self, count: int) -> None:
-        """Let 10 ms pass ``count`` times; in one step where they only count."""
+        """Advance by ``count`` ticks, in one step for those that only advance counters."""
         while count > 0 and not self.is_stopped:
             idle = 0 if self._is_counting_down else min(count, self.raft.ticks_until_due() - 1)
             if idle:
@@ -216,13 +214,13 @@ class Node:
                 count -= 1
 
     def _catch_up(self) -> None:
-        """Have the ticks counted that went by, before something else happens."""
+        """Have deferred ticks counted before other input is handled."""
         if self.on_event is not None:
             self.on_event()
 
     @property
     def _is_counting_down(self) -> bool:
-        """Whether the driver itself may have to do with a tick: proposals to give up, committed entries to apply."""
+        """Whether the driver itself needs every tick: to time out proposals, or to apply committed entries."""
         return self._proposals.are_displaced or self._log.committed != self._log.applied
 
     # -- what it is at the moment --------------------------------------------------------------------------------------
@@ -234,7 +232,7 @@ class Node:
 
     @property
     def is_alone(self) -> bool:
-        """Whether this node leads, and nobody else hears from it: no other member waits while it does."""
+        """Whether this node is the leader and has no peers, so that blocking it delays no other member."""
         raft = self.raft
         return raft.role is LEADER and not raft.peers and not raft.configuration.outgoing
 
@@ -250,7 +248,7 @@ class Node:
 
     @property
     def hears_leader(self) -> bool:
-        """Whether the leader was heard of within the shortest election timeout; a leader hears itself."""
+        """Whether the leader was heard within the minimum election timeout. Always true on the leader."""
         raft = self.raft
         return raft.leader is not None and raft.election_elapsed < raft.settings.election_ticks_min
 
@@ -281,16 +279,16 @@ class Node:
 
     @property
     def lag_entries(self) -> int | None:
-        """Entries that the leader has committed and this node not applied; None before this term's leader told."""
+        """Entries that the leader has committed and this node has not applied; None until the leader reports."""
         if self.is_leader:
             return 0
         told = self.raft.leader_committed
         return None if told is None else max(0, told - self.applied_index)
 
     def told_if_missed(self, peer: str) -> int | None:
-        """Return, as the leader, up to which entry a peer that is not heard of can have applied; None if it is heard.
+        """On the leader, return the highest index that an unresponsive peer can have applied; None if it responds.
 
-        Entries of earlier terms count as applied: it may have led them.
+        Entries of earlier terms count as applied, because the peer may have been their leader.
         """
         progress = self.raft.progress.get(peer)
         if progress is None:
@@ -321,20 +319,20 @@ class Node:
 
     @property
     def now_ms(self) -> int:
-        """The log's time: what an entry that is proposed now is stamped with."""
+        """Log time: the timestamp that an entry proposed now would get."""
         return self.log_time.now_ms()
 
     @property
     def proposals_pending(self) -> int:
-        """Batches proposed here whose fate is not known."""
+        """The number of local proposals whose outcome is still open."""
         return len(self._proposals)
 
     @property
     def may_read_ahead(self) -> bool:
-        """Whether reads that wait for a round may run now, to be answered when it ends.
+        """Whether reads may run now and be answered when their ReadIndex round is confirmed.
 
-        They miss nothing that anybody acknowledged before this moment if this node still leads, which is what the round
-        is to show: everything committed is applied, the no-op of the own term with it.
+        That requires all committed entries to be applied, including this term's no-op. The reads then see every write
+        acknowledged so far, provided that this node is still the leader, which the round confirms.
         """
         log, raft = self._log, self.raft
         is_applied = self.applied_index == log.committed >= raft.term_start_index
@@ -345,9 +343,9 @@ class Node:
     def propose(self, kind: int, payload: bytes, batch: object, stamp_ms: int = 0) -> int:
         """Append an entry and start to make it durable; return its index. ``batch`` comes back with ``apply``.
 
-        ``stamp_ms``: its time, which is not before that of any entry; else it is the time of the moment.
+        ``stamp_ms`` is its timestamp, by default the current log time. It must not be before that of any entry.
 
-        Raises NotLeading, Overloaded or Stopped; nothing was appended then. Hot.
+        Raises NotLeading, Overloaded or Stopped, and then nothing was appended. Hot path.
         """
         if self.is_stopped:
             raise Stopped
@@ -366,7 +364,7 @@ class Node:
         return entry.index
 
     def read(self, batch: object) -> None:
-        """Have reads run as of now: once it is known that nobody else leads, and what was committed is applied.
+        """Run reads linearizably: once leadership is confirmed, and the commit index of this moment is applied.
 
         ``batch`` comes back with ``StateMachine.read`` or ``refused``, perhaps within this call. Raises NotLeading and
         Stopped.
@@ -383,10 +381,10 @@ class Node:
     # -- administration ------------------------------------------------------------------------------------------------
 
     def change(self, changes: Sequence[Change], done: ChangeDone) -> None:
-        """Propose a change of the members.
+        """Propose a membership change.
 
-        ``done`` is told None once the new configuration is applied here and no joint one is left; a ReplicationError as
-        for a proposal; a ValueError if the members do not admit the change.
+        ``done`` gets None once the final configuration (not a joint one) is applied here. It gets a ReplicationError as
+        for any proposal, or a ValueError if the change is invalid.
         """
         if self.is_stopped:
             done(Stopped())
@@ -413,7 +411,7 @@ class Node:
         self._advance()
 
     def purge(self, before_index: int) -> None:
-        """Drop log before an index that snapshots cover, except what a peer needs that is not far behind."""
+        """Purge the log before an index that snapshots cover, except for entries that a slightly lagging peer needs."""
         for progress in self.raft.progress.values():
             wanted = progress.match + 1
             if wanted < before_index and self._storage.bytes_from(wanted) <= self._kept_bytes:
@@ -426,7 +424,7 @@ class Node:
     # -- what peers and ports bring ------------------------------------------------------------------------------------
 
     def receive(self, sender: str, incarnation: int, messages: Iterable[Message]) -> None:
-        """Take messages of one life of a peer, in order; those of an earlier life than the newest known are dropped."""
+        """Handle a peer's messages in order. Messages from an earlier incarnation of the peer are dropped."""
         if self.is_stopped or incarnation < self._incarnations.get(sender, 0):
             return
         if self.on_event is not None:
@@ -437,13 +435,13 @@ class Node:
         is_full = self._log.unapplied_bytes > UNAPPLIED_BYTES_MAX
         for message in messages:
             if (is_full and type(message) is AppendEntries and message.entries) or type(message) is InstallSnapshot:
-                # A snapshot comes as a file, and through ``snapshot_received``.
+                # The leader resends dropped entries. A snapshot counts only with its file (``snapshot_received``).
                 continue
             raft.step(sender, message)
         self._advance()
 
     def peer_lost(self, peer: str) -> None:
-        """Learn that the connection to a peer was reset or refused."""
+        """Report that the connection to a peer was reset or refused."""
         if self.is_stopped:
             return
         self._catch_up()
@@ -452,12 +450,12 @@ class Node:
         self._advance()
 
     def peer_busy(self, peer: str) -> None:
-        """Learn that a silent peer lives, and that something holds its event loop."""
+        """Report that a silent peer is alive, but its event loop is blocked."""
         self._catch_up()
         self.raft.peer_busy(peer)
 
     def snapshot_received(self, sender: str, snapshot: InstallSnapshot) -> None:
-        """Learn that a snapshot of the leader is complete and durable in the snapshot directory."""
+        """Report that a snapshot from the leader is complete and durable in the snapshot directory."""
         if self.is_stopped:
             return
         self._catch_up()
@@ -466,7 +464,7 @@ class Node:
         self._advance()
 
     def snapshot_sent(self, peer: str, ok: bool) -> None:
-        """Learn how the sending of a snapshot ended that ``Transport.send_snapshot`` began."""
+        """Report the result of ``Transport.send_snapshot``."""
         if self.is_stopped:
             return
         self._catch_up()
@@ -474,7 +472,7 @@ class Node:
         self._advance()
 
     def durable(self, token: int) -> None:
-        """Learn from the log that everything up to ``token`` is durable; apply what that commits. Hot."""
+        """Report that all writes up to ``token`` are durable, and apply what that commits. Hot path."""
         if self.is_stopped:
             return
         if self.on_event is not None:
@@ -487,12 +485,14 @@ class Node:
             _, term, last_index, last_term, promises = unpersisted.popleft()
             if promises:
                 self._outbox.promise(promises, raft.term)
+        # The token was that of a write which carried only the commit index (``_remember_commit``).
         if last_index < 0:
             return
-        # A stamp is for the no-op of an election that this report wins.
+        # The timestamp is needed only for the no-op, if this report wins an election.
         stamp_ms = self.log_time.last_ms if raft.role is LEADER else self.log_time.now_ms()
         raft.persisted(term, last_index, stamp_ms, last_term)
         self._advance()
+        # The acknowledgement is queued. Let it reach the socket before the deferred entries are applied.
         if self._late_tick:
             self._soon(self._apply_late)
 
@@ -504,7 +504,7 @@ class Node:
     # -- the order -----------------------------------------------------------------------------------------------------
 
     def _advance(self) -> None:
-        """Do what the core asks for until it asks for nothing; called within itself, it only asks for another round."""
+        """Run the steps of the module header until the core has no more work. A nested call only requests a repeat."""
         if self._is_advancing:
             self._is_advance_due = True
             return
@@ -516,9 +516,11 @@ class Node:
                 ready = raft.ready()
                 if ready is not None:
                     self._perform(ready)
+                    # Applying a large backlog would block the loop, and delay the acknowledgement of these entries.
                     if ready.entries and not self._late_tick and self._log.unapplied_bytes >= self._large_bytes:
                         self._late_tick = self._ticks + LATE_TICKS_MAX
                 leader, is_leader, term = self._leadership
+                # Before applying: a deposed leader's proposals must not be matched to entries by index alone.
                 if raft.leader != leader or raft.term != term or (raft.role is LEADER) is not is_leader:
                     self._change_leadership()
                 if ready is not None:
@@ -526,11 +528,12 @@ class Node:
                         self._refuse_reads(ready.lost_reads)
                     if ready.reads:
                         self._reads.confirm(ready.reads)
+                # Only a follower defers applying. On a leader, clients are waiting for the result.
                 if self._ticks >= self._late_tick or raft.role is not Role.FOLLOWER:
                     self._late_tick = 0
                     self._apply_committed()
                 if self._is_change_applied:
-                    # Applying a change of members may bring the core more to do.
+                    # Applying a membership change may give the core more work, so go round again.
                     self._is_change_applied = False
                     self._remember_commit()
                 elif not self._is_advance_due:
@@ -549,14 +552,14 @@ class Node:
             self._unpersisted.append((self._token, raft.term, log.last_index, log.last_term, messages_after))
             if entries:
                 self.log_time.seen(entries[-1].stamp_ms)
-            # With a single voter everything durable is committed, so there is nothing to remember.
+            # A sole voter commits everything that is durable, so it need not store a commit index.
             commit_index = 0 if raft.is_sole_voter else self._log.committed
             try:
                 if snapshot is not None:
                     self._storage.restart(snapshot.last_index, snapshot.last_term)
                 self._storage.append(hard_state, entries, commit_index, self._token)
             except StorageError:
-                # The log has failed, and its own report of that is on its way: until then nothing more is taken.
+                # The log has failed and will report that itself. Accept no more input meanwhile.
                 self.is_stopped = True
                 return
             if hard_state is not None:
@@ -573,10 +576,10 @@ class Node:
             )
 
     def _remember_commit(self) -> None:
-        """Have the log say that a change of members is committed, without waiting for an entry to say it with.
+        """Write the commit index right after a membership change, without waiting for the next entry.
 
-        Those that it removes may be gone when this node starts again, and the rest may be this node alone: it would ask
-        in vain for a majority of members that are no more.
+        At the next start the removed members may be gone, perhaps leaving only this node. If it did not know that the
+        change is committed, it would wait for ever for a majority of the old members.
         """
         self._token += 1
         try:
@@ -585,7 +588,7 @@ class Node:
             self.is_stopped = True
 
     def _promise_later(self, promises: list[tuple[str, Message]]) -> None:
-        """Make promises that rest on nothing new, once everything is durable that is on its way to the disk."""
+        """Send promises that need no new write, but only after all writes in flight are durable."""
         if self._unpersisted:
             token, term, last_index, last_term, earlier = self._unpersisted[-1]
             self._unpersisted[-1] = token, term, last_index, last_term, earlier + promises
@@ -597,6 +600,7 @@ class Node:
             return
         self._catch_up()
         if isinstance(found, StorageError):
+            # An entry that was purged during the read is not damage. Either way the peer gets a snapshot.
             if fetch.from_index >= self._purged_before:
                 self._on_damage(found)
             found = []
@@ -604,7 +608,7 @@ class Node:
         self._advance()
 
     def _change_leadership(self) -> None:
-        """Tell the machine who leads; what was proposed in a leadership that is over waits for its fate."""
+        """Report the leader to the state machine. Proposals of a leadership that has ended wait for their outcome."""
         raft = self.raft
         _, was_leader, term = self._leadership
         is_leader = raft.role is LEADER
@@ -626,6 +630,8 @@ class Node:
         log = self._log
         if log.committed != log.applied:
             replay = self._replay
+            # Entries of earlier runs are on disk only, and come first. Those committed before the start are applied by
+            # ``replay_some``; those committed since are read here, in the background.
             if not replay.is_finished and not replay.is_caught_up:
                 if not replay.remaining:
                     replay.read_part(self._part_replayed)
@@ -640,11 +646,12 @@ class Node:
                 self.machine.read(batch)
 
     def _apply_taken(self) -> bool:
-        """Apply what was taken from the core; tell whether an entry goes on in later turns. Hot."""
+        """Apply the entries taken from the core; return whether a long entry continues in later turns. Hot path."""
         taken, current, crash_point = self._taken, self._current, self._crash_point
         while taken:
             entry = taken.popleft()
             batch: object | None = None
+            # During one leadership the index identifies a proposal. After it, ``_settle`` compares the term too.
             if current and current[0][0] == entry.index:
                 _, _, size, batch = current.popleft()
                 self.bytes_pending -= size
@@ -660,14 +667,14 @@ class Node:
         return False
 
     def applied(self) -> None:
-        """Learn that the machine has ended the entry that it went on with in later turns."""
+        """Report that the state machine has finished a long entry."""
         if self.is_stopped:
             return
         self._catch_up()
         self._crash_point("applied")
         self._unfinished = 0
         was_replayed, self._replay.is_held = self._replay.is_held, False
-        # Whatever the machine asks for meanwhile has to wait, as it does in ``_advance``.
+        # As in ``_advance``, calls that the state machine makes meanwhile must not re-enter the loop.
         self._is_advancing = True
         try:
             is_unfinished = self._apply_taken()
@@ -715,7 +722,7 @@ class Node:
         self.transport.peers_changed(configuration)
 
     def _let_reads_at_once(self) -> None:
-        """Only after the own no-op: before it, not everything that is committed is known to be, and applied."""
+        """Wait for this term's no-op: before it is applied, the state may lack committed entries."""
         raft = self.raft
         self.reads_at_once = self.is_leader and raft.is_sole_voter and self._log.applied >= raft.term_start_index
 
@@ -762,7 +769,7 @@ class Node:
         if self._unfinished:
             self._restore_next = snapshot
             return
-        # This node leads no more, though nobody was told yet.
+        # This node may just have been deposed by the snapshot, and ``_change_leadership`` has not run yet.
         self._proposals.displace(self._ticks + self._outcome_ticks)
         self._refuse(self._proposals.passed_by_snapshot(snapshot.last_index, snapshot.last_term))
         if self._restoring is not None:
@@ -773,9 +780,9 @@ class Node:
         self.machine.restore(snapshot)
 
     def hold(self) -> bool:
-        """Apply nothing until ``restored``, so that the machine can be given another state of the same entry.
+        """Pause applying until ``restored``, so that a repair can replace the state at the same index.
 
-        The node goes on voting and storing entries. Returns False, and holds nothing, while the machine is busy.
+        The node keeps voting and storing entries. Returns False, without pausing, while the state machine is busy.
         """
         replay, log = self._replay, self._log
         if self._restoring is not None or self._unfinished or not (replay.is_finished or replay.is_caught_up):
@@ -785,11 +792,11 @@ class Node:
 
     @property
     def has_newer_snapshot(self) -> bool:
-        """Whether a snapshot of the leader waits to be loaded next: the log before it is gone."""
+        """Whether a snapshot from the leader is queued for loading, in which case the log before it is gone."""
         return self._restore_next is not None
 
     def restored(self) -> None:
-        """Learn that the machine's state is that of the snapshot which it was told to restore."""
+        """Report that the state machine has loaded the snapshot passed to ``restore``, or end a ``hold``."""
         snapshot, self._restoring = self._restoring, None
         assert snapshot is not None, "nothing was to be restored"
         if self.is_stopped:

@@ -28,7 +28,7 @@ NOT_LEADER: Final = NotLeader.reason
 PAUSE_SECONDS: Final = 0.1
 """Pause before all endpoints are tried again."""
 LEADER_SECONDS: Final = 5.0
-"""How long to retry while no node knows a leader. At the defaults this is ten elections, and equals leader_wait_ms."""
+"""How long to retry while no node knows a leader. At the defaults this is ten election timeouts."""
 PROBE_SECONDS: Final = 2.0
 """Timeout for one endpoint when there are others to try."""
 _METHODS: Final = {

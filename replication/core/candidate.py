@@ -1,26 +1,26 @@
-"""A candidate, and the timer that makes one.
+"""The candidate role, and the election timer.
 
-An election: pre-vote (would a majority vote for me? changes nothing) → vote (next term, own vote durable first) →
+An election: pre-vote (would a majority vote for me? changes no state) → vote (next term, own vote durable first) →
 leader.
 
-A node that knows its leader to be gone, by its silence or a reset connection, is in a hurry, a bounded number of times.
-Who waits how long for what, so that a failed election costs no second timeout, and none is disturbed that may succeed
-(without pre-votes, C and D are left):
+A node that knows its leader is gone, from a timeout or a reset connection, retries with short timeouts, up to
+HURRIED_ELECTIONS_MAX times. These rules keep a failed election from costing a second full timeout, without disturbing
+one that may still succeed (without pre-vote, only C and D apply):
 
-A. a pre-vote that is not answered is repeated after a few random ticks: the others may have heard the leader a tick
-   later than this node, and not have missed it yet;
-B. after one that is refused comes the full timeout: another node stands for election, or will, with a longer log. That
-   one does not wait for its own timer (``follower.request_vote``); or the one that refuses is in quarantine;
-C. votes have the full timeout, as they wait for disks, also at those who gave them, and who hear of a later term;
-D. if one is refused and all have answered but the leader that is gone, the votes are split: then as A. Two followers
-   that miss the leader in the same tick ask for pre-votes at once, would vote for each other, and vote for themselves.
+A. An unanswered pre-vote is retried after a few random ticks. The others may have heard the leader a tick later than
+this node, so their timeouts have not expired yet.
+B. After a rejected pre-vote the node waits a full timeout. Either the rejecting node is in quarantine, or it has a
+longer log and will campaign without waiting for its own timer (``follower.request_vote``).
+C. A real vote gets a full timeout, because it waits for disks. So do the voters, and nodes that learn of a later term.
+D. If a vote is rejected and all but the lost leader have answered, the vote is split, and the node retries as in A.
+This happens when two followers time out in the same tick, grant each other's pre-votes, and vote for themselves.
 
-Who may campaign: a voter that is not in quarantine, does not know that it was removed, and has applied every membership
-change that it knows to be committed: otherwise it might count a majority of members that are no more.
+A node may campaign if it is a voter, is not in quarantine, does not know that it was removed, and has applied every
+membership change that it knows to be committed. Otherwise it might count a majority of former members.
 
 A contained node does not campaign, with one exception. It still refuses its vote to a shorter log, so it may be the
-only node that can be elected. After CONTAINED_TIMEOUTS without a leader it therefore asks once. If it wins, it passes
-its log on, and its driver hands over.
+only node that can be elected. After CONTAINED_TIMEOUTS without a leader it therefore campaigns once. If it wins, it
+replicates its log, and its driver transfers leadership.
 Reference: Raft thesis, sections 3.4, 3.10 (transfer) and 9.6 (pre-vote).
 """
 
@@ -39,16 +39,17 @@ if TYPE_CHECKING:
     from replication.core.raft import Raft
 
 CONTAINED_TIMEOUTS: Final = 6
-"""Of the shortest election timeout, so 2.4 s by default: any other node that can win has won by then."""
+"""In minimum election timeouts, so 2.4 s by default. Any other node that can win has won by then."""
 
 
 def tick(raft: Raft) -> None:
-    """Let 10 ms pass without a leader being heard of."""
+    """Advance the election timer by one tick, and campaign if it expires."""
     raft.election_elapsed += 1
     if raft.election_elapsed < raft.election_timeout:
         return
     if raft.is_contained:
         raft.leaderless_ticks += raft.election_elapsed
+    # Losing a leader starts a series of short timeouts, and each further timeout uses up one of them.
     if raft.leader is not None:
         raft.hurried_elections = HURRIED_ELECTIONS_MAX
     elif raft.hurried_elections:
@@ -61,7 +62,7 @@ def tick(raft: Raft) -> None:
 
 
 def may_campaign(raft: Raft) -> bool:
-    """Tell whether this node may ask for votes."""
+    """Return whether this node may ask for votes."""
     return (
         raft.role is not Role.LEADER
         and raft.configuration.is_voter(raft.name)
@@ -74,12 +75,12 @@ def may_campaign(raft: Raft) -> bool:
 
 
 def _is_last_resort(raft: Raft) -> bool:
-    """Tell whether nobody but this contained node seems able to be elected."""
+    """Return whether this contained node seems to be the only one that can be elected."""
     return raft.is_sole_voter or raft.leaderless_ticks >= CONTAINED_TIMEOUTS * raft.settings.election_ticks_min
 
 
 def campaign(raft: Raft, is_transfer: bool = False) -> None:
-    """Ask for votes; without a pre-vote if the leader has asked for it."""
+    """Start an election. A leadership transfer skips the pre-vote."""
     assert may_campaign(raft)
     raft.leader = None
     raft.leaderless_ticks = 0
@@ -91,7 +92,7 @@ def campaign(raft: Raft, is_transfer: bool = False) -> None:
 
 
 def become_pre_candidate(raft: Raft) -> None:
-    """Ask who would vote for this node in the next term."""
+    """Ask the voters whether they would vote for this node in the next term."""
     raft.role = Role.CANDIDATE
     raft.is_pre_vote = True
     raft.votes = {raft.name: True}
@@ -99,14 +100,15 @@ def become_pre_candidate(raft: Raft) -> None:
     request = RequestVote(raft.term + 1, raft.log.last_index, raft.log.last_term, True, False)
     for peer in voting_peers(raft):
         raft.send(peer, request)
+    # A sole voter has won already.
     judge(raft)
 
 
 def become_candidate(raft: Raft) -> None:
     """Ask for votes in the next term.
 
-    The requests wait for the disk like the own vote: a node that forgot the term could ask again in it with a shorter
-    log, and be elected by votes that the longer log was given.
+    The requests are sent only once the term and this node's own vote are durable. A node that forgot the term could
+    campaign in it again with a shorter log, and win with the votes that were given to the longer one.
     """
     raft.enter_term(raft.term + 1, raft.name)
     raft.role = Role.CANDIDATE
@@ -120,32 +122,35 @@ def become_candidate(raft: Raft) -> None:
 
 
 def voting_peers(raft: Raft) -> list[str]:
-    """Return whom to ask for a vote."""
+    """Return the other voters."""
     return [peer for peer in raft.peers if raft.configuration.is_voter(peer)]
 
 
 def became_durable(raft: Raft) -> None:
-    """Count the own vote: it is durable now."""
+    """Count this node's own vote, now that it is durable."""
     if not raft.is_pre_vote:
         raft.votes[raft.name] = True
         judge(raft)
 
 
 def vote_reply(raft: Raft, sender: str, message: VoteReply) -> None:
-    """Count a vote, the first answer of a voter stands; learn from a refusal what is committed."""
+    """Count a voter's first answer, and adopt the commit index that a rejection carries."""
     log = raft.log
+    # The same index and term mean the same log up to there. If that commits a membership change, this node is counting
+    # the wrong voters, and must apply the change before it campaigns again.
     if message.commit_term and log.term_of(message.commit_index) == message.commit_term:
         log.commit(message.commit_index)
         if log.has_unapplied_configuration:
             become_follower(raft, raft.term, None)
             return
+    # A late pre-vote reply must not count as a vote, nor the reverse.
     if message.pre_vote is raft.is_pre_vote:
         raft.votes.setdefault(sender, message.granted)
         judge(raft)
 
 
 def judge(raft: Raft) -> None:
-    """End the election if it is decided; else set by the answers how long the rest of them is waited for."""
+    """End the election if it is decided. Otherwise use the answers so far to set how long to wait for the rest."""
     configuration = raft.configuration
     result = vote_result(configuration.voters, raft.votes, configuration.outgoing)
     is_pre_vote = raft.is_pre_vote
@@ -166,7 +171,7 @@ def judge(raft: Raft) -> None:
 
 
 def have_all_answered(raft: Raft) -> bool:
-    """Tell whether no vote is open but one, that of the leader that is gone; in a joint change, of each half."""
+    """Return whether at most one vote, presumably the lost leader's, is missing in each half of the configuration."""
     configuration = raft.configuration
     return all(
         sum([voter not in raft.votes for voter in voters]) <= 1
@@ -175,13 +180,13 @@ def have_all_answered(raft: Raft) -> bool:
 
 
 def yield_to_leader(raft: Raft, sender: str, message: AppendEntries | Heartbeat | InstallSnapshot) -> None:
-    """Follow the leader that this term has already."""
+    """Give up the election: this term already has a leader."""
     become_follower(raft, raft.term, sender)
     raft.step(sender, message)
 
 
 def timeout_now(raft: Raft, sender: str, message: TimeoutNow) -> None:
-    """Campaign because the leader asks for it; if a membership change has to be applied first, then after that."""
+    """Campaign at the leader's request, if necessary after a pending membership change is applied."""
     if may_campaign(raft):
         campaign(raft, is_transfer=True)
     else:

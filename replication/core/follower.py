@@ -1,16 +1,17 @@
-"""A follower: takes the leader's entries, answers, and votes.
+"""The follower role: accepts the leader's entries, acknowledges them, and votes.
 
-Answers to an append: a refusal goes at once, it depends on no disk. A success goes after everything handed out so far
-is durable, one for all appends of a Ready. Answers to heartbeats go at once: they say that no other leader is followed.
+A rejected append is answered at once, because the answer does not depend on the disk. Accepted appends get one
+acknowledgement per Ready, once everything handed out so far is durable. Heartbeats are answered at once: the reply only
+says that this node follows no other leader.
 
-Quarantine, cases of an append or heartbeat to a node whose disk lost what it had acknowledged:
+A node whose disk lost acknowledged entries is in quarantine. For an append or heartbeat there are three cases:
 
-A. the leader of this term does not know yet → answered with ``lost``, nothing else happens;
-B. the leader knows → taken like any other; the commit index of the first such append is remembered;
-C. own durable log, known to match, reaches that index → quarantine ends, the hard state says so.
+A. The leader of this term does not know of the loss yet: the node replies with ``lost`` and does nothing else.
+B. The leader knows: the node handles the message normally, and remembers the commit index of the first such append.
+C. The node's log is durable and matches the leader's up to that index: the quarantine ends, in the hard state too.
 
-A tail may be replaced while it is on its way to the disk. Its report that it is durable comes later, and must not be
-taken for one of the new entries: reports name the entry they end with, and index and term make it unique.
+The tail of the log may be replaced while it is being written. The durability report for the old tail arrives later, and
+must not count for the new entries. So each report names its last entry by index and term.
 Reference: Raft thesis, sections 3.5, 3.6.1 and 5.3.
 """
 
@@ -40,6 +41,7 @@ def become_follower(raft: Raft, term: int, leader: str | None) -> None:
     is_later = term > raft.term
     if is_later:
         raft.enter_term(term, "")
+    # A deposed leader can no longer confirm its pending reads, so the driver has to fail them.
     if raft.role is Role.LEADER:
         raft.lost_reads += raft.reads.drop()
         raft.progress = {}
@@ -49,6 +51,7 @@ def become_follower(raft: Raft, term: int, leader: str | None) -> None:
     raft.is_pre_vote = False
     raft.votes = {}
     raft.leader = None
+    # A later term means an election is under way, which a short timeout would disturb (candidate, case C).
     if is_later:
         raft.wait_full_timeout()
     else:
@@ -58,7 +61,7 @@ def become_follower(raft: Raft, term: int, leader: str | None) -> None:
 
 
 def follow(raft: Raft, leader: str) -> None:
-    """Hear from the leader of this term."""
+    """Record a message from this term's leader, and reset the election timer."""
     raft.election_elapsed = raft.busy_ticks = raft.leaderless_ticks = 0
     raft.is_campaign_due = False
     if raft.leader != leader:
@@ -70,7 +73,7 @@ def follow(raft: Raft, leader: str) -> None:
 
 
 def leader_lost(raft: Raft) -> None:
-    """Look for another leader soon: the present one is known to be gone."""
+    """Forget a leader that is known to be gone, and campaign after a short random delay."""
     raft.leader = None
     raft.hurried_elections = HURRIED_ELECTIONS_MAX
     raft.election_elapsed = 0
@@ -78,26 +81,28 @@ def leader_lost(raft: Raft) -> None:
 
 
 def hear_commit(raft: Raft, commit_index: int) -> None:
-    """Remember what this term's leader has committed, to show how far behind this node is; commits nothing."""
+    """Record the leader's commit index, only to report this node's lag. This commits nothing."""
     if raft.leader_committed is None or commit_index > raft.leader_committed:
         raft.leader_committed = commit_index
 
 
 def append_entries(raft: Raft, sender: str, message: AppendEntries) -> None:
-    """Take entries that follow one that matches; refuse with a hint where they do not."""
+    """Append the entries if the previous entry matches. Otherwise reject them with a hint."""
     follow(raft, sender)
     log = raft.log
     _, previous_index, previous_term, commit_index, entries, read_round, lost_seen = message
     hear_commit(raft, commit_index)
+    # Quarantine, cases A and B. A leader that is unaware of the loss still counts the lost acknowledgements.
     if raft.is_quarantined and raft.lost_commit_index is None:
         if not lost_seen:
             refuse_as_lost(raft, sender, previous_index, read_round)
             return
         raft.lost_commit_index = commit_index
     if previous_index < log.committed:
-        # An old message, or a leader that begins behind what is known to be the same.
+        # A delayed message or an early probe. Committed entries match the leader's, so report the commit index.
         acknowledge(raft, sender, log.committed, read_round)
         return
+    # The logs differ at the previous index, or this one is too short. The hint lets the leader skip whole terms.
     if log.term_of(previous_index) != previous_term:
         hint_index, hint_term = log.last_of_term_at_most(min(previous_index, log.last_index), previous_term)
         reply = AppendReply(raft.term, False, previous_index, hint_index, hint_term, read_round)
@@ -105,6 +110,7 @@ def append_entries(raft: Raft, sender: str, message: AppendEntries) -> None:
         return
     last_index = previous_index + len(entries)
     if entries:
+        # Truncate only at a real conflict: a delayed duplicate must not drop entries that were acknowledged since.
         if previous_index < log.last_index:
             entries = entries[log.first_conflict(entries) :]
             if entries and entries[0].index <= log.last_index:
@@ -112,28 +118,30 @@ def append_entries(raft: Raft, sender: str, message: AppendEntries) -> None:
                 log.truncate(entries[0].index - 1)
         for entry in entries:
             log.append(entry)
+    # Entries after last_index were not checked by this append, and may be left over from an earlier leader.
     log.commit(min(commit_index, last_index))
     acknowledge(raft, sender, last_index, read_round)
 
 
 def heartbeat(raft: Raft, sender: str, message: Heartbeat) -> None:
-    """Show that the leader is followed, and learn what is committed."""
+    """Answer a heartbeat, and advance the commit index."""
     follow(raft, sender)
-    # A leader that does not tell leaves 0: then its other index is all that is known.
+    # A leader that does not send leader_commit leaves it 0, and then commit_index is the best estimate.
     hear_commit(raft, max(message.commit_index, message.leader_commit))
     if raft.is_quarantined and raft.lost_commit_index is None:
         refuse_as_lost(raft, sender, 0, message.read_round)
         return
-    # The leader tells no more than this node has acknowledged; a disk that lost it in silence must not stop the node.
+    # commit_index is at most what this node acknowledged. Clamp it anyway, in case the disk silently lost entries.
     raft.log.commit(min(message.commit_index, raft.log.last_index))
     raft.send(sender, HeartbeatReply(raft.term, message.read_round))
 
 
 def install_snapshot(raft: Raft, sender: str, message: InstallSnapshot) -> None:
-    """Begin anew behind a snapshot whose file is complete and durable, if it holds more than is committed here."""
+    """Restart the log after a received, durable snapshot, if the snapshot is ahead of the commit index."""
     follow(raft, sender)
     log = raft.log
     if message.last_index > log.committed:
+        # If the log has the snapshot's last entry, keep the log: it may hold acknowledged entries after that one.
         if log.term_of(message.last_index) == message.last_term:
             log.commit(message.last_index)
         else:
@@ -148,7 +156,7 @@ def install_snapshot(raft: Raft, sender: str, message: InstallSnapshot) -> None:
 
 
 def acknowledge(raft: Raft, leader: str, index: int, read_round: int) -> None:
-    """Tell the leader, once it is durable, that the log matches its own up to ``index``."""
+    """Queue an acknowledgement that the log matches the leader's up to ``index``. It is sent once durable."""
     raft.matched_index = max(raft.matched_index, index)
     raft.acknowledged_round = max(raft.acknowledged_round, read_round)
     raft.acknowledged_leader = leader
@@ -156,7 +164,7 @@ def acknowledge(raft: Raft, leader: str, index: int, read_round: int) -> None:
 
 
 def send_acknowledgement(raft: Raft) -> None:
-    """Answer all appends since the last Ready at once."""
+    """Acknowledge all appends since the last Ready in one reply."""
     assert raft.acknowledged_leader is not None
     reply = AppendReply(raft.term, True, raft.matched_index, 0, 0, raft.acknowledged_round)
     raft.send_after(raft.acknowledged_leader, reply)
@@ -165,22 +173,24 @@ def send_acknowledgement(raft: Raft) -> None:
 
 
 def refuse_as_lost(raft: Raft, leader: str, previous_index: int, read_round: int) -> None:
-    """Tell the leader that what this node has acknowledged may be gone."""
+    """Tell the leader that this node may have lost entries that it acknowledged."""
     log = raft.log
     reply = AppendReply(raft.term, False, previous_index, log.last_index, log.last_term, read_round, lost=True)
     raft.send(leader, reply)
 
 
 def request_vote(raft: Raft, sender: str, message: RequestVote) -> None:
-    """Vote, in any role: once a term, for a log that is at least as complete (thesis, sections 3.4 and 3.6.1).
+    """Handle a vote request in any role: one vote per term, for an up-to-date log (thesis, sections 3.4 and 3.6.1).
 
-    A pre-vote promises nothing, so any number of them is granted, and at once; a vote is told once it is durable. Who
-    asks with a shorter log cannot win: a node that would soon miss the leader too stands for election in its place.
+    A pre-vote promises nothing, so any number of them is granted immediately. A real vote is sent once it is durable. A
+    candidate with a shorter log cannot win, so a node whose own timeout is about to expire campaigns instead.
     """
     is_free = raft.vote == sender or (not raft.vote and raft.leader is None)
+    # The vote cast in this term does not restrict a pre-vote for a later one.
     if message.pre_vote and message.term > raft.term:
         is_free = True
     is_up_to_date = raft.log.is_up_to_date(message.last_index, message.last_term)
+    # A quarantined node has lost entries, so it could elect a candidate that lacks a committed one.
     granted = is_free and is_up_to_date and not raft.is_quarantined
     if message.pre_vote:
         if granted:
@@ -198,26 +208,27 @@ def request_vote(raft: Raft, sender: str, message: RequestVote) -> None:
 
 
 def is_leader_missed(raft: Raft) -> bool:
-    """Tell whether a leader was not heard of within the shortest election timeout by a node that may stand for it."""
+    """Return whether this follower may campaign and its leader has been silent for the minimum election timeout."""
     is_silent = raft.election_elapsed >= raft.settings.election_ticks_min
     may_stand = raft.configuration.is_voter(raft.name) and not raft.is_quarantined and not raft.is_removed
     return raft.role is Role.FOLLOWER and raft.leader is not None and is_silent and may_stand
 
 
 def refuse_vote(raft: Raft, candidate: str, message: RequestVote) -> None:
-    """Refuse a vote, and tell what is committed.
+    """Reject a vote request, and include the commit index.
 
-    A node that is a voter no more does not campaign, and yet may be the only one that knows it: whoever has to lead now
-    would ask in vain for the votes of members that have left, with longer logs than its own.
+    A node that is no longer a voter does not campaign, yet may be the only one that knows its removal is committed.
+    Without that knowledge, the candidate would keep asking former members with longer logs for their votes.
     """
     committed = raft.log.committed
     raft.send(candidate, VoteReply(raft.term, False, message.pre_vote, committed, raft.log.term_of(committed) or 0))
 
 
 def maybe_end_quarantine(raft: Raft) -> None:
-    """Case C; does nothing outside of a quarantine, or as long as something is missing."""
+    """End the quarantine if the log has caught up (case C)."""
     if not raft.is_quarantined or raft.lost_commit_index is None or raft.leader is None:
         return
     if min(raft.log.durable, raft.matched_index) >= raft.lost_commit_index:
         raft.is_quarantined = False
+        # The vote of this term may have been lost too. Recording one for the leader rules out a second vote.
         raft.vote = raft.leader

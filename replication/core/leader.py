@@ -1,17 +1,16 @@
-"""A leader: counts what its peers hold, commits, confirms reads, and steps down when it should.
+"""The leader role: tracks the followers' progress, commits entries, confirms reads, and steps down.
 
-It begins with a no-op of its term: only entries of the own term are committed by counting, and earlier ones with them.
-It counts itself by what its own disk has reported.
+A leader starts with a no-op entry, because only entries of its own term are committed by counting replicas; earlier
+ones are committed along with them. It counts itself only for what its own disk has reported durable.
 
-It steps down: when it hears of a later term; when for ``election_ticks_min`` no majority was heard of (CheckQuorum);
-when the configuration that is applied does not count it any more. In the last two cases it hands over to the most
-complete peer that it knows of, so that those who still hear this node, a deaf one for instance, need not wait for a
-timer.
+It steps down when it sees a later term, when no majority has responded for ``election_ticks_min`` (CheckQuorum), or
+when it applies a configuration in which it is not a voter. In the last two cases it sends TimeoutNow to the most
+up-to-date peer. Peers that still receive its messages, as in a one-way partition, then need not wait for a timeout.
 
-A peer whose disk lost what it had acknowledged (``AppendReply.lost``) may also have forgotten a promise to a later
-leader. So this leader counts and sends it nothing until an entry that it appends then is committed without that peer:
-whoever the promise was made to cannot be elected any more, because that entry is missing there. Then the peer is told
-that its loss is known, and catches up from nothing.
+A peer whose disk lost acknowledged data (``AppendReply.lost``) may also have forgotten a vote for a later leader. So
+this leader stops counting that peer and sends it no entries until a new no-op is committed without it. The candidate
+that got the forgotten vote lacks that entry, and can no longer be elected. The leader then tells the peer that it knows
+of the loss, and the peer catches up from the start.
 
 Reference: Raft thesis, sections 3.5, 3.6.2, 3.10, 4.2.2, 6.2 and 6.4.
 """
@@ -58,7 +57,7 @@ def become_leader(raft: Raft) -> None:
     raft.lost_peers = {}
     raft.progress = {}
     add_progress(raft, is_heard=False)
-    # A membership change of an earlier leader may be among what is not applied: no other before it.
+    # The unapplied entries may include an earlier leader's membership change, so allow no new one before them.
     raft.pending_configuration_index = log.last_index
     raft.term_start_index = log.last_index + 1
     append(raft, EntryKind.NOOP, b"")
@@ -72,7 +71,7 @@ def append(raft: Raft, kind: EntryKind, payload: bytes) -> int:
 
 
 def add_progress(raft: Raft, *, is_heard: bool) -> None:
-    """Follow every member of the configuration, and nobody else; ``is_heard``: count new ones as heard of."""
+    """Track the progress of exactly the configured peers. ``is_heard``: count new peers as recently active."""
     settings = raft.settings
     configuration = raft.configuration
     progress: dict[str, Progress] = {}
@@ -93,13 +92,14 @@ def add_progress(raft: Raft, *, is_heard: bool) -> None:
 
 
 def tick(raft: Raft) -> None:
-    """Let 10 ms pass: heartbeats, what waited for company, the check for a majority, a transfer that takes too long."""
+    """Advance by one tick: transfer timeout, CheckQuorum, heartbeats, and entries held back for batching."""
     raft.ticks += 1
     raft.election_elapsed += 1
     raft.heartbeat_elapsed += 1
     raft.reads.tick()
     if raft.election_elapsed >= raft.settings.election_ticks_min:
         raft.election_elapsed = 0
+        # A transfer that has not finished by now is abandoned, so that the leader accepts proposals again.
         raft.transferee = None
         if raft.settings.check_quorum and not has_active_majority(raft):
             step_down(raft)
@@ -114,7 +114,7 @@ def tick(raft: Raft) -> None:
 
 
 def ticks_until_due(raft: Raft) -> int:
-    """Return after how many ticks one does more than count: the next if anything waits, else that of a heartbeat."""
+    """Return the ticks until one has an effect: 1 if work is pending, else up to the next heartbeat or quorum check."""
     settings = raft.settings
     if raft.reads.joined or raft.configuration.outgoing or has_more_to_send(raft):
         return 1
@@ -123,14 +123,14 @@ def ticks_until_due(raft: Raft) -> int:
 
 
 def count_ticks(raft: Raft, count: int) -> None:
-    """Count ticks that do nothing else."""
+    """Count ticks that have no other effect."""
     raft.ticks += count
     raft.heartbeat_elapsed += count
     raft.reads.tick()
 
 
 def has_active_majority(raft: Raft) -> bool:
-    """Tell whether a majority was heard of since the last call, and begin to listen anew."""
+    """Return whether a majority has responded since the last call, and reset the activity flags."""
     active = {raft.name}
     for peer, progress in raft.progress.items():
         progress.was_active = progress.recent_active
@@ -144,7 +144,7 @@ def has_active_majority(raft: Raft) -> bool:
 
 
 def append_reply(raft: Raft, sender: str, message: AppendReply) -> None:
-    """Move the peer's progress by its answer, and commit what a majority holds."""
+    """Update the peer's progress from its reply, and commit what a majority holds."""
     progress = raft.progress.get(sender)
     if progress is None:
         return
@@ -153,6 +153,7 @@ def append_reply(raft: Raft, sender: str, message: AppendReply) -> None:
     if message.lost:
         peer_lost_entries(raft, sender, progress, message)
     elif sender in raft.lost_peers or message.index > raft.log.last_index:
+        # Acknowledgements of a peer that reported a loss do not count, and no valid reply is beyond the log's end.
         return
     elif message.success:
         acknowledged(raft, sender, progress, message)
@@ -161,17 +162,20 @@ def append_reply(raft: Raft, sender: str, message: AppendReply) -> None:
 
 
 def acknowledged(raft: Raft, peer: str, progress: Progress, message: AppendReply) -> None:
-    """Count what the peer holds."""
+    """Handle a successful append reply."""
     _, _, index, _, _, read_round, _ = message
     is_news = progress.acknowledged(index)
     state = progress.state
+    # The probe has found where the logs match, so pipelining can start. A delayed reply below match shows nothing.
     if state is PROBE:
         if is_news or index == progress.match:
             progress.become_replicate()
     elif state is SNAPSHOT and progress.match >= raft.log.base_index and is_news:
+        # The peer has caught up to where the log starts, so there is no need to wait for the snapshot's result.
         progress.become_replicate()
     if is_news:
         progress.is_nudge_due = False
+        # The peer has regained everything that it may have lost.
         if progress.lost_until and progress.match >= progress.lost_until:
             progress.lost_seen = False
             progress.lost_until = 0
@@ -182,8 +186,10 @@ def acknowledged(raft: Raft, peer: str, progress: Progress, message: AppendReply
 
 
 def refused(raft: Raft, progress: Progress, message: AppendReply) -> None:
-    """Move back to where the logs may agree, skipping whole terms (thesis, section 3.5)."""
+    """Move ``next`` back to where the logs may match, skipping whole terms (thesis, section 3.5)."""
+    # Even a rejection shows that the peer follows this leader, which is all that a read needs.
     answered_round(raft, progress, message.read_round)
+    # A recovering peer rejects an index that it had acknowledged, so its match index cannot be trusted.
     if progress.lost_seen and message.index <= progress.match:
         progress.lost(message.hint_index)
         return
@@ -195,13 +201,14 @@ def refused(raft: Raft, progress: Progress, message: AppendReply) -> None:
 
 
 def heartbeat_reply(raft: Raft, sender: str, message: HeartbeatReply) -> None:
-    """Learn that the peer is there and follows; let one more append through."""
+    """Mark the peer as active, and let one more append through."""
     progress = raft.progress.get(sender)
     if progress is None:
         return
     progress.recent_active = True
     progress.busy_ticks = 0
     progress.resume()
+    # The peer is up but has acknowledged nothing since the heartbeat, so appends may have been lost. Probe for that.
     if progress.is_nudge_due and progress.match < raft.log.last_index and progress.state is REPLICATE:
         progress.is_nudge_due = False
         nudge(raft, sender, progress)
@@ -209,7 +216,7 @@ def heartbeat_reply(raft: Raft, sender: str, message: HeartbeatReply) -> None:
 
 
 def answered_round(raft: Raft, progress: Progress, read_round: int) -> None:
-    """Confirm the reads that a majority has answered for."""
+    """Record the ReadIndex round that a peer has answered, and confirm reads if that makes a majority."""
     if read_round <= progress.read_round or read_round > raft.reads.round:
         return
     progress.read_round = read_round
@@ -226,9 +233,9 @@ def confirm_reads(raft: Raft) -> None:
 
 
 def peer_lost_entries(raft: Raft, peer: str, progress: Progress, message: AppendReply) -> None:
-    """Count the peer from nothing, and send it nothing until an entry appended now is committed without it.
+    """Reset the peer's progress, and send it no entries until a no-op appended now is committed without it.
 
-    A late word of a loss that this leader has dealt with is an answer to what was sent before the peer was told.
+    A report with a round before ``lost_round`` is a late reply about a loss that this leader has already handled.
     """
     if peer in raft.lost_peers or message.read_round < progress.lost_round:
         return
@@ -240,7 +247,7 @@ def peer_lost_entries(raft: Raft, peer: str, progress: Progress, message: Append
 
 
 def maybe_commit(raft: Raft) -> None:
-    """Commit what a majority holds; does nothing before an entry of this term is among it (thesis, 3.6.2)."""
+    """Commit what a majority holds, but only once that includes an entry of this term (thesis, 3.6.2)."""
     log = raft.log
     if raft.is_sole_voter:
         index = log.durable
@@ -255,16 +262,17 @@ def maybe_commit(raft: Raft) -> None:
 
 
 def resume_lost_peers(raft: Raft) -> None:
-    """Begin to send to peers without which an entry was committed since they told of their loss.
+    """Resume replication to peers whose no-op (``peer_lost_entries``) is committed.
 
-    The first append goes behind the end: it is refused, but it tells the peer that its loss is known before anything
-    else is sent, a snapshot for instance.
+    The first append starts at the end of the log. The peer rejects it, but learns that its loss is known before
+    anything else arrives, such as a snapshot.
     """
     for peer, noop_index in list(raft.lost_peers.items()):
         if noop_index <= raft.log.committed:
             del raft.lost_peers[peer]
             progress = raft.progress[peer]
             progress.next = raft.log.last_index + 1
+            # A new round number separates replies to earlier messages from reports of a new loss.
             raft.reads.round += 1
             progress.lost_round = raft.reads.round
 
@@ -273,14 +281,14 @@ def resume_lost_peers(raft: Raft) -> None:
 
 
 def maybe_hand_over(raft: Raft) -> None:
-    """Have the peer campaign to which leadership goes, once it holds the whole log."""
+    """Send TimeoutNow to the transfer target, once it holds the whole log."""
     assert raft.transferee is not None
     if raft.progress[raft.transferee].match == raft.log.last_index:
         raft.send(raft.transferee, TimeoutNow(raft.term))
 
 
 def step_down(raft: Raft) -> None:
-    """Lead no more, and have the most complete peer campaign, in case that it hears what this node says."""
+    """Step down, and ask the most up-to-date voter to campaign, in case it still receives this node's messages."""
     voters = [peer for peer in raft.progress if raft.configuration.is_voter(peer)]
     successor = max(voters, key=lambda peer: raft.progress[peer].match)
     raft.send(successor, TimeoutNow(raft.term))
@@ -288,7 +296,7 @@ def step_down(raft: Raft) -> None:
 
 
 def maybe_leave_joint(raft: Raft) -> None:
-    """Propose to leave a joint configuration that leaves by itself, once it is applied."""
+    """Propose to leave a joint configuration with ``auto_leave``, once it is applied."""
     configuration = raft.configuration
     if not configuration.outgoing or not configuration.auto_leave or raft.transferee is not None:
         return
@@ -298,18 +306,20 @@ def maybe_leave_joint(raft: Raft) -> None:
 
 
 def configuration_applied(raft: Raft) -> None:
-    """Go on in a new configuration: follow its members, count by it, step down if it does not count this node.
+    """Adopt a new configuration: track its members, use its quorum, and step down if this node is no longer a voter.
 
-    Who is a member no more is told with a last heartbeat that this is committed, as far as it has the entry.
+    Removed members get a last heartbeat, so those that have the entry learn that it is committed.
     """
     for peer, progress in raft.progress.items():
         if peer not in raft.peers:
             send_heartbeat(raft, peer, progress)
     add_progress(raft, is_heard=True)
     if raft.configuration.is_voter(raft.name):
+        # The new quorum may be smaller, and satisfied already.
         maybe_commit(raft)
         confirm_reads(raft)
         return
+    # Spread the commit index first: the successor must apply this change before it may campaign.
     for peer, progress in raft.progress.items():
         send_heartbeat(raft, peer, progress)
     step_down(raft)

@@ -2,15 +2,15 @@
 
 Positions, each inclusive::
 
-    base ≤ applied ≤ committed ≤ last        base: what is at or before it is known as a snapshot only
-    durable ≤ handed_out ≤ last              committed may be ahead of durable: others hold the entry then
-    memory_first .. last                     in memory; what is between base and memory_first is on disk only
+    base ≤ applied ≤ committed ≤ last        entries up to base exist only in a snapshot
+    durable ≤ handed_out ≤ last              committed may be ahead of durable if other nodes hold the entry
+    memory_first .. last                     in memory; entries between base and memory_first are on disk only
 
-Terms are kept as runs (first index, term), so that the term of every index from ``base_index`` on is known without the
-disk: a log has as many runs as it has seen leaders.
+Terms are stored as runs (first index, term), one per leader, so the term of every index from ``base_index`` on is known
+without reading the disk.
 
-Guarantees: an entry stays in memory until it is durable and applied; beyond that at most ``retain_bytes`` of payload
-are kept for peers that lag. Nothing committed is ever replaced.
+Guarantees: an entry stays in memory until it is durable and applied. After that, at most ``retain_bytes`` of payload
+are kept for lagging peers. A committed entry is never replaced.
 Leaves to the caller: replaying committed entries of earlier runs, which are on disk only (``replay_end``).
 Reference: Raft thesis, sections 3.5 (log matching) and 5.1 (compaction).
 """
@@ -57,9 +57,9 @@ class RaftLog:
         runs: Sequence[tuple[int, int]] = (),
         configuration_indexes: Sequence[int] = (),
     ) -> None:
-        # runs: (first index, term) in order, the first one where the log is known from: the snapshot's last index, or
-        # the oldest entry on disk. Without them nothing but the end is known, and a peer behind it needs a snapshot.
-        # configuration_indexes: where the membership changes stand that are on disk.
+        # runs: (first index, term) in order, starting at the snapshot's last index or at the oldest entry on disk.
+        # Without runs only the last entry's term is known, and a peer that is behind it needs a snapshot.
+        # configuration_indexes: the indexes of the membership changes on disk.
         known = list(runs) or [(last_index, last_term)]
         if known[0][0] == 1:
             known.insert(0, (0, 0))
@@ -67,7 +67,7 @@ class RaftLog:
         assert known[-1][0] <= last_index
         assert known[-1][1] == last_term
         self.base_index, self.base_term = known[0]
-        """The oldest index whose term is known; entries after it can be had from memory or disk."""
+        """The oldest index whose term is known. The entries after it are available in memory or on disk."""
         self.run_starts = [start for start, _ in known]
         self.run_terms = [term for _, term in known]
         assert self.run_starts == sorted(set(self.run_starts))
@@ -85,13 +85,13 @@ class RaftLog:
         self.committed = applied if committed is None else committed
         assert self.applied <= self.committed <= last_index
         self.configuration_indexes = [index for index in configuration_indexes if applied < index <= last_index]
-        """Where the membership changes stand that are not applied, in order."""
+        """The indexes of unapplied membership changes, in order."""
         self.unapplied_bytes = 0
         """Payload bytes of the entries in memory that are not applied."""
         self.applied_bytes = 0
         """Payload bytes of the entries in memory that are applied."""
         self.retain_bytes = 0
-        """How large ``applied_bytes`` may become; 0 where there is no peer to keep entries for."""
+        """The limit of ``applied_bytes``; 0 if there is no peer to keep entries for."""
 
     # -- what it holds ------------------------------------------------------------------------------------------------
 
@@ -106,8 +106,8 @@ class RaftLog:
     def last_of_term_at_most(self, index: int, term: int) -> tuple[int, int]:
         """Return the last position up to ``index`` whose term is at most ``term``, as (index, term).
 
-        Where two logs differ at ``index``, they cannot agree at any position after the one returned. The base is
-        returned at the latest, and ``index`` itself with term 0 where it is before the base.
+        Two logs that differ at ``index`` cannot match after the returned position. The search stops at the base. An
+        ``index`` before the base is returned as it is, with term 0.
         """
         if index < self.base_index:
             return index, 0
@@ -119,7 +119,7 @@ class RaftLog:
         return (index, self.run_terms[run]) if self.run_terms[run] <= term else (self.base_index, self.base_term)
 
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Tell whether a log that ends so may lead this one (thesis, section 3.6.1)."""
+        """Return whether a log with this last entry is at least as up to date as ours (thesis, section 3.6.1)."""
         return last_term > self.last_term or (last_term == self.last_term and last_index >= self.last_index)
 
     def sliced(self, first: int, bytes_max: int) -> tuple[list[Entry], int]:
@@ -134,7 +134,7 @@ class RaftLog:
         return entries, size
 
     def is_small(self, first: int, bytes_max: int) -> bool:
-        """Tell whether the entries from ``first`` on are in memory, and their payload is smaller than ``bytes_max``."""
+        """Return whether the entries from ``first`` on are in memory, with less than ``bytes_max`` of payload."""
         start = first - self.memory_first
         if start < 0:
             return False
@@ -180,7 +180,7 @@ class RaftLog:
         return len(entries)
 
     def truncate(self, last_index: int) -> None:
-        """Drop everything after ``last_index``: a leader has other entries there."""
+        """Drop the entries after ``last_index``, which conflict with the leader's."""
         assert self.committed <= last_index
         assert self.base_index <= last_index < self.last_index
         if last_index + 1 < self.memory_first:
@@ -199,7 +199,7 @@ class RaftLog:
         self.durable = min(self.durable, last_index)
 
     def restore(self, last_index: int, last_term: int) -> None:
-        """Begin anew behind a snapshot that is durable and holds more than is committed here."""
+        """Restart the log after a durable snapshot that is ahead of the commit index."""
         assert last_index > self.committed
         retain_bytes = self.retain_bytes
         RaftLog.__init__(self, last_index, last_term, last_index)
@@ -214,13 +214,13 @@ class RaftLog:
         return self.entries[-count:] if count else []
 
     def became_durable(self, last_index: int) -> None:
-        """Learn that what was handed out up to ``last_index`` is on disk."""
+        """Record that the entries up to ``last_index`` are on disk."""
         assert last_index <= self.handed_out
         if last_index > self.durable:
             self.durable = last_index
 
     def commit(self, index: int) -> bool:
-        """Learn that everything up to ``index`` is committed; return whether that is news."""
+        """Advance the commit index to ``index``; return whether it moved."""
         assert index <= self.last_index
         if index <= self.committed:
             return False
@@ -255,7 +255,7 @@ class RaftLog:
         self.applied = index
 
     def compact(self, index: int) -> None:
-        """Learn that the driver holds entries up to ``index`` no more, but a snapshot that covers them."""
+        """Record that the entries up to ``index`` were purged, and only a snapshot covers them."""
         assert index <= self.applied
         term = self.term_of(index)
         if index <= self.base_index or term is None:
@@ -267,9 +267,9 @@ class RaftLog:
         self.base_term = term
 
     def _drop_applied(self) -> None:
-        """Drop the oldest applied and durable entries until an eighth of what may be retained is free again.
+        """Drop the oldest applied and durable entries until an eighth of ``retain_bytes`` is free.
 
-        The eighth keeps this rare: to delete at the front of a list costs as much as the list is long.
+        Freeing an eighth at a time keeps this rare, since deleting from the front of a list takes linear time.
         """
         droppable = min(self.applied, self.durable) + 1 - self.memory_first
         if not self.retain_bytes and droppable == len(self.entries):

@@ -1,14 +1,14 @@
-"""Who belongs to the group, and how that may change.
+"""The configuration of a Raft group, and membership changes.
 
-A change is a list of steps; it is carried out in one of two ways, both ending in the same configuration:
+A change is a list of steps. There are two ways to make it, which end in the same configuration:
 
-* ``simple``: at most one voter comes or goes, so a majority before and a majority after share a member (thesis, 4.1);
-* ``enter_joint`` … ``leave_joint``: any list; between the two every decision needs both majorities (thesis, 4.3).
+* ``simple``: at most one voter is added or removed, so any old and any new majority overlap (thesis, 4.1);
+* ``enter_joint``, then ``leave_joint``: any list; in between, every decision needs both majorities (thesis, 4.3).
 
-Guarantees: values are never changed in place. Names stand in order, so the same members encode to the same bytes.
-In every configuration returned: there is a voter; ``learners`` are neither in ``voters`` nor in ``outgoing``;
-``learners_next`` are in ``outgoing``, not in ``voters``, and empty outside of a joint configuration.
-Leaves to the caller: one change at a time, and that a configuration takes effect when its entry is applied.
+Guarantees: values are immutable. Names are sorted, so the same members encode to the same bytes. In every returned
+configuration there is a voter; ``learners`` are neither in ``voters`` nor in ``outgoing``; ``learners_next`` are in
+``outgoing``, not in ``voters``, and empty unless the configuration is joint.
+Leaves to the caller: making one change at a time, and letting a configuration take effect when its entry is applied.
 Layout of the encoding: msgpack array of version, voters, outgoing, learners, learners_next, addresses, auto_leave.
 Reference: Raft thesis, chapter 4; etcd-io/raft, package confchange.
 """
@@ -42,7 +42,7 @@ class ChangeKind(IntEnum):
     REMOVE = 4
     """A voter or learner leaves the group."""
     CHANGE_ADDRESS = 5
-    """A voter or learner is reached elsewhere."""
+    """A voter or learner gets a new address."""
 
 
 ADD_LEARNER = ChangeKind.ADD_LEARNER
@@ -61,7 +61,7 @@ class Change(NamedTuple):
 
 
 class Refusal(Enum):
-    """Why a change cannot be made; the values are for people."""
+    """Why a change cannot be made. The values are shown to the operator."""
 
     NOTHING_TO_CHANGE = "no change was given"
     BAD_NAME = "a member's name has 1 to 128 bytes and no blank or comma"
@@ -79,7 +79,7 @@ class Refusal(Enum):
 
 
 class ChangeRefused(ValueError):  # noqa: N818 - says what is the case
-    """The configuration does not admit the change; nothing was changed."""
+    """The change is not valid for the current configuration. Nothing was changed."""
 
     def __init__(self, reason: Refusal, name: str = "") -> None:
         self.reason = reason
@@ -88,10 +88,10 @@ class ChangeRefused(ValueError):  # noqa: N818 - says what is the case
 
 
 class Configuration(NamedTuple):
-    """The members of the group. With no voters at all: a node that has yet to learn whom it belongs to."""
+    """The members of the group. It is empty on a node that has not learned its members yet."""
 
     voters: tuple[str, ...]
-    """Of a joint configuration: the new voters."""
+    """In a joint configuration, the new voters."""
     outgoing: tuple[str, ...] = ()
     """The old voters, whose majority is needed too; empty unless joint."""
     learners: tuple[str, ...] = ()
@@ -100,7 +100,7 @@ class Configuration(NamedTuple):
     addresses: Mapping[str, str] = _NO_ADDRESSES
     """``host:port`` for peers of each member, where known."""
     auto_leave: bool = True
-    """A joint configuration is left as soon as it is applied, without being asked."""
+    """Whether the leader leaves a joint configuration automatically, as soon as it is applied."""
 
     @property
     def is_joint(self) -> bool:
@@ -109,15 +109,15 @@ class Configuration(NamedTuple):
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Everybody who receives the log, in sorted order."""
+        """All nodes that receive the log, sorted."""
         return _ordered((*self.voters, *self.outgoing, *self.learners))
 
     def is_voter(self, name: str) -> bool:
-        """Tell whether ``name`` counts in a majority, of the new or of the old voters."""
+        """Return whether ``name`` is one of the new or the old voters."""
         return name in self.voters or name in self.outgoing
 
     def is_learner(self, name: str) -> bool:
-        """Tell whether ``name`` receives the log and counts in no majority."""
+        """Return whether ``name`` receives the log without counting towards a quorum."""
         return name in self.learners
 
 
@@ -155,7 +155,7 @@ def leave_joint(configuration: Configuration) -> Configuration:
 
 
 def changed(configuration: Configuration, changes: Sequence[Change]) -> Configuration:
-    """Return the next configuration on the way to ``changes``: at once where one step is safe, otherwise joint.
+    """Return the next configuration: the final one if a single step is safe, otherwise a joint one.
 
     Raises ChangeRefused.
     """
@@ -168,7 +168,7 @@ def changed(configuration: Configuration, changes: Sequence[Change]) -> Configur
 
 
 class _Draft:
-    """A configuration under change, one step after the other."""
+    """A mutable configuration to which the steps of a change are applied."""
 
     __slots__ = ("addresses", "learners", "learners_next", "outgoing", "voters")
 
@@ -200,7 +200,6 @@ class _Draft:
                 self._remove(name)
 
     def result(self, auto_leave: bool) -> Configuration:
-        """Return what the steps made of it."""
         result = Configuration(
             voters=_ordered(self.voters),
             outgoing=_ordered(self.outgoing),
@@ -256,7 +255,7 @@ class _Draft:
             self.learners_next.remove(name)
         else:
             raise ChangeRefused(Refusal.UNKNOWN_MEMBER, name)
-        if name not in self.outgoing:  # an old voter is needed, and so reached, until the joint configuration is left
+        if name not in self.outgoing:  # an old voter is still needed until the joint configuration is left
             self.addresses.pop(name, None)
 
     def _become_learner(self, name: str) -> None:
@@ -295,7 +294,7 @@ _DECODER = msgspec.msgpack.Decoder(tuple[int, _Names, _Names, _Names, _Names, di
 
 
 def _wrong_in(configuration: Configuration) -> str | None:
-    """Return which promise of this module ``configuration`` breaks, if any."""
+    """Return which of this module's guarantees ``configuration`` violates, if any."""
     voters, outgoing, learners, learners_next, _, _ = configuration
     for names in (voters, outgoing, learners, learners_next):
         if len(set(names)) != len(names):

@@ -1,9 +1,9 @@
-"""What goes into the consensus core and what comes out of it.
+"""The inputs and outputs of the Raft core: entries, messages, and the Ready batch.
 
-Guarantees: immutable values; no behaviour. ``term`` comes first in every message and is the sender's term; in a
-pre-vote (request, and reply that grants) it is the term in which the sender of the request would campaign.
-Leaves to the caller: who sent a message (it is an argument beside the message), and never to change a list in one.
-Reference: Raft thesis, figure 3.1, sections 3.10 (TimeoutNow), 5.3 (InstallSnapshot), 6.4 (read rounds) and 9.6
+Guarantees: immutable values without behaviour. The first field of every message is the sender's term, except in a
+pre-vote request and a reply that grants it, where it is the term in which the candidate would campaign.
+Leaves to the caller: passing the sender along with each message, and never modifying a list in a message.
+Reference: Raft thesis, figure 3.1, sections 3.10 (TimeoutNow), 5.3 (InstallSnapshot), 6.4 (ReadIndex) and 9.6
 (pre-vote); the Ready batch of the etcd raft library.
 """
 
@@ -20,7 +20,7 @@ class EntryKind(IntEnum):
     """What an entry's payload is."""
 
     NOOP = 0
-    """Empty: proposed at the start of a term, and to move time."""
+    """Empty: proposed at the start of a term, and to advance log time."""
     COMMANDS = 1
     """RESP arrays of commands; SELECT sets the database of those that follow, 0 at the start of an entry."""
     CONFIGURATION = 2
@@ -31,19 +31,19 @@ class Entry(NamedTuple):
     """One record of the replicated log."""
 
     term: int
-    index: int  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
+    index: int  # a log index; tuple.index is never needed
     kind: int
     stamp_ms: int
     payload: bytes
 
 
 class HardState(NamedTuple):
-    """What must be durable before any message that depends on it: the term, and for whom this node voted in it."""
+    """The term and this node's vote in it, which must be durable before any message that depends on them."""
 
     term: int
     vote: str
     quarantined: bool = False
-    """The disk has lost entries that this node acknowledged: no vote and no campaign until the log is whole again."""
+    """The disk lost acknowledged entries, so the node neither votes nor campaigns until it has caught up."""
 
 
 # -- messages between peers --------------------------------------------------------------------------------------------
@@ -59,7 +59,7 @@ class AppendEntries(NamedTuple):
     entries: list[Entry]
     read_round: int
     lost_seen: bool = False
-    """The leader knows that the receiver's disk had lost entries, and counts it from nothing."""
+    """The leader knows that the receiver lost entries, and has reset its match index."""
 
 
 class AppendReply(NamedTuple):
@@ -71,7 +71,7 @@ class AppendReply(NamedTuple):
 
     term: int
     success: bool
-    index: int  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
+    index: int  # a log index; tuple.index is never needed
     hint_index: int
     hint_term: int
     read_round: int
@@ -80,18 +80,19 @@ class AppendReply(NamedTuple):
 
 
 class Heartbeat(NamedTuple):
-    """Leader → follower, on a timer and to confirm reads; ``commit_index`` never passes what the receiver holds."""
+    """Leader → follower, on a timer and to confirm reads. ``commit_index`` is at most the receiver's match index."""
 
     term: int
     commit_index: int
     read_round: int
     leader_commit: int = 0
-    """What the leader has committed, whatever the receiver holds; 0 from a leader that does not tell. It only shows how
-    far behind the receiver is: its log may hold other entries there, so nothing is ever committed by it."""
+    """The leader's own commit index; 0 if the leader does not send it. It is only used to report lag, never to commit,
+    because the receiver's log may hold different entries up to there.
+    """
 
 
 class HeartbeatReply(NamedTuple):
-    """Follower → leader, at once: it says that the leader is still followed, nothing of the disk."""
+    """Follower → leader, sent immediately. It confirms the leadership, and says nothing about the disk."""
 
     term: int
     read_round: int
@@ -105,7 +106,7 @@ class RequestVote(NamedTuple):
     last_term: int
     pre_vote: bool
     leadership_transfer: bool
-    """The present leader asked for this election: a live leader is no reason to refuse."""
+    """The current leader asked for this election, so a live leader is no reason to ignore the request."""
 
 
 class VoteReply(NamedTuple):
@@ -116,8 +117,9 @@ class VoteReply(NamedTuple):
     pre_vote: bool
     commit_index: int = 0
     commit_term: int = 0
-    """With a refusal: the last entry that the voter knows to be committed. If the candidate has the same entry, then it
-    is committed there as well; a membership change among it may be what the candidate lacks to count its majority."""
+    """In a rejection, the last entry that the voter knows to be committed. A candidate that has the same entry commits
+    up to it, which may include a membership change that it needs in order to count the right majority.
+    """
 
 
 class TimeoutNow(NamedTuple):
@@ -127,10 +129,10 @@ class TimeoutNow(NamedTuple):
 
 
 class InstallSnapshot(NamedTuple):
-    """Leader → a follower whose next entry is gone from the log.
+    """Leader → a follower whose next entry was purged from the log.
 
-    On the leader's side it asks the driver to stream its newest snapshot to the peer. On the receiver's side the driver
-    steps it in once the file is complete and durable, with what that file holds.
+    On the leader it asks the driver to stream the newest snapshot to the peer. On the follower, the driver passes it to
+    ``step``, with the file's metadata, once the file is complete and durable.
     """
 
     term: int
@@ -162,7 +164,7 @@ class ReadReady(NamedTuple):
     """A read that may be served as soon as the entry ``index`` is applied."""
 
     context: int
-    index: int  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
+    index: int  # a log index; tuple.index is never needed
 
 
 class Ready(NamedTuple):
@@ -183,4 +185,4 @@ class Ready(NamedTuple):
     snapshot: InstallSnapshot | None
     reads: list[ReadReady]
     lost_reads: list[int]
-    """Contexts of reads that are not served: this node leads no more."""
+    """Contexts of reads that cannot be served because this node is no longer the leader."""

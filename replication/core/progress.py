@@ -9,10 +9,10 @@ States::
     PROBE ─ acknowledged ─► REPLICATE ─ refused, or unreachable ─► PROBE
     either ─ entries gone ─► SNAPSHOT ─ sent, failed, or caught up past it ─► PROBE (or REPLICATE, when acknowledged)
 
-Guarantees: ``match < next``; ``match`` never goes down, except when the peer itself says that it has lost what it had
-acknowledged (``lost``). The window counts messages and bytes; an append is let through while neither is used up, so the
+Guarantees: ``match < next``; ``match`` never decreases, unless the peer reports that it has lost acknowledged
+entries (``lost``). The window counts messages and bytes; an append is let through while neither is used up, so the
 bytes in flight stay under ``inflight_bytes_max`` plus one append.
-Leaves to the caller: which state to change to when, and to resume a paused peer with each heartbeat that it answers.
+Leaves to the caller: choosing the state transitions, and resuming a paused peer on each heartbeat reply.
 Reference: Raft thesis, sections 3.5 and 10.2.2 (pipelining); etcd-io/raft, package tracker.
 """
 
@@ -23,7 +23,7 @@ from enum import Enum
 
 
 class ProgressState(Enum):
-    """How a peer is sent to."""
+    """How the leader replicates to a peer."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -73,35 +73,36 @@ class Progress:
         assert inflight_messages_max > 0
         assert inflight_bytes_max > 0
         self.match = 0
-        """The last index that the peer holds durably and that is the leader's own."""
+        """The last index that is durable on the peer and matches the leader's log."""
         self.next = next_index
         """The first index to send next."""
         self.state = PROBE
         self.is_learner = is_learner
         self.recent_active = recent_active
-        """Something was heard of the peer since the flag was last cleared (CheckQuorum)."""
+        """The peer has responded since the flag was last cleared (CheckQuorum)."""
         self.was_active = False
-        """The flag as it was then."""
+        """The value of ``recent_active`` when it was last cleared."""
         self.busy_ticks = 0
-        """Ticks since the peer's last message in which it counted as heard, because it was busy."""
+        """Ticks since the peer's last message during which it counted as active because it was known to be busy."""
         self.pending_snapshot = 0
         """In SNAPSHOT: the last index of the snapshot that is on its way; otherwise 0."""
         self.lost_seen = False
-        """The peer has said in this term that its disk lost entries: appends tell it that this is known."""
+        """The peer reported a loss of entries in this term. Appends carry this flag to confirm that the leader knows.
+        """
         self.lost_round = 0
-        """What tells the peer that its loss is known, and all after it, carries this round or a later one."""
+        """The first ReadIndex round after the leader resumed replication to a peer that lost entries."""
         self.is_awaited = False
         """Send nothing until an answer comes: a probe is under way, or the window is full."""
         self.is_fetching = False
         """The entries to send next are being read from disk."""
         self.is_nudge_due = False
-        """Nothing was acknowledged since the last heartbeat: its answer is followed by an append, to find lost ones."""
+        """Nothing was acknowledged since the last heartbeat, so its reply triggers an empty append to detect losses."""
         self.commit_sent = 0
-        """The commit index that the peer was told last."""
+        """The commit index last sent to the peer."""
         self.read_round = 0
-        """The newest round of reads that the peer has answered."""
+        """The newest ReadIndex round that the peer has answered."""
         self.lost_until = 0
-        """With ``lost_seen``: once ``match`` is here, the peer has what it lost; 0 as long as nothing was sent."""
+        """With ``lost_seen``, the index at which the peer has regained what it lost; 0 until the first append."""
         self._inflight: deque[tuple[int, int]] = deque()
         """Last index and bytes of each append sent and not acknowledged, in order; empty unless REPLICATE."""
         self._inflight_bytes = 0
@@ -109,7 +110,6 @@ class Progress:
         self._inflight_bytes_max = inflight_bytes_max
 
     def __repr__(self) -> str:
-        """Show what a log or a failed test wants to know."""
         flags = "".join(
             f" {word}"
             for word, is_set in (
@@ -126,7 +126,7 @@ class Progress:
 
     @property
     def is_heard(self) -> bool:
-        """Whether something was heard of the peer in the last election timeout or the one before it."""
+        """Whether the peer has responded in this or the previous election timeout."""
         return self.recent_active or self.was_active
 
     @property
@@ -145,7 +145,7 @@ class Progress:
         return len(self._inflight)
 
     def become_probe(self) -> None:
-        """Find out anew where the logs agree; after a snapshot, begin behind it."""
+        """Go back to probing for the match index, starting after the snapshot if one was sent."""
         next_index = self.match + 1
         if self.state is SNAPSHOT:
             next_index = max(next_index, self.pending_snapshot + 1)
@@ -166,10 +166,10 @@ class Progress:
         self._become(PROBE, self.match + 1)
 
     def sent(self, last_index: int, entries_bytes: int) -> None:
-        """Count an append that ends with ``last_index``.
+        """Record an append that ends at ``last_index``.
 
-        One without entries ends with the index before ``next``; it fills no window, but it pauses: its answer is
-        awaited in PROBE, and a peer with a full window gets one such append a heartbeat.
+        An empty append ends just before ``next``. It takes no room in the window, but can still pause the peer: a probe
+        waits for its reply, and a peer with a full window gets one empty append per heartbeat.
         """
         assert self.state is not SNAPSHOT
         if self.state is PROBE:
@@ -183,13 +183,13 @@ class Progress:
             self.is_awaited = True
 
     def resume(self) -> None:
-        """Let one more append through: the peer has answered a heartbeat, so it is there."""
+        """Let one more append through, because the peer has answered a heartbeat."""
         self.is_awaited = False
 
     def acknowledged(self, index: int) -> bool:
-        """Learn that the peer holds everything up to ``index``; return whether ``match`` went up.
+        """Record that the peer holds everything up to ``index``; return whether ``match`` increased.
 
-        In PROBE an answer that confirms ``match`` itself is news as well: where the logs agree is known then.
+        In PROBE, a reply that only confirms ``match`` also ends the probing. The caller checks for that.
         """
         self._free_up_to(index)
         if index <= self.match:
@@ -201,16 +201,16 @@ class Progress:
         return True
 
     def refused(self, previous_index: int, hint_index: int) -> bool:
-        """Learn that the peer has not the entry at ``previous_index`` and can match at ``hint_index`` at most.
+        """Record that the peer lacks the entry at ``previous_index``, and can match at most up to ``hint_index``.
 
-        Return False if this is an old answer that says nothing new. Otherwise ``next`` was moved back; streaming was
-        on a wrong assumption then, and the caller changes to PROBE.
+        Return False for a stale reply. Otherwise ``next`` was moved back, and the caller changes to PROBE.
         """
         if self.state is REPLICATE:
             if previous_index <= self.match:
                 return False
             self.next = self.match + 1
             return True
+        # While probing, only the reply to the latest probe counts.
         if self.state is SNAPSHOT or previous_index != self.next - 1:
             return False
         self.next = max(min(previous_index, hint_index + 1), self.match + 1)
@@ -218,7 +218,7 @@ class Progress:
         return True
 
     def lost(self, hint_index: int) -> None:
-        """Learn that the peer's disk lost what it had acknowledged: count nothing, probe from its last entry."""
+        """Record that the peer lost acknowledged entries: reset ``match``, and probe from its last entry."""
         next_index = min(self.next, hint_index + 1)
         self.match = 0
         self.lost_seen = True

@@ -1,8 +1,7 @@
-"""Majorities, of one set of voters or of two at once while the membership changes.
+"""Quorum arithmetic, for one set of voters or for a joint configuration.
 
-Guarantees: pure functions of their arguments. A joint decision (``outgoing`` not empty) needs a majority of ``voters``
-and a majority of ``outgoing``, each counted for itself: a node in both counts in both. No voters at all decide nothing:
-index 0, no vote won.
+Guarantees: pure functions. A joint decision (``outgoing`` not empty) needs a majority of ``voters`` and, separately, a
+majority of ``outgoing``; a node in both sets counts in both. An empty set of voters commits nothing and wins no vote.
 Reference: Raft thesis, sections 3.5 (commitment) and 4.3 (joint consensus).
 """
 
@@ -23,14 +22,14 @@ class VoteResult(Enum):
 
 
 def committed_index(voters: Iterable[str], match: Mapping[str, int], outgoing: Iterable[str] = ()) -> int:
-    """Return the highest index that every majority needed holds durably; one missing in ``match`` holds nothing."""
+    """Return the highest index that a quorum holds durably. A voter missing from ``match`` counts as 0."""
     index = _index_of_majority(voters, match)
     members = tuple(outgoing)
     return min(index, _index_of_majority(members, match)) if members else index
 
 
 def is_granted(voters: Iterable[str], granted: Container[str], outgoing: Iterable[str] = ()) -> bool:
-    """Tell whether a majority of ``voters``, and of ``outgoing`` if there are any, is in ``granted``."""
+    """Return whether ``granted`` contains a majority of ``voters``, and of ``outgoing`` if there are any."""
     if not _has_majority(tuple(voters), granted):
         return False
     members = tuple(outgoing)
@@ -38,7 +37,7 @@ def is_granted(voters: Iterable[str], granted: Container[str], outgoing: Iterabl
 
 
 def vote_result(voters: Iterable[str], votes: Mapping[str, bool], outgoing: Iterable[str] = ()) -> VoteResult:
-    """Judge an election by the votes that have come in; one missing in ``votes`` has not answered."""
+    """Return the result of an election so far. A voter missing from ``votes`` has not answered."""
     results = [_result_of_majority(tuple(voters), votes)]
     if members := tuple(outgoing):
         results.append(_result_of_majority(members, votes))

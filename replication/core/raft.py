@@ -6,21 +6,21 @@ States (see follower, candidate, leader)::
         ▲                                  │ leader of this term, refused                │ later term, no majority,
         └──────────────────────────────────┴─────────────────────────────────────────────┘ removed
 
-The driver's duties, in this order (law, kept by replication/node):
+The driver (replication/node) must keep this order:
 
-1. set ``stamp_ms``, then call ``step``, ``tick``, ``propose`` …;
-2. call ``ready``; restore its snapshot; hand hard state and entries to the disk, *with the commit index as it is now*
-   (a node that has an entry on disk also has what was committed when the entry was sent: the safety of one membership
-   change after the other rests on it); send ``messages``;
-3. once all of it is durable: send ``messages_after`` and call ``persisted``;
-4. apply what ``take_committed`` returns; repeat from 2 until neither it nor ``ready`` returns anything, as a membership
-   change that is applied may commit more, and may have to be told;
-5. answer ``reads`` once applied.
+1. Set ``stamp_ms``, then call ``step``, ``tick``, ``propose`` or another input.
+2. Call ``ready``. Restore its snapshot, hand the hard state and entries to the disk, and send ``messages``. Write *the
+   current commit index* with them: a node that has an entry on disk must also know what was committed when that entry
+   was sent. The safety of consecutive membership changes depends on it.
+3. Once all of it is durable, send ``messages_after`` and call ``persisted``.
+4. Apply what ``take_committed`` returns. Repeat from 2 until neither it nor ``ready`` returns anything, because
+   applying a membership change may commit more entries and produce messages.
+5. Answer ``reads`` once their index is applied.
 
-Guarantees: no clock, no chance, no files. Term and vote never go back; nothing is committed that a majority has not
-reported durable; this node counts itself by the same report as any other; a promise to another node is told only when
+Guarantees: no clock, files or random source of its own. Term and vote never go back. Nothing is committed before a
+majority has reported it durable, and that includes this node's own copy. A vote or acknowledgement is sent only when
 it is durable.
-Leaves to the caller: dropping messages of an earlier life of their sender; the membership of who sends.
+Leaves to the caller: dropping messages from an earlier incarnation of a peer, and checking that senders are members.
 Reference: Raft thesis, chapters 3, 4 and 6, section 10.2.1; etcd-io/raft's Ready.
 """
 
@@ -87,11 +87,11 @@ HANDLERS: Final[dict[Role, dict[type, Handler]]] = {
         RequestVote: follower.request_vote,
     },
 }
-"""Who does what with which message of the own term; what is not here is late, and dropped."""
+"""The handler for each role and message type in the current term. Any other message is stale and dropped."""
 
 LEADERS_MESSAGES: Final = (AppendEntries, Heartbeat, InstallSnapshot)
 LEASE_EIGHTHS: Final = 7
-"""Of the shortest election timeout: the rest is for clocks that do not run alike."""
+"""A lease lasts this many eighths of the minimum election timeout. The rest allows for clock drift."""
 LEADER: Final = Role.LEADER
 
 
@@ -142,22 +142,22 @@ class Raft(RaftState):
             candidate.tick(self)
 
     def ticks_until_due(self) -> int:
-        """Return how many ticks it takes at least until one does more than count, that one included.
+        """Return how many ticks from now, at the earliest, a tick does more than advance counters.
 
-        It holds while nothing else comes in, and once ``ready`` and ``take_committed`` have returned nothing.
+        Valid only while there is no other input, and after ``ready`` and ``take_committed`` have returned nothing.
         """
         if self.role is LEADER:
             return leader.ticks_until_due(self)
         return max(1, self.election_timeout - self.election_elapsed)
 
     def count_ticks(self, count: int) -> None:
-        """Do what ``count`` calls of ``tick`` do; they have to be fewer than ``ticks_until_due``."""
+        """Have the effect of ``count`` calls of ``tick``. ``count`` must be less than ``ticks_until_due``."""
         self.election_elapsed += count
         if self.role is LEADER:
             leader.count_ticks(self, count)
 
     def step(self, sender: str, message: Message) -> None:
-        """Take a message of a peer; a snapshot only once its file is complete and durable."""
+        """Handle a peer's message. Pass InstallSnapshot only once its file is complete and durable."""
         if message[0] != self.term and not self._admit(sender, message):
             return
         handler = HANDLERS[self.role].get(type(message))
@@ -165,17 +165,20 @@ class Raft(RaftState):
             handler(self, sender, message)
 
     def _admit(self, sender: str, message: Message) -> bool:
-        """Tell whether to handle a message of another term; one of a later term makes this node a follower of it."""
+        """Return whether to handle a message of another term. A later term normally makes this node a follower."""
         if message.term < self.term:
             if isinstance(message, RequestVote):
                 follower.refuse_vote(self, sender, message)
             elif isinstance(message, LEADERS_MESSAGES):
-                # It leads no more, or this node is ahead of all: either has to learn of this term (thesis, 9.6).
+                # The sender is a deposed leader, or this node's term has run ahead of the cluster's. Either way the
+                # leader has to learn of this term (thesis, 9.6).
                 self.send(sender, AppendReply(self.term, False, 0, 0, 0, 0))
             return False
         if isinstance(message, RequestVote):
+            # Ignore candidates while the leader is alive, so that a removed or partitioned node cannot depose it.
             if not message.leadership_transfer and self._hears_leader():
                 return False
+            # A pre-vote, and a reply that grants one, name a term that has not begun, so they do not change ours.
             if message.pre_vote:
                 return True
         elif isinstance(message, VoteReply) and message.pre_vote and message.granted:
@@ -184,7 +187,7 @@ class Raft(RaftState):
         return True
 
     def _hears_leader(self) -> bool:
-        """Tell whether a leader was heard of within the shortest election timeout: no vote is given away then."""
+        """Return whether the leader was heard within the minimum election timeout. No votes are granted then."""
         settings = self.settings
         return settings.check_quorum and self.leader is not None and self.election_elapsed < settings.election_ticks_min
 
@@ -200,10 +203,12 @@ class Raft(RaftState):
         """
         if self.role is not LEADER:
             raise NotLeading(self.leader)
+        # The log must stop growing during a transfer, so that the target can catch up.
         if self.transferee is not None:
             raise NotLeading(None)
         log = self.log
         waiting = log.unapplied_bytes
+        # An entry that exceeds the limit by itself is accepted when nothing else is pending.
         if waiting and waiting + len(payload) > self.settings.uncommitted_bytes_max:
             raise Overloaded
         entry = Entry(self.term, log.last_index + 1, kind, stamp_ms, payload)
@@ -211,10 +216,10 @@ class Raft(RaftState):
         return entry
 
     def propose_change(self, changes: Sequence[Change], stamp_ms: int, auto_leave: bool = True) -> Entry:
-        """Append a membership change; with no ``changes``, the end of a joint configuration.
+        """Append a membership change. With no ``changes``, leave the joint configuration.
 
-        ``auto_leave`` False keeps a joint configuration until it is ended so. Raises NotLeading, and ChangeRefused (a
-        ValueError) also while an earlier change is not applied.
+        With ``auto_leave`` False, a joint configuration stays until it is left that way. Raises NotLeading, and
+        ChangeRefused (a ValueError) for an invalid change or while an earlier one is unapplied.
         """
         if self.role is not LEADER:
             raise NotLeading(self.leader)
@@ -233,7 +238,7 @@ class Raft(RaftState):
         return self.log.entries[-1]
 
     def read_index(self, context: int) -> None:
-        """Ask from when on a read may be served; it comes back in a Ready, served or lost. Raises NotLeading."""
+        """Request a ReadIndex. ``context`` comes back in a Ready, in ``reads`` or ``lost_reads``. Raises NotLeading."""
         if self.role is not LEADER:
             raise NotLeading(self.leader)
         self.reads.waiting.append(context)
@@ -254,29 +259,30 @@ class Raft(RaftState):
         progress = self.progress[to]
         progress.resume()
         if progress.match < self.log.last_index and progress.state is leader.REPLICATE:
-            # What is under way to it may be lost. Its answer tells, and nobody is served until it has come.
+            # Appends in flight may have been lost. Find out now, since clients wait until the transfer ends.
             sending.nudge(self, to, progress)
         leader.maybe_hand_over(self)
 
     def forget_leader(self) -> None:
-        """Admit that another leads, without waiting for the timer; nothing where reads rest on the leader's lease."""
+        """Forget the leader, so that votes can be granted before the timeout. Does nothing with read leases."""
         if self.role is Role.FOLLOWER and not self.settings.read_lease:
             self.leader = None
 
     def peer_unreachable(self, peer: str) -> None:
-        """Learn that the connection to ``peer`` was reset: what was sent is lost; if it led, look for another leader.
+        """Handle a reset connection to ``peer``: messages in flight are lost, and if it was the leader, campaign soon.
 
-        One cut link deposes nobody: votes are given only by nodes that have forgotten the leader too.
+        One broken link does not depose a leader, because only nodes that have lost the leader too grant votes.
         """
         if self.role is LEADER:
             progress = self.progress.get(peer)
             if progress is not None and progress.state is leader.REPLICATE:
                 progress.become_probe()
         elif self.leader == peer and not self.settings.read_lease:
+            # Not with read leases: this node has promised the leader to wait out the election timeout.
             follower.leader_lost(self)
 
     def overdue_peers(self) -> list[str]:
-        """Return who has missed a heartbeat and is not given up yet: the leader, or the peers of a leader."""
+        """Return the nodes that have missed a heartbeat but not timed out: the leader, or a leader's followers."""
         if self.leader is None or 2 * self.election_elapsed <= 3 * self.settings.heartbeat_ticks:
             return []
         if self.role is not LEADER:
@@ -284,9 +290,9 @@ class Raft(RaftState):
         return [peer for peer, progress in self.progress.items() if progress.was_active and not progress.recent_active]
 
     def peer_busy(self, peer: str) -> None:
-        """Learn that ``peer`` lives and cannot speak now. Its silence does not count, for ``busy_ticks_max`` at most.
+        """Record that ``peer`` is alive but too busy to send. Its silence is excused for up to ``busy_ticks_max``.
 
-        Only timers wait: no read is confirmed, no lease renewed and no entry committed by this.
+        This only delays timeouts. It confirms no read, renews no lease and commits no entry.
         """
         settings = self.settings
         if self.role is LEADER:
@@ -299,11 +305,11 @@ class Raft(RaftState):
             self.election_elapsed = 0
 
     def fetched(self, peer: str, from_index: int, entries: list[Entry]) -> None:
-        """Take entries read from disk for ``peer``; none at all if they cannot be read: it gets a snapshot instead."""
+        """Send entries that were read from disk for ``peer``. An empty list means unreadable: send a snapshot."""
         sending.fetched(self, peer, from_index, entries)
 
     def snapshot_sent(self, peer: str, ok: bool) -> None:
-        """Learn how the transfer of a snapshot ended; what the peer holds now, it says itself."""
+        """Record the end of a snapshot transfer. Only the peer's own reply advances its match index."""
         progress = self.progress.get(peer)
         if progress is None or progress.state is not leader.SNAPSHOT:
             return
@@ -311,15 +317,17 @@ class Raft(RaftState):
             progress.become_probe()
         else:
             progress.snapshot_failed()
+        # Wait for the peer's next reply, so that a failing transfer is not retried in a tight loop.
         progress.is_awaited = True
 
     def persisted(self, term: int, last_index: int, stamp_ms: int, last_term: int | None = None) -> None:
-        """Learn that everything handed out up to ``last_index`` and the hard state of ``term`` are durable.
+        """Record that the entries up to ``last_index`` and the hard state of ``term`` are durable.
 
-        ``term``, ``last_index`` and ``last_term`` are those of the core and its log after the ``ready`` reported.
-        Without ``last_term`` nothing is believed in a term in which a tail was replaced: the entry meant may be another
-        by now. ``stamp_ms`` is the stamp for the no-op, should this report win an election.
+        ``term``, ``last_index`` and ``last_term`` are the core's values after the ``ready`` that was written. If a tail
+        was replaced in this term, a report without ``last_term`` is ignored, because the index may mean another entry
+        by now. ``stamp_ms`` is the timestamp for the no-op, in case this report wins an election.
         """
+        # A report from an earlier term is superseded: the new term's hard state is written, and reported, after it.
         if term != self.term:
             return
         self.stamp_ms = stamp_ms

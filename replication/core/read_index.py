@@ -1,15 +1,15 @@
-"""Reads that are in no log: which of them a majority has confirmed.
+"""ReadIndex: confirms that a leader may serve reads without writing them to the log.
 
-A read may be served once the leader knows that no later leader had been elected when the read arrived. It learns so
-from a majority that answers messages sent after that. Every append and heartbeat carries the number of the newest round
-and its answer gives it back; a round counts as answered when a majority has answered it or a later one. Matching is by
-number: an answer that was on its way when the read arrived has a lower one.
+A read may be served once the leader knows that no later leader had been elected when the read arrived. It learns this
+when a majority answers messages sent after the read. Every append and heartbeat carries the newest round number, and
+the reply echoes it. A round is confirmed when a majority has answered it or a later one. A reply that was already in
+flight when the read arrived has a lower number, and does not count.
 
 States of a read: waiting → joined (a round began after it came) → confirmed → served by the driver once applied.
 
-Guarantees: at most one round of heartbeats that were sent only for reads is unanswered at any time; appends carry
-rounds for free. A round whose messages were lost is asked again with the second tick, and then of everybody.
-Leaves to the caller: asking no round before the first commit of the own term; the bound on reads that wait.
+Guarantees: at most one round of heartbeats sent only for reads is outstanding; appends carry rounds at no cost. A round
+that is still unanswered at the second tick is repeated, to all voters.
+Leaves to the caller: starting no round before the first commit of the leader's term, and bounding the waiting reads.
 Reference: Raft thesis, section 6.4.
 """
 
@@ -20,7 +20,7 @@ from collections import deque
 from replication.core.messages import ReadReady
 
 TIMED_ROUNDS_MAX = 16
-"""Heartbeats whose time is remembered for the lease: more than fit into the shortest election timeout."""
+"""Heartbeat rounds whose start time is kept for the lease: more than fit into the minimum election timeout."""
 
 
 class ReadRounds:
@@ -53,15 +53,15 @@ class ReadRounds:
         self.dedicated = 0
         """The last round for which heartbeats were sent."""
         self.is_repeated = False
-        """Whether a round was not answered in time: whoever was asked may be gone."""
+        """Whether a round timed out, which suggests that one of the peers asked is down."""
         self.lease_tick = -1
-        """When the newest timed round began that a majority has answered; -1 if none."""
+        """The tick at which the newest confirmed lease round began; -1 if there is none."""
         self._timed: deque[tuple[int, int]] = deque(maxlen=TIMED_ROUNDS_MAX)
         self._last_ticked = 0
 
     @property
     def is_asking(self) -> bool:
-        """Whether answers of peers are of use."""
+        """Whether any round is waiting for replies."""
         return bool(self.joined or self._timed)
 
     @property
@@ -81,7 +81,7 @@ class ReadRounds:
         self._timed.append((self.round, tick))
 
     def confirm(self, answered: int) -> list[ReadReady]:
-        """Learn that a majority has answered round ``answered``; return the reads that may be served now."""
+        """Record that a majority has answered round ``answered``; return the reads that this confirms."""
         if answered <= self.confirmed:
             return []
         assert answered <= self.round
@@ -96,14 +96,14 @@ class ReadRounds:
         return ready
 
     def tick(self) -> None:
-        """Ask again for what has been asked since before the last tick: messages were lost, or the disk is slow."""
+        """Repeat a round that began before the previous tick: messages were lost, or a disk is slow."""
         if self.joined and self.joined[0][0] <= self._last_ticked:
             self.asked = self.dedicated = self.confirmed
             self.is_repeated = True
         self._last_ticked = self.round
 
     def drop(self) -> list[int]:
-        """Return the reads that are not confirmed; they never will be."""
+        """Remove and return the unconfirmed reads, when the leader steps down."""
         lost = [context for _, _, contexts in self.joined for context in contexts] + self.waiting
         self.joined.clear()
         self.waiting = []

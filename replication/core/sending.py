@@ -1,14 +1,14 @@
-"""What a leader sends: composed once for each Ready, so that a turn's proposals travel in one append.
+"""Composes the leader's messages once per Ready, so that the proposals of one event-loop turn share an append.
 
-A peer gets, by its progress: an append (from memory), a fetch (entries that are on disk only), or a snapshot (entries
-that are gone). Appends carry the newest round of reads; heartbeats fill in where reads wait and no append goes. They go
-to a majority and no further, because every peer that is asked costs the leader as much as a dozen reads.
+Depending on its progress, a peer gets an append from memory, an append fetched from disk, or a snapshot if the entries
+were purged. Appends carry the newest ReadIndex round. If reads are waiting and no append is due, heartbeats are sent
+instead, and only to a majority, because each peer that is asked costs the leader as much as a dozen reads.
 
-The commit index travels with appends. Where none follow, the next tick tells it by a heartbeat: to tell it at once
+The commit index travels with appends. If none follows, the next tick sends it in a heartbeat. Sending it immediately
 would cost every write a second message to every peer.
 
-Guarantees: nothing for a peer whose window is full, that waits for a snapshot, or whose loss of its disk is not yet
-followed by a commit without it.
+Guarantees: no entries are sent to a peer whose window is full, that waits for a snapshot, or that reported a data loss
+and still waits for a commit without it (core/leader).
 Reference: Raft thesis, sections 3.5, 5.3, 6.4 and 10.2.1 (appends go out before the leader's own disk is done).
 """
 
@@ -25,13 +25,15 @@ if TYPE_CHECKING:
 
 PROBE = ProgressState.PROBE
 NO_ENTRIES: list[Entry] = []
-"""Shared by appends without entries; nobody changes a list in a message."""
+"""Shared by all empty appends, which is safe because lists in messages are never modified."""
 
 
 def compose(raft: Raft) -> None:
     """Send every peer what it may get now, and start the round that waiting reads join."""
     reads = raft.reads
+    # Until its own no-op is committed, a leader's commit index may be behind that of its predecessor.
     if reads.waiting and raft.log.committed >= raft.term_start_index:
+        # A sole voter cannot have been deposed, so it needs no round.
         if raft.is_sole_voter:
             index = raft.log.committed
             raft.reads_ready += [ReadReady(context, index) for context in reads.waiting]
@@ -58,7 +60,7 @@ def ask_for_round(raft: Raft, reached: set[str]) -> None:
 
 
 def peers_to_ask(raft: Raft, reached: set[str]) -> list[str]:
-    """Return the voters that make a majority with those ``reached``: who answered last; all, if a round was lost."""
+    """Return enough voters to complete a majority, most recent responders first; all of them after a lost round."""
     configuration = raft.configuration
     progress = raft.progress
     voters = [peer for peer in progress if peer not in reached and configuration.is_voter(peer)]
@@ -74,7 +76,7 @@ def peers_to_ask(raft: Raft, reached: set[str]) -> list[str]:
 
 
 def send_heartbeats(raft: Raft) -> None:
-    """Show every peer that this node leads; an answer after which nothing was acknowledged will be looked into."""
+    """Send a heartbeat to every peer, and arm the check for lost appends (``Progress.is_nudge_due``)."""
     reads = raft.reads
     if raft.settings.read_lease:
         reads.start_timed(raft.ticks)
@@ -85,7 +87,7 @@ def send_heartbeats(raft: Raft) -> None:
 
 
 def send_commit_index(raft: Raft) -> None:
-    """Tell the commit index to peers that no append has told it."""
+    """Send the commit index to peers that have not received it in an append."""
     committed = raft.log.committed
     for peer, progress in raft.progress.items():
         if progress.commit_sent < committed and progress.match > progress.commit_sent:
@@ -93,9 +95,9 @@ def send_commit_index(raft: Raft) -> None:
 
 
 def send_heartbeat(raft: Raft, peer: str, progress: Progress) -> None:
-    """Send a heartbeat; its commit index never passes what the peer is known to hold.
+    """Send a heartbeat whose ``commit_index`` is at most the peer's match index.
 
-    What is committed beyond that is told beside it: a peer that no append reaches knows how far behind it is.
+    The leader's full commit index goes in a separate field, so that a peer that gets no appends knows its lag.
     """
     committed = raft.log.committed
     commit_index = min(progress.match, committed)
@@ -104,14 +106,15 @@ def send_heartbeat(raft: Raft, peer: str, progress: Progress) -> None:
 
 
 def send_appends(raft: Raft, coalesce_bytes: int) -> set[str]:
-    """Send every peer the entries that its window admits; return who got an append.
+    """Send every peer the entries that fit its window; return the peers that got an append.
 
-    A peer that owes an acknowledgement is sent nothing as long as fewer bytes than ``coalesce_bytes`` wait for it.
+    For a peer with an append in flight, new entries are held back until they reach ``coalesce_bytes``.
     """
     reached: set[str] = set()
     log = raft.log
     last_index = log.last_index
     for peer, progress in raft.progress.items():
+        # A peer in PROBE gets an append even if there are no new entries, to find its match index.
         if progress.is_awaited or (progress.next > last_index and progress.state is not PROBE):
             continue
         if progress.is_paused or progress.is_fetching or peer in raft.lost_peers:
@@ -124,7 +127,7 @@ def send_appends(raft: Raft, coalesce_bytes: int) -> set[str]:
 
 
 def has_more_to_send(raft: Raft) -> bool:
-    """Tell whether the next tick may send what the last Ready did not: a commit index, entries that wait for others."""
+    """Return whether the next tick may have something to send: a commit index, or entries that were held back."""
     committed, last_index = raft.log.committed, raft.log.last_index
     for progress in raft.progress.values():
         if progress.commit_sent < committed and progress.match > progress.commit_sent:
@@ -141,9 +144,11 @@ def send_to(raft: Raft, peer: str, progress: Progress) -> bool:
     while True:
         first = progress.next
         previous_term = log.term_of(first - 1)
+        # The entries that the peer needs were purged.
         if previous_term is None:
             send_snapshot(raft, peer, progress)
             return sent
+        # No entries can be sent, but the reply to an empty append shows where the peer is, and frees the window.
         if first > log.last_index or progress.is_window_full:
             send_append(raft, peer, progress, previous_term, NO_ENTRIES, 0)
         elif first < log.memory_first:
@@ -184,9 +189,9 @@ def nudge(raft: Raft, peer: str, progress: Progress) -> None:
 
 
 def send_snapshot(raft: Raft, peer: str, progress: Progress) -> None:
-    """Have the driver send its newest snapshot; not to a peer of which nothing is heard, it would not arrive.
+    """Ask the driver to send its newest snapshot, unless the peer is unresponsive.
 
-    A contained node sends none: the peer would take over a state that is known to differ.
+    A contained node sends none, because the peer would adopt a state that is known to have diverged.
     """
     if not progress.recent_active or raft.is_contained:
         return

@@ -1,9 +1,8 @@
-"""What one node of a group holds, by role, and what it hands to its driver.
+"""The state of one Raft node, grouped by role, and its outbox for the driver.
 
-Guarantees: the term grows; what was known of the leader of an earlier term is forgotten with it.
-Leaves to the role modules: when anything here changes.
-Reference: Raft thesis, figure 3.1; the volatile state of candidates and followers is what sections 3.10, 6.4 and 9.6
-add.
+Guarantees: the term only increases, and a new term clears what was known about the previous leader.
+Leaves to the role modules: deciding when any of this changes.
+Reference: Raft thesis, figure 3.1, and sections 3.10, 6.4 and 9.6 for the additional volatile state.
 """
 
 from __future__ import annotations
@@ -27,12 +26,12 @@ if TYPE_CHECKING:
     from replication.core.progress import Progress
 
 HURRIED_ELECTIONS_MAX: Final = 10
-"""How often a node asks early after its leader was lost; then its majority is lost too, and the timer will do."""
+"""Elections with a short timeout after the leader is lost. If all fail, the quorum is probably lost too."""
 FORGOTTEN_TICKS: Final = 6
-"""Who knows its leader to be gone asks after 1 to this many ticks: 10 to 60 ms."""
+"""A node that knows its leader is gone campaigns after 1 to this many ticks: 10 to 60 ms."""
 RETRY_TICKS_MIN: Final = 4
 RETRY_TICKS: Final = 12
-"""In a hurry, who was not elected asks again after 4 to 15 ticks: 40 to 150 ms, so that split votes part."""
+"""The short timeout is 4 to 15 ticks (40 to 150 ms), randomized to resolve split votes."""
 
 
 class RaftState:
@@ -106,7 +105,7 @@ class RaftState:
         self.role = Role.FOLLOWER
         self.leader: str | None = None
         self.stamp_ms = 0
-        """The stamp for entries of the core's own; the driver sets it before every call."""
+        """The timestamp for entries that the core creates itself. The driver sets it before every call."""
         self._init_election()
         self._init_following()
         self._init_leading()
@@ -120,38 +119,41 @@ class RaftState:
     def _init_election(self) -> None:
         self.election_elapsed = 0
         self.busy_ticks = 0
-        """Ticks since the leader's last message that did not count, because it was busy."""
+        """Ticks since the leader's last message that were excused because the leader was busy."""
         self.election_timeout = 0
         """In ticks, drawn anew whenever the timer restarts."""
         self.hurried_elections = 0
-        """How many times this node may still ask early, because the leader is known to be gone."""
+        """How many more elections may use the short timeout, because the leader is known to be gone."""
         self.is_pre_vote = False
         self.is_transfer = False
         """The candidate was asked by the leader to campaign."""
         self.is_campaign_due = False
-        """The same, once a membership change is applied."""
+        """The leader asked this node to campaign, which it does once a pending membership change is applied."""
         self.is_removed = False
-        """The driver has found out that a later configuration, which never came here, does not count this node: it
-        stands for no election until a leader speaks to it again."""
+        """Set by the driver on learning that a configuration which this node never received has removed it. The node
+        does not campaign until a leader contacts it again.
+        """
         self.is_contained = False
-        """The driver has found out that this node's state machine differs from that of the others. Its log is sound, so
-        it votes and acknowledges; it sends no snapshot, and leaves elections to others (core/candidate)."""
+        """Set by the driver when this node's state machine has diverged. The log is intact, so the node still votes and
+        acknowledges. It sends no snapshot, and leaves elections to others (core/candidate).
+        """
         self.leaderless_ticks = 0
         """Ticks that a contained node has waited for a leader since it last heard one, or asked for votes itself."""
         self.votes: dict[str, bool] = {}
 
     def _init_following(self) -> None:
         self.is_tail_replaced = False
-        """Entries were dropped in this term for those of its leader."""
+        """Whether entries were truncated in this term in favour of the leader's."""
         self.matched_index = 0
-        """Up to here the log is known to be that of this term's leader."""
+        """The log is known to match this term's leader up to this index."""
         self.leader_committed: int | None = None
-        """The most that this term's leader has said it has committed; None before it said anything. For showing how far
-        behind this node is, never for committing: the log may not be the leader's that far."""
+        """The highest commit index that this term's leader has reported; None before the first. Used only to report
+        lag, never to commit, because the log may not match the leader's that far.
+        """
         self.lost_commit_index: int | None = None
-        """In quarantine: what has to be durable again, once the leader of this term has said that it knows."""
+        """In quarantine, the index that must be durable again. None until this term's leader knows of the loss."""
         self.acknowledged_leader: str | None = None
-        """Whom the next Ready tells how far the log matches, and that it has this round."""
+        """The leader to which the next Ready sends an acknowledgement; None if none is due."""
         self.acknowledged_round = 0
 
     def _init_leading(self) -> None:
@@ -160,11 +162,11 @@ class RaftState:
         self.progress: dict[str, Progress] = {}
         """What is known of each peer, while leading."""
         self.lost_peers: dict[str, int] = {}
-        """Peers whose disk lost entries, and the entry that has to be committed without them first."""
+        """Peers that lost entries, each with the index of the no-op that must be committed without it."""
         self.reads = ReadRounds()
         self.transferee: str | None = None
         self.term_start_index = 0
-        """The leader's no-op."""
+        """The index of the leader's first no-op."""
         self.pending_configuration_index = 0
         """No other membership change is proposed before this is applied."""
 
@@ -178,15 +180,15 @@ class RaftState:
         self.lost_reads: list[int] = []
 
     def send(self, peer: str, message: Message) -> None:
-        """Send ``message`` with the next Ready, whatever the disk does."""
+        """Send ``message`` with the next Ready, without waiting for the disk."""
         self.messages.append((peer, message))
 
     def send_after(self, peer: str, message: Message) -> None:
-        """Send ``message`` once everything that is so far is durable."""
+        """Send ``message`` once all state so far is durable."""
         self.messages_after.append((peer, message))
 
     def enter_term(self, term: int, vote: str) -> None:
-        """Begin ``term``: what was known of the leader of an earlier one counts no more."""
+        """Begin ``term``, and forget what was known about the previous leader."""
         assert term > self.term
         self.term = term
         self.vote = vote
@@ -199,7 +201,7 @@ class RaftState:
         self.is_campaign_due = False
 
     def restart_election_timer(self) -> None:
-        """Wait anew, for a random time; in a hurry for a short one."""
+        """Restart the timer with a random timeout, which is short while ``hurried_elections`` remain."""
         if self.hurried_elections:
             self.election_elapsed = 0
             self.election_timeout = min(RETRY_TICKS_MIN + self.chance(RETRY_TICKS), self.settings.election_ticks_min)
@@ -207,7 +209,7 @@ class RaftState:
             self.wait_full_timeout()
 
     def wait_full_timeout(self) -> None:
-        """Wait anew, hurry or not, for as long as an election of this node or of others is given."""
+        """Restart the timer with a full random election timeout."""
         settings = self.settings
         self.election_elapsed = 0
         span = settings.election_ticks_max - settings.election_ticks_min + 1
