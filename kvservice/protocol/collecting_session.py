@@ -1,7 +1,7 @@
-"""A caller who gets the replies to each of its submissions as one list: a gRPC call, another node, the node itself.
+"""A session that collects each submission's replies in a list: for a gRPC call, another node or the node itself.
 
-Guarantees: a submission is completed once, in order, with exactly one reply for each of its commands.
-Leaves to subclasses: what completing means, and what becomes of those that wait when the session ends.
+Guarantees: submissions complete once and in order, with exactly one reply per command.
+Leaves to subclasses: what to do with a completed submission, and with the outstanding ones when the session ends.
 """
 
 from __future__ import annotations
@@ -18,22 +18,22 @@ Submission = TypeVar("Submission")
 
 
 class CollectingSession(Session, Generic[Submission]):
-    """Replies come in pieces, or several submissions' at once; this cuts them into submissions."""
+    """Regroups replies by submission; they may be delivered in parts, or for several submissions at once."""
 
     def __init__(self, session_id: int, address: str, local_address: str, created_s: float) -> None:
         super().__init__(session_id, address, local_address, created_s)
         self.waiting: deque[tuple[int, Submission]] = deque()
-        """(replies that it gets, submission) of each that is not complete, in order."""
+        """(number of commands, submission) for each outstanding submission, in order."""
         self.collected: list[Reply] = []
-        """Replies of the first of them, while they are not all there."""
+        """The replies received so far for the oldest outstanding submission."""
         self._collected_bytes = 0
 
     def complete(self, submission: Submission, replies: list[Reply]) -> None:
-        """Take all replies to a submission."""
+        """Handle the complete list of replies to a submission."""
         raise NotImplementedError
 
     def deliver(self, replies: list[Reply]) -> None:
-        """Pass replies on to the submissions that wait for them; hot."""
+        """Assign replies to the outstanding submissions. Hot path."""
         waiting = self.waiting
         if self.is_closed or not waiting:
             return
@@ -53,10 +53,10 @@ class CollectingSession(Session, Generic[Submission]):
             self._count_collected(self.collected[-len(replies) :])
 
     def _count_collected(self, newest: list[Reply]) -> None:
-        """Count replies that wait for the rest of their submission; long ones without room become errors."""
+        """Account for the replies of an incomplete submission. Without room, long ones are replaced by errors."""
         if size_of(newest) < SHARED_BYTES_MIN:
             return
-        # A long reply among them was counted while it was made, and must not count twice.
+        # A long reply was already counted while it was being built, and must not be counted twice.
         self.coming_bytes = self._collected_bytes
         try:
             self.count_coming(memory_of(newest))

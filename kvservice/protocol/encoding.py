@@ -1,11 +1,11 @@
-"""RESP out: replies and commands as bytes, and stored commands back.
+"""Encodes replies and commands as RESP, and decodes the commands stored in the log.
 
-Guarantees: every reply value encodes in both protocol versions; a status or error text with line ends in it cannot
-break the framing; ``encode_commands`` is canonical (one encoding a command), so that bytes equal to it are proven to
-hold exactly these commands; ``decode_commands(encode_commands(commands)) == commands``.
-Leaves to the caller: choosing the version; splitting replies over several writes; bytes from outside, which
-``decode_commands`` does not guard against (protocol/parser does).
-Reference: RESP3 specification; redis/src/networking.c (addReply*); redis/deps/fpconv (how doubles print).
+Guarantees: every reply can be encoded in RESP2 and RESP3. Line breaks in a status or error text cannot break the
+framing. ``encode_commands`` is canonical, so bytes that equal its output hold exactly those commands, and
+``decode_commands(encode_commands(commands)) == commands``.
+Leaves to the caller: choosing the RESP version, and splitting replies over several writes. ``decode_commands`` is not
+safe for untrusted input; protocol/parser is.
+Reference: RESP3 specification; redis/src/networking.c (addReply*); redis/deps/fpconv (formatting of doubles).
 """
 
 from __future__ import annotations
@@ -38,29 +38,29 @@ from kvservice.protocol.reply import (
 from persistence.compiled import load
 
 compiled: Final = load("kvservice.protocol.bulk_strings")
-"""Encodes many texts; None where Python does it."""
+"""The compiled encoder for arrays of strings, or None if it is not built."""
 _MANY: Final = 8
 
 _TABLE_LENGTH: Final = 1025
-"""Headers up to this length are looked up: formatting one costs 140 ns, beyond it copying the text costs more."""
+"""Headers for shorter lengths are precomputed. Formatting one costs 140 ns, less than copying a longer string."""
 
 _BULK_HEADS: Final = tuple(b"$%d\r\n" % length for length in range(_TABLE_LENGTH))
 _INTEGERS: Final = tuple(b":%d\r\n" % value for value in range(_TABLE_LENGTH))
 _NEXT_BULK_HEADS: Final = tuple(b"\r\n$%d\r\n" % length for length in range(_TABLE_LENGTH))
 _NEXT_MULTIBULK_HEADS: Final = tuple(b"\r\n*%d" % length for length in range(_TABLE_LENGTH))
-"""With the line end of what comes before, so that an argument is two pieces to join and not three."""
+"""These include the preceding CRLF, so that an argument is two pieces to join instead of three."""
 
 _LINE_ENDS: Final = bytes.maketrans(b"\r\n", b"  ")
 _INTEGRAL_DOUBLE_MAX: Final = float(1 << 62)
-"""Up to half of what 64 bits hold Redis prints a whole number as an integer."""
+"""Redis prints a whole number as an integer up to half of the int64 range."""
 _PLAIN_DOUBLE_MIN: Final = 1e-3
 _PLAIN_DOUBLE_MAX: Final = 1e4
-"""Between these two, Redis and Python print a fraction alike. Above, they do if it has six decimals at most."""
+"""In this range Redis and Python print fractions identically. Above it they agree for up to six decimals."""
 _END_MARK: Final = 1
 _MARKS: Final = {SetReply: b"~", PushReply: b">", MapReply: b"%"}
-"""How lists begin in RESP3 that are no arrays."""
+"""The RESP3 type byte of each list class that is not an array."""
 _PAIRED_IN: Final = {PairsReply: 3, MapReply: 2}
-"""The version in which keys and values stand in arrays of two."""
+"""The RESP version in which each class is encoded as two-element arrays."""
 
 
 def encode_resp2(replies: Sequence[Reply]) -> bytes:
@@ -80,7 +80,7 @@ def encode_resp3(replies: Sequence[Reply]) -> bytes:
 
 
 def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null: bytes) -> None:
-    """Append the encoding of each reply; hot: 150 ns for a bulk string of 64 bytes, 70 ns for OK (pipeline 64)."""
+    """Append the encoding of each reply. Hot path: 150 ns for a 64-byte string, 70 ns for OK (pipeline of 64)."""
     append = out.append
     if compiled is not None and isinstance(replies, list) and len(replies) >= _MANY:
         texts = compiled.encoded(replies, null)
@@ -118,7 +118,7 @@ def _encode_into(replies: Iterable[Reply], out: list[bytes], protocol: int, null
 
 
 def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> None:
-    """Append the encoding of a reply that is none of the hot kinds; raises TypeError for what is no reply."""
+    """Append the encoding of a less common reply type. Raises TypeError if the value is not a reply."""
     match reply:
         case list() | dict():
             head, elements = opened(reply, protocol)
@@ -148,7 +148,7 @@ def _encode_rare(reply: Reply, out: list[bytes], protocol: int, null: bytes) -> 
 
 
 def opened(reply: list[Reply] | dict[Reply, Reply], protocol: int) -> tuple[bytes, list[Reply]]:
-    """Return the bytes that an array, set or map begins with, and the replies that follow them."""
+    """Return the RESP header of an array, set or map, and the elements that follow it."""
     match reply:
         case dict():
             head = b"%%%d\r\n" % len(reply) if protocol == 3 else b"*%d\r\n" % (2 * len(reply))
@@ -231,7 +231,7 @@ def encode_commands(commands: Iterable[Sequence[bytes]]) -> bytes:
 def decode_commands(payload: bytes) -> list[list[bytes]]:
     """Read back what ``encode_commands`` wrote; raises ValueError when the payload is not whole commands.
 
-    A mark behind the payload shows that it ended between commands: inside one it would be swallowed or come back late.
+    An end marker is appended to the payload. It is parsed as the last item only if no command is truncated.
     """
     commands: list[list[bytes]] = []
     try:

@@ -1,10 +1,10 @@
-"""Replies of very many elements, which are made some elements at a time.
+"""Replies with very many elements, which are built incrementally.
 
-A read of a large collection returns a ``LongReply`` at once. Its pieces come from a copy of the collection, so they may
-be asked for while later commands run.
+A read of a large collection returns a ``LongReply`` immediately. Its pieces come from a copy of the collection, so they
+can be produced while later commands run.
 
-Guarantees: each piece takes about a millisecond at most. ``whole`` returns the reply that the pieces stand for.
-Leaves to the caller: asking for the pieces, and freeing the copies (dispatch/slicing/long_replies).
+Guarantees: producing a piece takes at most about a millisecond. ``whole`` returns the same reply in one step.
+Leaves to the caller: requesting the pieces and freeing the copies (dispatch/slicing/long_replies).
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from typing import Final, Protocol, cast
 from kvservice.protocol.reply import PairsReply, Reply, SetReply
 
 Pieces = Iterator[list[Reply]]
-"""Elements in several lists. An empty list says that some work was done. Pairs are never cut in two."""
+"""The elements, in several lists. An empty list means that work was done without output. Pairs are never split."""
 
 KINDS: Final[tuple[type, ...]] = (list, SetReply, PairsReply, dict, int)
-"""What elements may stand for. A dict has keys and values in turn, and an int is the number of elements.
+"""The reply types that the elements can form: a dict from alternating keys and values, an int from their count.
 
-Other nodes are told the position in this tuple.
+Forwarded replies identify the type by its index in this tuple.
 """
 
 
 class Freed(Protocol):
-    """What takes too long to be freed at once."""
+    """A structure that is too large to free in one step."""
 
     def free(self, blocks: int) -> bool:
-        """Free a part, and tell whether there is more."""
+        """Free some blocks; return whether any remain."""
 
 
 class LongReply:
-    """A reply that is still to be made. Its pieces can be taken once, and may raise RequestError."""
+    """A reply that is built lazily. Its pieces can be consumed once, and may raise RequestError."""
 
     __slots__ = ("copies", "cursor", "is_heavy", "kind", "pieces", "size")
 
@@ -41,19 +41,19 @@ class LongReply:
         self.kind = kind
         self.pieces = pieces
         self.cursor = cursor
-        """Where there is one, the reply is an array of it and the elements, as that of a scan."""
+        """If set, the reply is [cursor, elements], as for SCAN."""
         self.copies: list[Freed] = []
-        """What the pieces are made of."""
+        """The copied collections that the pieces are read from."""
         self.size = 0
-        """How many elements are gone through at most."""
+        """An upper bound on the number of elements to be visited."""
         self.is_heavy = False
-        """Whether the elements are long texts. Those share their memory with the keyspace until they are encoded."""
+        """Whether the elements are long strings, which share memory with the keyspace until they are encoded."""
 
     def __iter__(self) -> Iterator[Reply]:
         return chain.from_iterable(self.pieces)
 
     def whole(self) -> Reply:
-        """Make all of it now."""
+        """Build the complete reply now."""
         if self.kind is int:
             return sum(map(len, self.pieces))
         return self.shaped(self)
@@ -68,18 +68,18 @@ class LongReply:
 
 
 class PackedPieces(list[Reply]):
-    """A long reply on its way to another node: the position of its kind, its cursor, and each piece encoded."""
+    """A long reply as sent to another node: its index in KINDS, its cursor, and the encoded pieces."""
 
     __slots__ = ()
 
 
 class EncodedPart(bytes):
-    """Some bytes of a reply in RESP."""
+    """A fragment of a RESP-encoded reply."""
 
     __slots__ = ()
 
 
 class Unrolled(list[Reply]):
-    """One reply for a Redis client as parts that are encoded one after the other."""
+    """One reply for a Redis client, as a sequence of parts that are encoded without an enclosing array."""
 
     __slots__ = ()

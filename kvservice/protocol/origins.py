@@ -1,14 +1,15 @@
-"""The mark at the beginning of an entry: which calls that other nodes sent are in it, and where.
+"""The origin header of a log entry: which forwarded calls the entry contains, and where.
 
-A node that sent a call finds it there when it applies the entry, and needs no word of the leader
+A node that forwarded a call finds it there when it applies the entry, so it needs no response from the leader
 (dispatch/forwarding/outcomes).
 
-Layout: a RESP array of two, REDAN.SENT and a MessagePack map. Its keys are origins: starts of nodes. Each has a flat
-array with three elements a call: its id; where its writes begin, in bytes behind the mark; their length. A call with
-scripts, whose own commands no entry has, has its replies in the second place, encoded, or nil if they are long.
+Layout: a RESP array of REDAN.SENT and a MessagePack map. The map's keys are origins, each identifying one run of a
+node's process. Each value is a flat array with three elements per call: the call's id, the byte offset of its writes
+after the header, and their length. A call with scripts is not logged as its own commands, so its second element is its
+encoded replies, or nil if they are long.
 
-Guarantees: no command that a caller can send begins like a mark.
-Leaves to the caller: writing marks only where every member can read them (replication/feature_level).
+Guarantees: no command that a client can send begins like an origin header.
+Leaves to the caller: writing headers only once every member can read them (replication/feature_level).
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from typing import Final
 import msgspec
 
 Places = dict[bytes, list[int | bytes | None]]
-"""By origin, three elements for each of its calls: see above."""
+"""The header's content: by origin, three elements for each call, as described above."""
 
 ORIGIN_HEADER_LEVEL: Final = 2
-"""The feature level of marks."""
+"""The cluster feature level that origin headers require."""
 ANSWER_BYTES_MAX: Final = 1024
 """Longer replies of scripts are not kept in the log."""
 BEGINNING: Final = b"*2\r\n$10\r\nREDAN.SENT\r\n$"
@@ -33,7 +34,7 @@ _decode: Final = msgspec.msgpack.Decoder(Places).decode
 
 
 def marked(places: Places) -> bytes:
-    """Return the mark of an entry; hot."""
+    """Encode an origin header. Hot path."""
     content = _encode(places)
     return b"%b%d\r\n%b\r\n" % (BEGINNING, len(content), content)
 
@@ -47,6 +48,6 @@ def end_of_origin_header(payload: bytes) -> int:
 
 
 def places_of(origin: bytes, payload: bytes) -> list[int | bytes | None]:
-    """Return where the calls of one origin are in an entry that begins with a mark; hot."""
+    """Return the elements for one origin's calls, from a payload that begins with an origin header. Hot path."""
     content = payload[payload.index(_LINE_END, _LENGTH_AT) + 2 : end_of_origin_header(payload) - 2]
     return _decode(content).get(origin, [])

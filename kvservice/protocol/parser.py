@@ -1,28 +1,28 @@
-"""Client bytes to commands, fast: C where the bytes are plain, the strict walker for everything else.
+"""The fast RESP parser: uses C routines for well-formed input, and ``StrictParser`` for everything else.
 
-Five readers stand before the walker, and each takes only what it can prove to read as the walker would.
+Five fast readers are tried first. Each accepts only input that it provably reads the same way as the strict parser.
 
-a. One short command: cut at every CRLF, take every second piece as an argument and compare every header with the one
-   that the argument's length demands. All headers equal means that the chunk is the canonical encoding of the command.
-b. Many commands, none of the bytes that mark RESP3 types anywhere: hiredis reads them. A secret integer is fed behind
-   the chunk; only between commands does it come back alone and last. Every item must be a non-empty list of bytes.
-   The bytes ``( + = % > | ~`` are excluded because hiredis also reads these types as bytes or lists, and because it
-   skips the two bytes behind a bulk string unseen, so no pattern of line starts would find them.
-c. Many commands, one of those bytes in a value or the last command cut, that differ in arguments of fixed lengths only:
-   cut at fixed places (protocol/uniform). What is left goes to the walker.
-d. The same, but unlike one another: hiredis reads the complete ones, and encoding them again must give the beginning of
-   the chunk.
-e. Inline commands without quotes, odd blanks, NUL, HTTP's words or the first byte of a TLS hello, and no multibulk
-   among them: lines, split at blanks.
+a. One short command: split at every CRLF, take every second piece as an argument, and compare each header with the one
+   that the argument's length requires. If all match, the chunk is the canonical encoding of that command.
+b. Many commands, with no RESP3 type byte anywhere: hiredis reads them. A secret integer is fed after the chunk, and
+   comes back as the last item only if the chunk ends between commands. Every item must be a non-empty list of bytes.
+   The bytes ``( + = % > | ~`` are excluded because hiredis also returns those types as bytes or lists. It skips the two
+   bytes after a bulk string unchecked, so searching only at line starts would miss them.
+c. Many commands of one shape (same name and argument lengths), with one of those bytes in a value or an incomplete last
+   command: split at fixed offsets (protocol/uniform). The remainder goes to the strict parser.
+d. As c, but with different shapes: hiredis reads the complete commands, and encoding them again must reproduce the
+   start of the chunk.
+e. Only inline commands, without quotes, unusual whitespace, NUL, HTTP keywords or the first byte of a TLS hello: split
+   into lines and then at whitespace.
 
-Guarantees: the same answer as ``StrictParser`` for any bytes in any cut; memory as the walker bounds it, because
-headers that claim more than the chunk can hold never reach hiredis, which allocates what they claim, nested ones again;
-``raw`` holds exactly ``commands`` for ``decode_commands``, so that it may be stored in the log as it is (in case b the
-two bytes behind an argument may be other than CRLF: nobody looks at them).
-Leaves to the caller: to run the commands, then send ``error``, then close and feed no more.
-Cost (CPython 3.11, 2-core cloud machine; ns a command): a single GET 950, SET 1,150; GET at pipeline 64 310, SET of
-64-byte values at pipeline 16 520 and with a ``=`` in each value 280, or 860 where their lengths differ; hiredis alone
-takes 160 to 220 of that.
+Guarantees: the result equals that of ``StrictParser`` for any bytes, however they are split into chunks. Memory has the
+same bounds, because hiredis, which allocates whatever a header claims (also for nested arrays), never sees headers that
+claim more than the chunk can hold. ``decode_commands(raw)`` equals ``commands``, so ``raw`` can be stored in the log as
+it is. In case b the two bytes after an argument may differ from CRLF, which no reader checks.
+Leaves to the caller: running the commands, then sending ``error`` and closing without feeding more.
+Cost per command (CPython 3.11, 2-core cloud machine): a single GET 950 ns, SET 1,150 ns; GET at pipeline depth 64 310
+ns; SET of 64-byte values at depth 16 520 ns, with a ``=`` in each value 280 ns, or 860 ns if their lengths also differ.
+hiredis alone takes 160 to 220 ns of that.
 Reference: redis/src/networking.c; hiredis/read.c.
 """
 
@@ -55,26 +55,28 @@ _PERCENT, _PARENTHESIS, _PLUS, _EQUALS, _GREATER, _BAR, _TILDE = b"%(+=>|~"
 _LARGE_HEADER: Final = re.compile(rb"\*([0-9]{3,8})")
 _ARGUMENT_BYTES_MIN: Final = 6
 _CUT_ARGUMENTS_MAX: Final = 100_000
-"""What headers may claim beyond what the chunk can hold, for a last command that is cut."""
+"""How many arguments headers may claim beyond what fits into the chunk, to allow for an incomplete last command."""
 _NUL, _DOUBLE_QUOTE, _SINGLE_QUOTE, _VERTICAL_TAB, _FORM_FEED, _TLS = b"\0\"'\v\f\x16"
 _SECRET: Final = (1 << 61) | secrets.randbits(61)
 _END_MARK: Final = b":%d\r\n" % _SECRET
-"""Secret, or a client could send the mark itself, and half a command behind it."""
+"""It is secret because a client could otherwise send the marker itself, followed by half a command."""
 
 _PIECES_MAX: Final = 46
-"""Case a costs 700 ns and 140 ns an argument, case b 3,400 ns and 40 ns: a is faster up to 22, an MSET of ten."""
+"""Case a costs 700 ns plus 140 ns per argument, case b 3,400 ns plus 40 ns. Case a is used up to 22 arguments."""
 
 _BULK_HEADS: Final = tuple(b"$%d" % length for length in range(BULK_BYTES_FLOOR + 1))
 _MULTIBULK_HEADS: Final = tuple(b"*%d" % count for count in range(_PIECES_MAX // 2))
 
 
 _idle_readers: Final[list[hiredis.Reader]] = []
-"""Readers that are empty and between commands; one in practice. Shared, or every connection would keep the buffer of
-its longest chunk. Making one takes 320 ns."""
+"""A pool of empty hiredis readers, in practice one; creating a reader takes 320 ns.
+
+With a reader per connection, every connection would keep a buffer as large as its largest chunk.
+"""
 
 
 class Parsed:
-    """What a chunk of bytes completed."""
+    """The result of parsing one chunk."""
 
     __slots__ = ("are_alike", "commands", "error", "raw")
 
@@ -84,12 +86,14 @@ class Parsed:
         self.commands = commands
         """Complete commands in order, none empty."""
         self.are_alike = are_alike
-        """Whether they are known to have one name and length."""
+        """Whether the commands are known to have the same name and number of arguments."""
         self.raw = raw
-        """An encoding of exactly these commands where it was at hand, else None."""
+        """The RESP bytes of exactly these commands, if available without encoding; otherwise None."""
         self.error = error
-        """Why the stream cannot be read further: the answer behind the commands, without ``ERR`` and in Latin-1, or ""
-        to close without one; None if all is well."""
+        """The protocol error to send after the commands' replies (Latin-1, without ``ERR``), or None.
+
+        An empty string means closing the connection without a message.
+        """
 
 
 class Parser:
@@ -100,7 +104,7 @@ class Parser:
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._walker: StrictParser | None = None
-        """Holds the command under way; None between commands."""
+        """The strict parser that holds the incomplete command; None between commands."""
 
     @property
     def is_between_commands(self) -> bool:
@@ -114,27 +118,29 @@ class Parser:
 
     @property
     def argument_bytes(self) -> int:
-        """Bytes of the arguments that the command under way has already."""
+        """Bytes of the complete arguments of the incomplete command."""
         return 0 if self._walker is None else self._walker.argument_bytes
 
     @property
     def unread_bytes(self) -> int:
-        """Bytes behind them."""
+        """Bytes that are buffered and not yet parsed."""
         return 0 if self._walker is None else self._walker.unread_bytes
 
     @property
     def room_bytes(self) -> int:
-        """Bytes that the buffer has beyond what it holds."""
+        """Free space in the buffer."""
         return 0 if self._walker is None else self._walker.room_bytes
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes that the argument under way certainly lacks; 0 where no length was read."""
+        """Bytes still missing from the current argument; 0 if its length has not been read."""
         return 0 if self._walker is None else self._walker.missing_bytes
 
     def feed(self, chunk: bytes, authenticated: bool = True) -> Parsed:
-        """Read a chunk of received bytes; hot. Strangers have bounds of their own, and only the walker reads them."""
+        """Parse a chunk of received bytes. Hot path."""
+        # Unauthenticated clients have tighter limits, which only the strict parser enforces.
         if self._walker is None and authenticated:
+            # Case a: a short chunk whose only array header is at its start.
             if len(chunk) <= BULK_BYTES_FLOOR and chunk.rfind(b"*") == 0:
                 command = _read_one(chunk)
                 if command is not None:
@@ -144,13 +150,16 @@ class Parser:
 
     def _read_many(self, chunk: bytes) -> Parsed:
         limits = self._limits
+        # Case e: inline commands.
         if not chunk.startswith(b"*"):
             lines = _read_lines(chunk)
             return Parsed(lines, None) if lines is not None else self._walk(chunk, [], b"")
+        # The chunk could exceed the query buffer limit, which only the strict parser enforces.
         if len(chunk) * HELD_PER_RECEIVED_MAX > limits.query_buffer_bytes_max:
             return self._walk(chunk, [], b"")
         is_plain = chunk[-1] == _LINE_FEED and not _has_type_marks(chunk)
         if not is_plain:
+            # Case c.
             uniform, end = read_uniform(chunk)
             if uniform:
                 return (
@@ -158,13 +167,16 @@ class Parser:
                     if end == len(chunk)
                     else self._walk(chunk[end:], uniform, chunk[:end])
                 )
+        # hiredis allocates whatever an array header claims, so it must not see implausible ones.
         large = _LARGE_HEADER.findall(chunk)
         if large and _claims_too_much(large, len(chunk)):
             return self._walk(chunk, [], b"")
+        # Case b, and case d if that does not apply.
         commands = _read_whole(chunk) if is_plain else None
         encoded = chunk
         if commands is None:
             commands, encoded = _read_prefix(chunk)
+        # An argument that is too long goes to the strict parser, which produces Redis's error at the right command.
         if len(encoded) > limits.bulk_bytes_max and commands:
             longest = max(map(len, chain.from_iterable(commands)))
             if longest > limits.bulk_bytes_max:
@@ -174,7 +186,7 @@ class Parser:
         return self._walk(chunk[len(encoded) :], commands, encoded)
 
     def _resume(self, chunk: bytes, authenticated: bool) -> Parsed:
-        """Complete the command under way, then read on fast."""
+        """Finish the incomplete command with the strict parser, then return to the fast readers."""
         walker = self._walker
         if walker is None or not authenticated:
             return self._walk(chunk, [], b"", authenticated)
@@ -193,7 +205,7 @@ class Parser:
         return Parsed([command, *parsed.commands], None, parsed.error) if command else parsed
 
     def _walk(self, chunk: bytes, commands: list[Args], raw: bytes, authenticated: bool = True) -> Parsed:
-        """Read everything with the walker, behind commands that are already read and their encoding."""
+        """Parse a chunk with the strict parser, appending to ``commands``, which are already read from ``raw``."""
         walker = self._walker or StrictParser(self._limits)
         self._walker = walker
         before = len(commands)
@@ -247,6 +259,7 @@ def _read_whole(chunk: bytes) -> list[Args] | None:
         mark: object = commands.pop() if commands else None
         if type(mark) is not int or mark != _SECRET or not all(commands):
             return None
+        # The join raises TypeError unless every argument is bytes.
         b"".join(chain.from_iterable(commands))
     except (hiredis.HiredisError, TypeError):
         return None
@@ -255,10 +268,10 @@ def _read_whole(chunk: bytes) -> list[Args] | None:
 
 
 def _claims_too_much(large: list[bytes], chunk_bytes: int) -> bool:
-    """Tell whether headers claim more arguments than can be meant; hiredis allocates 8 bytes for each.
+    """Return whether array headers claim implausibly many arguments; hiredis allocates 8 bytes for each.
 
-    Headers of up to 99 arguments need no look: nested for a whole chunk, they make hiredis allocate 160 times its size
-    for some ms.
+    Headers of up to 99 arguments need no check: even a whole chunk of nested ones makes hiredis allocate only 160 times
+    its size, for a few milliseconds.
     """
     claims = list(map(int, large))
     return max(claims) > MULTIBULK_LENGTH_MAX or sum(claims) > chunk_bytes // _ARGUMENT_BYTES_MIN + _CUT_ARGUMENTS_MAX

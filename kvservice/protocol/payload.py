@@ -1,13 +1,13 @@
-"""The commands in the payload of an entry, read back in pieces: those that differ in their arguments only, then others.
+"""Decodes the commands of a log entry in pieces: first a run of uniform commands, then the rest with hiredis.
 
-hiredis moves what is left in its buffer to the front after each 1,024 bytes that it has read, so a payload fed whole
-takes time that grows with the square of its length. Pieces also stay in the processor's cache until they have run.
-Measured here, replay of SETs of 64 bytes: in an entry of 640 of them 1,020 ns each whole and 940 in pieces, in one of
-8,000 of them 2,300 and 850. One SET of 200 MiB, which is one copy when it is fed whole: 0.28 and 0.34 s.
+hiredis moves its unread bytes to the front of its buffer after every 1,024 bytes, so feeding a whole payload takes
+quadratic time. Pieces also stay in the processor's cache until they have run. Replaying 64-byte SETs takes 940 ns each
+in pieces against 1,020 ns whole for an entry of 640, and 850 against 2,300 ns for one of 8,000. A single 200 MiB SET is
+slightly slower in pieces: 0.34 against 0.28 s.
 
-Guarantees: every command once and in order, whatever a piece cuts.
-Leaves to the caller: whether the payload is whole commands. What is cut at its end is not reported; what is no RESP
-raises hiredis.ProtocolError, behind the groups before it.
+Guarantees: every command is returned once and in order, wherever the pieces end.
+Leaves to the caller: detecting a truncated last command, which is not reported. Invalid RESP raises
+hiredis.ProtocolError after the groups before it have been yielded.
 Reference: hiredis/read.c, redisReaderGetReply.
 """
 
@@ -29,7 +29,7 @@ _CUT: Final = object()
 
 
 def groups_of(payload: bytes) -> Iterator[tuple[list[Args], bool]]:
-    """Yield the commands that each piece completes, perhaps none, and whether they are known to be alike. Hot."""
+    """Yield each piece's complete commands, possibly none, and whether they are known to be uniform. Hot path."""
     end = 0
     for commands, group_end in uniform_groups(payload):
         yield commands, True

@@ -1,10 +1,10 @@
-"""The values that commands answer with; the edges encode them as RESP2, RESP3 or protobuf.
+"""The values that commands return, which the gateway and the gRPC server encode as RESP2, RESP3 or protobuf.
 
-A reply is one of ``bytes`` (bulk string), ``int``, ``float`` (RESP3 double), ``bool`` (RESP3 boolean), ``None`` (null),
-``list`` (array), ``dict`` (RESP3 map, flat array in RESP2), or one of the classes below. Only a row's ``start``
-and another node answer with a ``LongReply`` (protocol/long_reply).
+A reply is ``bytes`` (bulk string), ``int``, ``float`` (RESP3 double), ``bool`` (RESP3 boolean), ``None`` (null),
+``list`` (array), ``dict`` (RESP3 map, flat array in RESP2), or one of the classes below. A ``LongReply``
+(protocol/long_reply) comes only from a command spec's ``start`` function or from another node.
 
-Guarantees: a reply never aliases a mutable value of the keyspace, so that it may be encoded after later commands ran.
+Guarantees: a reply never aliases a mutable value of the keyspace, so it can be encoded after later commands have run.
 Leaves to the caller: encoding (protocol/encoding, grpc/convert).
 Reference: RESP3 specification.
 """
@@ -67,21 +67,18 @@ class Verbatim:
 
 
 class Coordinate(float):
-    """A RESP3 double that is written with 17 digits behind the point, as Redis writes places."""
+    """A RESP3 double that is printed with 17 decimals, as Redis prints geo coordinates."""
 
     __slots__ = ()
 
     @property
     def text(self) -> bytes:
-        """How it is written."""
+        """The printed form, without trailing zeros."""
         return (b"%.17f" % self).rstrip(b"0").rstrip(b".")
 
 
 class NullArray:
-    """The null of RESP2 that stands for an array, as EXEC answers when a watched key was changed; RESP3 has one null.
-
-    There is one object of it.
-    """
+    """RESP2's null array, as EXEC returns if a watched key has changed. Use the singleton ``NULL_ARRAY``."""
 
     __slots__ = ()
 
@@ -96,22 +93,22 @@ class SetReply(list["Reply"]):
 
 
 class PairsReply(list["Reply"]):
-    """Members with a value or score, one behind the other: arrays of two in RESP3, a flat array in RESP2."""
+    """Alternating members and values or scores: two-element arrays in RESP3, a flat array in RESP2."""
 
     __slots__ = ()
 
     def pairs(self) -> list[Reply]:
-        """Return them as RESP3 has them."""
+        """Return the two-element arrays of RESP3."""
         return [list(pair) for pair in zip(self[::2], self[1::2], strict=True)]
 
 
 class MapReply(list["Reply"]):
-    """Keys with a value, one behind the other: arrays of two in RESP2, in RESP3 a map, where a key may come twice."""
+    """Alternating keys and values, where a key may repeat: two-element arrays in RESP2, a map in RESP3."""
 
     __slots__ = ()
 
     def pairs(self) -> list[Reply]:
-        """Return them as RESP2 has them."""
+        """Return the two-element arrays of RESP2."""
         return [list(pair) for pair in zip(self[::2], self[1::2], strict=True)]
 
 
@@ -122,7 +119,7 @@ class PushReply(list["Reply"]):
 
 
 class Several(list["Reply"]):
-    """Replies to one command, one behind the other and not an array: SUBSCRIBE answers once for each channel."""
+    """Several top-level replies to one command: SUBSCRIBE replies once per channel."""
 
     __slots__ = ()
 
@@ -144,9 +141,9 @@ class Pending:
 
     def __init__(self, is_timed: bool = False) -> None:
         self.is_timed = is_timed
-        """The caller set a limit to its wait."""
+        """Whether the client set a timeout."""
         self.give_up: Callable[[], None] | None = None
-        """Gives the reply that there would be at the end of that time; None if nobody may end the wait."""
+        """Ends the wait with the reply for a timeout; None if the wait cannot be ended early."""
         self.is_resolved = False
         self._reply: Reply = None
         self._on_resolved: Callable[[Reply], None] | None = None
@@ -159,7 +156,7 @@ class Pending:
             on_resolved(self._reply)
 
     def resolve(self, reply: Reply) -> None:
-        """Give the reply."""
+        """Set the reply and notify the listener."""
         if self.is_resolved:
             return
         self.is_resolved = True

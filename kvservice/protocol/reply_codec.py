@@ -1,17 +1,17 @@
-"""Replies as bytes that another node, or this one later, turns back into the same replies.
+"""Serializes replies losslessly, to send them to another node or to store them.
 
-Layout: a MessagePack array, one element a reply: nil, boolean, integer, float, bin = bulk string, str = status, array =
-array; extension 1 = status that is no UTF-8, 2 = error, 3 = verbatim string, 4 = set, 5 = push, 6 = integer beyond 64
-bits in decimal, 7 = map as an array of keys and values in turn, 8 = null that stands for an array, 9 = pairs as a flat
-array, 10 = the same of a map in which keys may come twice, 11 = coordinate in hexadecimal digits, 12 = long reply as
-an array of its kind, its cursor and its encoded pieces. An error is an array of bin: name of its class, name of the
-nearest class in the error tree, RESP prefix, gRPC status, reason, text: so that an error of a class that the reader
-does not know is answered as the writer meant it.
+Layout: a MessagePack array with one element per reply. nil, boolean, integer, float and array stand for themselves, bin
+is a bulk string and str a status. Extension types: 1 = status that is not UTF-8, 2 = error, 3 = verbatim string, 4 =
+set, 5 = push, 6 = integer beyond 64 bits in decimal, 7 = map as an array of alternating keys and values, 8 = null
+array, 9 = pairs as a flat array, 10 = the same for a map whose keys may repeat, 11 = coordinate as a hexadecimal float,
+12 = long reply as an array of its type, its cursor and its encoded pieces. An error is an array of bin: its class name,
+the name of its nearest base class in kvservice.errors, RESP prefix, gRPC status, reason and text. A reader that does
+not know the class can therefore still report the error as the writer meant it.
 
-Guarantees: ``decode_replies(encode_replies(replies))`` are equal replies of equal classes, for every reply value; any
-other bytes decode to replies or raise ``RepliesDamaged``. ``PackedPieces`` come back as a ``LongReply``, whose pieces
-are decoded when they are asked for.
-Leaves to the caller: bounding sizes (an encoding is at most 4 GiB).
+Guarantees: ``decode_replies(encode_replies(replies))`` gives equal replies of the same classes. Any other bytes either
+decode to replies or raise ``RepliesDamaged``. ``PackedPieces`` decode to a ``LongReply`` whose pieces are decoded on
+demand.
+Leaves to the caller: limiting sizes (an encoding is at most 4 GiB).
 Reference: the MessagePack specification.
 """
 
@@ -55,9 +55,9 @@ _TREE: Final = {
     name: kind for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, RedanError)
 }
 _PLAIN: Final = frozenset({bytes, int, float, bool, type(None)})
-"""What MessagePack has a type for that means the same."""
+"""Reply types that map directly to a MessagePack type."""
 _TEXTS: Final = frozenset({bytes, type(None)})
-"""What long arrays are made of: keys and values."""
+"""The element types of long arrays, which hold keys and values."""
 _INTEGER_MIN: Final = -(1 << 63)
 _INTEGER_MAX: Final = (1 << 64) - 1
 _FOREIGN_CLASSES_MAX: Final = 256
@@ -65,12 +65,12 @@ _FOREIGN_CLASSES_MAX: Final = 256
 Packed = bytes | int | float | bool | str | list["Packed"] | msgspec.msgpack.Ext | None
 
 
-class RepliesDamaged(ValueError):  # noqa: N818 - named as the errors of the tree
+class RepliesDamaged(ValueError):  # noqa: N818 - named like the other errors
     """The bytes are no encoding of replies."""
 
 
 def encode_replies(replies: Sequence[Reply]) -> bytes:
-    """Encode replies; hot: 0.6 us for one bulk string, 2 us for 64 of them, 3 us for 64 OKs."""
+    """Encode replies. Hot path: 0.6 us for one bulk string, 2 us for 64 of them, 3 us for 64 OKs."""
     if set(map(type, replies)) <= _PLAIN:
         try:
             return _encode(replies)
@@ -145,7 +145,7 @@ def _unpack(packed: Packed) -> Reply:
         if set(map(type, cast("list[Packed]", packed))) <= _PLAIN:
             return cast("Reply", packed)
         return [_unpack(element) for element in cast("list[Packed]", packed)]
-    return cast("Reply", packed)  # what _extension has made
+    return cast("Reply", packed)  # already decoded by _extension
 
 
 def _extension(code: int, content: memoryview) -> Reply:
@@ -203,7 +203,7 @@ def _unpack_error(encoded: bytes) -> RedanError:
 
 @lru_cache(_FOREIGN_CLASSES_MAX)
 def _class_of(name: str, known: str, prefix: str, status: str, reason: str) -> type[RedanError]:
-    """Return the class of the error tree, or one below it that answers as the writer's class does."""
+    """Return the class from kvservice.errors, or a new subclass that is reported like the writer's class."""
     base = _TREE.get(known, RedanError)
     if name == known and (base.resp_prefix, base.grpc_status, base.reason) == (prefix, status, reason):
         return base

@@ -1,9 +1,9 @@
-"""A long reply in the form in which its caller takes it, made piece by piece.
+"""Builds a long reply, one piece per step, in the representation that its session needs.
 
-A Redis client gets it encoded, another node gets it packed, and any other caller gets the values.
+A Redis client gets RESP, another node gets packed pieces, and any other session gets Python values.
 
-Guarantees: each form says what ``LongReply.whole`` says. Long texts are not copied before they leave.
-Leaves to the caller: doing other things between the steps.
+Guarantees: every representation equals ``LongReply.whole``. Long strings are not copied before they are sent.
+Leaves to the caller: running other work between the steps.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ Making = Generator[None, None, Reply]
 
 
 def takes_resp(session: Session) -> bool:
-    """Tell whether a caller is a Redis client. No other caller has a socket of its own."""
+    """Return whether a session is a Redis client, the only kind that has its own socket."""
     return session.fd >= 0
 
 
 def made_for(session: Session, reply: LongReply) -> Making:
-    """Make a reply for a caller, one piece a step."""
+    """Return a generator that builds the reply for a session, one piece per step."""
     if reply.kind is int:
         return _counted(reply)
     if takes_resp(session):

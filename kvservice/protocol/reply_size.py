@@ -1,8 +1,8 @@
-"""How large a reply is, found without encoding it.
+"""Estimates the size of a reply without encoding it.
 
-Guarantees: nothing is copied, and replies may be nested to any depth. The size is an estimate that is good for RESP,
-protobuf and MessagePack alike, and never much too small.
-Leaves to the caller: a ``LongReply``, whose size nobody knows before it is made.
+Guarantees: nothing is copied, and replies may be nested to any depth. The estimate holds for RESP, protobuf and
+MessagePack alike, and is never much too small.
+Leaves to the caller: a ``LongReply``, whose size is unknown until it is built.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from persistence.compiled import load
 _compiled: Final = load("kvservice.protocol.bulk_strings")
 
 HEAD_BYTES: Final = 12
-"""What an encoding puts around a text or an array."""
+"""The estimated framing overhead of a string or an array."""
 SCALAR_BYTES: Final = 16
 SHARED_BYTES_MIN: Final = 1024
-"""To remember a shorter text would cost about as much as it saves."""
+"""Repeats of shorter strings are not detected; tracking them would cost about as much as it saves."""
 SLICE_BYTES: Final = 128 * 1024
 """A larger reply is encoded in slices of about this size."""
 
 
 def measured_in_python(reply: Reply, seen: set[int] | None = None) -> int:
-    """Return the size of a reply. With ``seen``, a long text counts only the first time that it appears."""
+    """Estimate the size of a reply. With ``seen``, a long string that appears repeatedly is counted once."""
     total = 0
     unvisited: list[Sequence[Reply]] = [(reply,)]
     while unvisited:
@@ -50,16 +50,16 @@ def measured_in_python(reply: Reply, seen: set[int] | None = None) -> int:
 
 _measured: Final[Callable[[Reply, set[int] | None], int]] = _compiled.measured if _compiled else measured_in_python
 size_of: Final[Callable[[Reply], int]] = _compiled.measured if _compiled else measured_in_python
-"""Returns about how many bytes a reply takes when it is encoded; hot."""
+"""Returns the approximate encoded size of a reply. Hot path."""
 
 
 def memory_of(reply: Reply) -> int:
-    """Return about how much memory a reply keeps in use before it is encoded: MGET may name one value many times."""
+    """Estimate the memory that an unencoded reply holds. Repeated values, as from MGET, are counted once."""
     return _measured(reply, set())
 
 
 def slices_of(replies: list[Reply]) -> Iterator[tuple[list[Reply], bool]]:
-    """Yield replies some at a time, and whether they fit into a slice. One that does not fit comes alone."""
+    """Yield runs of replies, and whether each run fits into a slice. A reply that does not fit is yielded alone."""
     at, count = 0, 16
     while at < len(replies):
         some = replies[at : at + count]
@@ -67,5 +67,5 @@ def slices_of(replies: list[Reply]) -> Iterator[tuple[list[Reply], bool]]:
         if size <= SLICE_BYTES or len(some) == 1:
             at += len(some)
             yield some, size <= SLICE_BYTES
-        # Elements are mostly alike, so this aims at three quarters of a slice.
+        # Elements tend to be similar in size, so aim the next run at three quarters of a slice.
         count = max(1, len(some) * SLICE_BYTES * 3 // (4 * size))

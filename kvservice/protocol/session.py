@@ -1,9 +1,9 @@
-"""Everything the service knows about one caller: a RESP connection or a gRPC stream.
+"""The state of one client: a RESP connection, a gRPC call or stream, or a client forwarded by another node.
 
-Guarantees: replies are delivered in the order of the commands; ``pending`` counts submissions whose replies wait for a
-commit, a round of reads or the leader's answer, so that what the same caller asks later can stay behind them.
-Leaves to subclasses: encoding and writing replies (``deliver``), closing, buffer sizes.
-Invariant: while ``held`` is true, everything that arrives goes to ``backlog`` and nothing of it runs.
+Guarantees: replies are delivered in command order. ``pending`` counts the submissions that await a commit, a ReadIndex
+round or the leader's response, so that the client's later commands can be ordered after them.
+Leaves to subclasses: encoding and writing replies (``deliver``), closing, and buffer sizes.
+Invariant: while ``held`` is true, incoming commands are appended to ``backlog`` and none of them runs.
 """
 
 from __future__ import annotations
@@ -19,40 +19,40 @@ from kvservice.protocol.tracking_mode import TrackingMode
 from kvservice.protocol.transaction import Transaction
 
 SESSION_BYTES: Final = 5_300
-"""What an idle connection takes, measured with 3,000 of them: session, parser, transport."""
+"""The memory of an idle connection (session, parser and transport), measured with 3,000 of them."""
 NO_LANE: Final = 0
-"""Lane of a caller whose pending submissions nothing may join."""
+"""The ``lane`` of a session whose pending submissions no later one may join."""
 
 
 class Forbids(Protocol):
-    """The limits of a user (node/acl/users)."""
+    """The ACL check of a restricted user (node/acl/users)."""
 
     def __call__(
         self, spec: CommandSpec, args: Args, *, in_script: bool = False, is_noted: bool = True
     ) -> RedanError | None:
-        """Return why a command may not run, or None; what is refused is noted, unless somebody only asks."""
+        """Return the error if the command is denied, or None. A denial goes to the ACL log if ``is_noted``."""
 
 
 class Session:
-    """State of one caller; subclasses say how replies leave."""
+    """The state of one client. Subclasses define how replies are sent."""
 
     may_subscribe = False
-    """Whether messages can reach it at any time."""
+    """Whether the client can receive push messages at any time."""
     is_tls = False
-    """Whether it came by TLS."""
+    """Whether the client is connected over TLS."""
     is_early = False
-    """Whether it came in without a password before the node had caught up (node/acl/users)."""
+    """Whether the client connected without a password before the node had caught up (node/acl/users)."""
     kind = "normal"
-    """What CLIENT LIST calls it; ``internal`` is the node itself, ``remote`` a caller of another node."""
+    """The client type for CLIENT LIST. ``internal`` is the node itself, ``remote`` a client of another node."""
     sent_as: tuple[bytes, int] | None = None
-    """Of a caller of another node: that node's start, and its id of the call that is being taken, if the log is to say
-    that it has it."""
+    """For a remote client: the origin and id of the call being submitted, if the entry's origin header is to list it.
+    """
     first_sent_as: tuple[bytes, int] | None = None
-    """The same of the first call that waits for its replies."""
+    """The same for the oldest call that awaits its replies."""
     due_s = inf
-    """When its caller gives up, by the steady clock: what was not proposed or sent on by then is not any more."""
+    """The client's deadline on the monotonic clock. After it, commands are no longer proposed or forwarded."""
     is_stale: bool | None = None
-    """Whether its reads are answered from what this node has applied; None: as the setting `read_mode` has it."""
+    """Whether reads may be served from this node's applied state. None follows the setting `read_mode`."""
 
     def __init__(self, session_id: int, address: str, local_address: str, created_s: float) -> None:
         self.id = session_id
@@ -67,65 +67,66 @@ class Session:
         self.protocol = 2
         self.db = 0
         self.takes_fast_path = True
-        """Whether its commands need no look at the session: it is authenticated, in no transaction, no feed limits what
-        it may ask, and its reads do not ask for less than those of others, and its user may do everything."""
+        """Whether commands can skip the per-session checks: the client is authenticated and unrestricted by ACLs, and
+        is not in MULTI, RESP2 subscriber mode, MONITOR, client tracking or stale-read mode.
+        """
         self.takes_fast_path_but_for_rights = True
-        """The same without the last: the compiled front looks at rights itself."""
+        """The same without the ACL condition, because the compiled front checks ACLs itself."""
         self.subscribed_names: dict[bytes, None] = {}
-        """What it subscribes to, each name with the letter of its kind in front (tables/subscriptions)."""
+        """The subscribed channels and patterns, each prefixed with a letter for its type (tables/subscriptions)."""
         self.shards_heard = 0
-        """How many of them are channels of shards."""
+        """How many of those are shard channels (SSUBSCRIBE)."""
         self.tracking: TrackingMode | None = None
-        """How it hears of changes to what it has read; None if it does not want to."""
+        """The CLIENT TRACKING options, or None if tracking is off."""
         self.is_monitor = False
-        """Whether it is shown what others do."""
+        """Whether the client has run MONITOR."""
         self.is_confined = False
-        """Whether it may only subscribe, unsubscribe and the like: a subscriber in RESP2, as replies and messages look
-        alike there."""
+        """Whether the client is in RESP2 subscriber mode, which allows few commands: replies look like messages there.
+        """
         self.forbids: Forbids | None = None
-        """What its user may not do; None if the user may do everything."""
+        """The ACL check of the client's user; None if the user is unrestricted."""
         self._is_authenticated = True
         self._transaction: Transaction | None = None
         self.watch = b""
-        """Name by which the cluster knows the keys that it watches; empty while there are none."""
+        """The id under which the cluster stores this client's WATCH keys; empty if there are none."""
         self.keys_watched = 0
         self.is_trusted = False
-        """Whether its commands come from code of a node and may be those that no client may name (REDAN.*)."""
+        """Whether the commands come from the node's own code, and so may be internal ones (REDAN.*)."""
         self.no_evict = False
         self.no_touch = False
         self.reply_mode = "on"
         self.last_command = ""
-        """Row of the last command that was admitted one by one; plain groups leave only ``last_name``."""
+        """The spec name of the last command that was admitted individually. Batches set only ``last_name``."""
         self.last_name = b""
         """First word of the last command that was received, as the client wrote it."""
         self.pending = 0
-        """Submissions that wait for a commit, for a round of reads, or for the leader."""
+        """The number of submissions that await a commit, a ReadIndex round or the leader's response."""
         self.away = 0
-        """Those of them that are with the forwarder (kvservice/dispatch/forwarding)."""
+        """How many of those are being forwarded (dispatch/forwarding)."""
         self.lane = NO_LANE
-        """Where the submissions that wait do so (dispatch/router); means nothing while none waits."""
+        """The queue in which the pending submissions wait (dispatch/router). Meaningless if there are none."""
         self.is_in_doubt = False
-        """Whether the last of its writes was answered as unknown: what WAIT would count may not have it."""
+        """Whether the last write had an unknown outcome, so that the replicas that WAIT counts may not have it."""
         self.held = False
         self.backlog: deque[list[Args]] = deque()
         self.awaited: Pending | None = None
-        """Reply of a command of the server plane that takes its time: WAIT, SAVE, DEBUG SLEEP."""
+        """The pending reply of a slow node command, such as WAIT, SAVE or DEBUG SLEEP."""
         self.fd = -1
-        """Of its socket; -1 without one of its own."""
+        """The socket's file descriptor, or -1 if the session has no socket of its own."""
         self.is_unix = False
-        """Whether it came by the socket in the file system, so from this machine."""
+        """Whether the client is connected over the Unix socket, and so from this machine."""
         self.is_closed = False
         self.coming_bytes = 0
-        """Memory of replies that are being made for it, or have partly arrived from the leader."""
+        """Memory of replies that are still being built, or have partly arrived from the leader."""
 
     @property
     def input_bytes(self) -> int:
-        """Memory of all that was received and has not run; INFO asks every caller for it."""
+        """Memory used by input that has been received but not yet run. INFO reads this for every session."""
         return self.query_buffer_bytes + self.query_room_bytes + self.argument_bytes
 
     @property
     def authenticated(self) -> bool:
-        """Whether the caller has shown the password, or needs none."""
+        """Whether the client has authenticated, or does not need to."""
         return self._is_authenticated
 
     @authenticated.setter
@@ -135,7 +136,7 @@ class Session:
 
     @property
     def transaction(self) -> Transaction | None:
-        """What was sent since MULTI; None outside a transaction."""
+        """The commands queued since MULTI; None outside a transaction."""
         return self._transaction
 
     @transaction.setter
@@ -144,7 +145,7 @@ class Session:
         self.look_at_state()
 
     def look_at_state(self) -> None:
-        """Find out what the session may do now, behind a change of its subscriptions or its protocol."""
+        """Recompute the derived flags after a change of authentication, subscriptions, protocol or mode."""
         self.is_confined = self.protocol == 2 and bool(self.subscribed_names)
         is_limited = self.is_confined or self.is_monitor or self.tracking is not None
         is_usual = self._is_authenticated and self._transaction is None
@@ -152,7 +153,7 @@ class Session:
         self.takes_fast_path = self.takes_fast_path_but_for_rights and self.forbids is None
 
     def rights_changed(self) -> None:
-        """Learn that others have changed what the session may do."""
+        """Called when another client has changed this session's ACL rules."""
 
     @property
     def query_buffer_bytes(self) -> int:
@@ -161,7 +162,7 @@ class Session:
 
     @property
     def query_room_bytes(self) -> int:
-        """Bytes that the buffer for them has beyond that."""
+        """Free space in the query buffer."""
         return 0
 
     @property
@@ -176,12 +177,12 @@ class Session:
 
     @property
     def reply_buffer_bytes(self) -> int:
-        """Those of them that leave at the end of this turn; the others wait for the client to read."""
+        """The part of the output that is written at the end of this event-loop iteration."""
         return 0
 
     @property
     def memory_bytes(self) -> int:
-        """All memory that the caller takes."""
+        """The session's total memory."""
         queued = self._transaction.bytes if self._transaction is not None else 0
         return SESSION_BYTES + self.input_bytes + self.output_buffer_bytes + queued
 
@@ -191,27 +192,27 @@ class Session:
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether its client has left so much unread that no further long reply should be made for now."""
+        """Whether the client has so much unread output that no further long reply should be built for now."""
         return False
 
     def count_coming(self, size_bytes: int) -> None:
-        """Count a part of a reply that will be delivered later. Without room, end the session or raise RedanError."""
+        """Account for part of a reply that is delivered later. Without room, close the session or raise RedanError."""
 
     def reply_failed(self, error: Exception) -> None:
-        """Learn that a reply or message could not be made or sent. The caller must not wait for it, or miss it."""
+        """Handle a reply or message that could not be built or sent. The client must not hang or silently miss it."""
         self.close(after_replies=False)
 
     def push(self, encoded: bytes) -> None:
-        """Send a subscriber messages in its protocol: whole replies, which may come between any others."""
+        """Send complete, already encoded push messages. They may go between any two replies."""
         raise NotImplementedError
 
     def give_back(self) -> None:
-        """Learn that submissions beyond the first ``pending`` ones were not applied, and are not tried again here.
+        """Report that the submissions after the first ``pending`` were not applied and will not be retried here.
 
-        Only for callers of kind ``remote``: their own node tries again.
+        Only for ``remote`` sessions, whose own node retries them.
         """
         raise NotImplementedError
 
     def close(self, after_replies: bool = True) -> None:
-        """End the session, after what was delivered has left if ``after_replies``."""
+        """Close the session; with ``after_replies``, only once the outstanding replies have been sent."""
         raise NotImplementedError

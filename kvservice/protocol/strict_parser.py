@@ -1,15 +1,16 @@
-"""The strict parser of client bytes, in plain Python: what it answers is by definition right.
+"""The reference RESP parser, in pure Python. Its behaviour defines what the fast parser must do.
 
-It reads what Redis's ``processMultibulkBuffer`` and ``processInlineBuffer`` read, with the same error texts, and keeps
-the one command that is not complete yet. The fast parser (protocol/parser) takes this one whenever bytes are not plain.
+It accepts what Redis's ``processMultibulkBuffer`` and ``processInlineBuffer`` accept, with the same error texts, and
+buffers one incomplete command. The fast parser (protocol/parser) falls back to it for all unusual input.
 
-Guarantees: any bytes in any cut give the same commands and the same fault; no other exception; work is linear in the
-bytes fed, whatever their cut; memory is bounded by ``Limits``; a length is judged before anything is buffered for it.
-Leaves to the caller: to stop after a fault (commands before it are good, the connection is closed after their replies).
+Guarantees: the commands and the error do not depend on how the bytes are split into chunks. Only ProtocolError is
+raised. Work is linear in the bytes fed. Memory is bounded by ``Limits``, and a length is checked before anything is
+buffered for it.
+Leaves to the caller: after an error, answering the commands before it and closing the connection.
 States: between commands (``_missing == 0``) → header read (``_missing`` arguments to come) → bulk length read
 (``_bulk_bytes >= 0``) → argument complete → … → between commands.
-Departures from Redis: at most 1,048,576 arguments; a NUL in an inline command or a header is a fault, not a wait for
-64 KiB more; a line over 64 KiB is a fault even when it came in one piece; a TLS hello gets an answer that says so.
+Differences from Redis: at most 1,048,576 arguments; a NUL in an inline command or header is an error, without waiting
+for another 64 KiB; a line over 64 KiB is an error even if it arrives in one piece; a TLS hello gets its own error.
 Reference: redis/src/networking.c, redis/src/sds.c (sdssplitargs).
 """
 
@@ -31,12 +32,12 @@ _MULTIBULK: Final = ord("*")
 _TLS_HELLO: Final = b"\x16\x03"
 _CREDENTIALS: Final = frozenset({b"auth", b"hello"})
 _CROSS_PROTOCOL: Final = frozenset({b"post", b"host:"})
-"""First words of HTTP lines: a browser made to post here must not have its body run as commands."""
+"""First words of HTTP lines. If a browser is tricked into posting here, the body must not run as commands."""
 
 _INTEGER: Final = re.compile(rb"(?:0|-?[1-9][0-9]{0,18})\Z")
 _INT64_MAX: Final = (1 << 63) - 1
 _IGNORED: Final = re.compile(rb"(?:\*(?:0|-[1-9][0-9]{0,17})\r\n|\r?\n)+")
-"""What holds no command; a flood of it is skipped at once."""
+"""Empty commands and blank lines, so that a flood of them is skipped in one step."""
 _QUOTED: Final = re.compile(rb"[\"'\x0b\x0c]")
 _ESCAPED: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPES: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
@@ -52,7 +53,7 @@ _SHORT_BYTES: Final = 4096
 
 
 class ProtocolError(Exception):
-    """The stream cannot be read further; ``text`` is the answer, "" to close without one."""
+    """The stream cannot be parsed further. ``text`` is the error to send, or "" to close without one."""
 
     def __init__(self, text: str) -> None:
         self.text = text
@@ -78,38 +79,38 @@ class StrictParser:
         self._at = 0
         """Where the unread part of the buffer starts."""
         self._scanned = 0
-        """Up to here (absolute) no line end was found: bytes that trickle in are searched once."""
+        """The buffer has no line end before this offset, so bytes that trickle in are searched only once."""
         self._args: list[bytes] = []
         self._args_bytes = 0
         self._missing = 0
-        """Arguments that the command under way still lacks; 0 between commands."""
+        """The number of arguments that the current command still lacks; 0 between commands."""
         self._bulk_bytes = -1
-        """Length of the argument under way, -1 before its header."""
+        """The length of the current argument, or -1 before its header."""
         self._trusted = True
 
     @property
     def held_bytes(self) -> int:
-        """Bytes held for the command under way."""
+        """Bytes held for the incomplete command."""
         return self.unread_bytes + self._args_bytes
 
     @property
     def argument_bytes(self) -> int:
-        """Bytes of the arguments that the command under way has already."""
+        """Bytes of the complete arguments of the incomplete command."""
         return sum(map(len, self._args))
 
     @property
     def unread_bytes(self) -> int:
-        """Bytes behind them."""
+        """Bytes that are buffered and not yet parsed."""
         return len(self._buffer) - self._at
 
     @property
     def room_bytes(self) -> int:
-        """Bytes that the buffer has beyond what is unread."""
+        """Free space in the buffer."""
         return self._buffer.__alloc__() - len(self._buffer) + self._at
 
     @property
     def missing_bytes(self) -> int:
-        """Bytes that the argument under way lacks, its line end included; 0 where no length was read."""
+        """Bytes still missing from the current argument, including CRLF; 0 if its length has not been read."""
         return max(0, self._at + self._bulk_bytes + 2 - len(self._buffer)) if self._bulk_bytes >= 0 else 0
 
     @property
@@ -118,10 +119,12 @@ class StrictParser:
         return not self._missing and self._at == len(self._buffer)
 
     def feed(self, chunk: bytes, authenticated: bool = True) -> None:
-        """Take received bytes; raises ProtocolError when the command under way is too large for a stranger.
+        """Buffer received bytes.
 
-        An AUTH or HELLO lifts the strangers' bounds for the rest of its chunk only, because clients pipeline behind it
-        and it is judged after the chunk was read.
+        Raises ProtocolError if the current command is too large for an unauthenticated client.
+
+        AUTH or HELLO lifts those limits for the rest of its chunk only: clients pipeline commands after it, and the
+        credentials are not checked until the whole chunk has been parsed.
         """
         del self._buffer[: self._at]
         self._scanned -= self._at
@@ -135,7 +138,7 @@ class StrictParser:
                 raise ProtocolError("Protocol error: unauthenticated bulk length")
 
     def take_rest(self) -> bytes:
-        """Give back the bytes behind the last command; only between commands."""
+        """Remove and return the bytes after the last command. Call only between commands."""
         rest = bytes(self._buffer[self._at :])
         self._buffer.clear()
         self._at = self._scanned = 0
@@ -169,7 +172,7 @@ class StrictParser:
     def _read_header(self, what: str) -> bytes | None:
         """Return the line at the read position without its end, or None while it is incomplete.
 
-        As in Redis a line ends at CR and the byte behind it is skipped unseen.
+        As in Redis, a line ends at CR, and the next byte is skipped unchecked.
         """
         end = self._buffer.find(b"\r", max(self._scanned, self._at))
         if (len(self._buffer) if end < 0 else end) - self._at > INLINE_BYTES_MAX:
@@ -223,6 +226,7 @@ class StrictParser:
         if length > UNAUTHENTICATED_BULK_BYTES_MAX and not self._trusted:
             raise ProtocolError("Protocol error: unauthenticated bulk length")
         if self._args_bytes + length > self._limits.query_buffer_bytes_max:
+            # Redis closes without a reply when the query buffer limit is exceeded.
             raise ProtocolError("")
         return length
 

@@ -1,25 +1,24 @@
-"""How a client that caches what it reads wants to hear of changes (CLIENT TRACKING)."""
+"""The options of client-side caching (CLIENT TRACKING)."""
 
 from __future__ import annotations
 
 
 class TrackingMode:
-    """That of one client."""
+    """The tracking options of one client."""
 
     __slots__ = ("asks", "is_broadcast", "is_broken", "is_marked", "prefixes", "redirect", "skips_own")
 
     def __init__(self) -> None:
         self.is_broadcast = False
-        """Whether it hears of all keys with certain prefixes, and not of those that it has read."""
+        """BCAST: invalidations are sent for all keys with certain prefixes, instead of for the keys read."""
         self.prefixes: dict[bytes, None] = {}
         self.asks = ""
-        """``optin``: only what is read behind CACHING YES is remembered; ``optout``: all but what is behind CACHING
-        NO."""
+        """``optin`` tracks only reads after CLIENT CACHING YES; ``optout`` all but those after CLIENT CACHING NO."""
         self.is_marked = False
         """Whether CACHING was sent for the next command."""
         self.skips_own = False
-        """Whether it hears nothing of its own changes."""
+        """NOLOOP: no invalidations for the client's own writes."""
         self.redirect = 0
-        """Id of the connection that hears instead; 0 for none."""
+        """REDIRECT: the id of the connection that receives the invalidations, or 0."""
         self.is_broken = False
         """Whether that connection is gone."""

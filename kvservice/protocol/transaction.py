@@ -1,7 +1,7 @@
-"""What a caller has queued since MULTI.
+"""The commands that a client has queued since MULTI.
 
-Guarantees: ``bytes`` is what the arguments take, so that a queue without end is bounded like other input.
-Leaves to the caller: who may queue what (dispatch/clients/multi).
+Guarantees: ``bytes`` is the memory of the arguments, so that the queue can be limited like other input.
+Leaves to the caller: deciding which commands may be queued (dispatch/clients/multi).
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ class Transaction:
 
     def __init__(self) -> None:
         self.specs: list[CommandSpec] = []
-        """Row of each command."""
+        """The spec of each command."""
         self.commands: list[Args] = []
         self.bytes = 0
         self.is_spoilt = False
-        """Whether a command could not be queued: EXEC runs nothing then."""
+        """Whether a command could not be queued, in which case EXEC aborts."""
 
     def queue(self, spec: CommandSpec, args: Args) -> None:
-        """Add a command; hot."""
+        """Add a command. Hot path."""
         self.specs.append(spec)
         self.commands.append(args)
         self.bytes += sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * len(args)
 
     def spoil(self) -> None:
-        """Let EXEC run nothing; what was queued is not needed any more."""
+        """Mark the transaction so that EXEC aborts, and drop the queued commands."""
         self.is_spoilt = True
         self.specs.clear()
         self.commands.clear()

@@ -1,13 +1,13 @@
-"""Commands that differ in their arguments only, read without a parser: a pipeline of SETs, the entry it becomes.
+"""Splits runs of uniform commands without a parser, such as a pipeline of SETs or the log entry made from it.
 
-What clients send in one go mostly has one name and one length for each argument. Its bytes then repeat with a fixed
-stride: ``struct`` cuts them into arguments and what stands between them, and where that is always what the first
-command has there, they are proven to encode just these commands. Measured here, SETs of 64 bytes in RESP: 16 of a
-client take 280 ns each, 530 with hiredis and encoding them again; 128 of an entry 160 and 260.
+Pipelined commands often share one shape: the same name and the same length for each argument. Their bytes then repeat
+with a fixed stride. ``struct`` splits them into arguments and separators, and if every separator equals that of the
+first command, the bytes provably encode exactly these commands. For 64-byte SETs in RESP, a client's 16 take 280 ns
+each, against 530 ns with hiredis and encoding them again; an entry's 128 take 160 ns against 260 ns.
 
-Guarantees: what is read is what the encoding says, in RESP in its canonical form (``encode_commands``); nothing is read
-beyond.
-Leaves to the caller: whatever is behind the last command that is like the first.
+Guarantees: the result is what a full parser would return for the bytes consumed. RESP must be in canonical form
+(``encode_commands``).
+Leaves to the caller: everything after the last command that has the first one's shape.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from typing import Final
 from kvservice.protocol.table import Args
 
 LEARN_BYTES_MIN: Final = 256
-"""Less is read by what reads any before its shape is found, which takes 4 us."""
+"""Shorter input is left to the general parser unless its shape is cached, because deriving a shape takes 4 us."""
 COMMAND_BYTES_MAX: Final = 1024
-"""Longer ones are copied more than they are parsed."""
+"""For longer commands, copying costs more than parsing."""
 ARGUMENTS_MAX: Final = 4
-"""Of a command, with its name."""
+"""Arguments per command, including the name."""
 GROUP_COMMANDS_MAX: Final = 128
 GROUP_BYTES_MAX: Final = 16 * 1024
-"""As much stays in the processor's cache until it has run."""
+"""This much stays in the processor's cache until it has run."""
 SHAPES_MAX: Final = 64
-"""Kept; one takes up to 70 KB, most of it for groups of 128 and 64."""
+"""The size of the shape cache. A shape takes up to 70 KB, mostly for the structs of 128 and 64 commands."""
 
 _LINE_END: Final = b"\r\n"
 _LENGTH_LINE_BYTES_MAX: Final = 8
-"""Of ``$1024`` and its line end, and one more."""
+"""The length of ``$1024`` and CRLF, plus one."""
 _RESP_KEY_BYTES: Final = 16
 
 
@@ -55,15 +55,15 @@ class Shape:
     )
 
     def __init__(self, name: bytes, head: bytes, lengths: list[int], gaps: list[bytes], end: bytes) -> None:
-        # head: from the start of a command to its first argument behind the name. lengths: of these arguments. gaps:
-        # what stands between them. end: what stands behind the last.
+        # head: the bytes before the first argument after the name. lengths: the lengths of those arguments.
+        # gaps: the bytes between them. end: the bytes after the last.
         self._name = name
         self._head = head
         self._gaps = gaps
         self._end = end
         self._tail = end + head
         self._places: list[tuple[bytes, int]] = [(head, 0)]
-        """What the first command has beside its arguments, and where."""
+        """The fixed byte strings of a command, with their offsets."""
         self._format = ""
         self._step = 2 * len(lengths)
         self._structs: dict[int, Struct] = {}
@@ -73,17 +73,17 @@ class Shape:
             self._format += f"{length}s{len(gap)}s"
             place += length + len(gap)
         self.stride = place
-        """Bytes of a command."""
+        """The encoded size of one command."""
         self._group_max = min(GROUP_COMMANDS_MAX, GROUP_BYTES_MAX // place)
 
     def begins(self, data: bytes) -> bool:
-        """Tell whether the first command has this shape."""
+        """Return whether the first command has this shape."""
         return all(data.startswith(text, place) for text, place in self._places)
 
     def group_at(self, data: bytes, start: int) -> list[Args] | None:
-        """Return commands of this shape that begin at ``start``: None if there are none, or one among them is unlike.
+        """Return a run of commands of this shape at ``start``; None if there are none or one of them differs.
 
-        Their number is a power of two, because every number takes a struct of its own.
+        The count is a power of two, because each count needs its own struct.
         """
         left = (len(data) - start) // self.stride
         if not left:
@@ -107,24 +107,23 @@ class Shape:
         return list(zip(repeat(name), *[pieces[at::step] for at in range(0, step, 2)], strict=False))
 
     def _struct(self, count: int) -> Struct:
-        """Return what cuts ``count`` commands behind the first head."""
+        """Build and cache the struct that splits ``count`` commands, starting after the first head."""
         inner = self._format.removesuffix(f"{len(self._end)}s") + f"{len(self._tail)}s"
         struct = self._structs[count] = Struct(inner * (count - 1) + self._format)
         return struct
 
 
 class UniformReader:
-    """Reads one encoding of commands; keeps the shapes that it has met."""
+    """Reads uniform commands in one encoding, and caches the shapes it has seen."""
 
     def __init__(self, shape_of: Callable[[bytes], Shape | None], key_bytes: int) -> None:
-        # key_bytes: of the start of a command, by which its shape is looked up; hardly more than stands before the
-        # first argument.
+        # key_bytes: the length of the prefix by which shapes are cached; little more than a command's head.
         self._shape_of = shape_of
         self._key_bytes = key_bytes
         self._shapes: dict[bytes, Shape] = {}
 
     def groups(self, data: bytes) -> Iterator[tuple[list[Args], int]]:
-        """Yield groups of the first commands, as long as they are alike, and where each group ends; hot."""
+        """Yield runs of the leading commands while they share a shape, each with its end offset. Hot path."""
         shape = self._shapes.get(data[: self._key_bytes])
         commands = None if shape is None else shape.group_at(data, 0)
         if commands is None:
@@ -139,7 +138,7 @@ class UniformReader:
             commands = shape.group_at(data, end)
 
     def read(self, data: bytes) -> tuple[list[Args], int]:
-        """Return all commands and where they end, if they are alike up to one that is cut; else none."""
+        """Return all complete commands and their end offset if they share a shape; otherwise no commands."""
         commands: list[Args] = []
         end = 0
         for group, group_end in self.groups(data):
@@ -150,7 +149,7 @@ class UniformReader:
         return [], 0
 
     def _learn(self, data: bytes) -> Shape | None:
-        """Return the shape of the first command, if it has one, and keep it."""
+        """Derive and cache the shape of the first command, if it has one."""
         shape = self._shape_of(data)
         if shape is not None:
             if len(self._shapes) >= SHAPES_MAX:
