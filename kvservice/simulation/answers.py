@@ -1,7 +1,7 @@
-"""What clients understand of replies: the same for every way in which a command may be answered.
+"""Normalizes replies for the history, so that a command has the same result alone, in MULTI and in a script.
 
-A transaction answers as the command does, a script as Lua sees it: a map is a flat array there, and a number with a
-fraction is its text. So is a whole one that Lua would round (`kvservice.simulation.scripters`).
+A script returns replies as Lua sees them: a map becomes a flat array, and a float becomes a string. So does an integer
+that Lua would round (simulation/scripters).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from kvservice.simulation.history import Answer
 
 
 def answer_of(command: Sequence[bytes], reply: Reply) -> Answer:
-    """Return what a command was answered, as `kvservice.simulation.models` says it."""
+    """Convert a command's reply to the form that the models (simulation/models) return."""
     if isinstance(reply, dict):
         reply = [*chain.from_iterable(reply.items())]
     if not isinstance(reply, list):
@@ -42,7 +42,7 @@ def _plain(reply: Reply) -> bytes | int | None:
 
 
 def answers_of(commands: Sequence[Sequence[bytes]], reply: Reply) -> list[Answer]:
-    """Return the answer of each command on one key: of a reply to one, or of MGET and MSET, which are several."""
+    """Return one result per single-key command. MGET and MSET count as several such commands."""
     if len(commands) == 1:
         return [answer_of(commands[0], reply)]
     if isinstance(reply, list):

@@ -1,13 +1,14 @@
-"""Simulated clients: each has one connection at a time, asks, waits, and draws only the conclusions it may draw.
+"""The basic simulated client: sends commands over one connection at a time and records their outcomes.
 
-Rules of a client: an answer is an answer; "not applied" may be forgotten; "unknown", a lost connection and silence mean
-unknown, and it goes on elsewhere. A connection that was refused has sent nothing.
+A reply is recorded as the result, and an operation that fails as "not applied" is dropped from the history. An
+"unknown" error, a lost connection or a timeout is recorded as an unknown outcome, and the client reconnects. A refused
+connection has sent nothing.
 
-What a client sends is bytes, cut into reads at random. While a reply is late it may send more on the same connection,
-as clients do that share one connection among many callers.
+Commands are sent as bytes and split into socket reads at random. While a reply is late, the client may send more on the
+same connection, as clients do that share one connection among many callers.
 
-Guarantees: what it was told goes to the ledger exactly as it may be understood.
-Leaves to the caller: the hosts, and what becomes of a session when its process ends.
+Guarantees: the ledger gets exactly what a real client could conclude from the replies.
+Leaves to the caller: the hosts, and closing a session when its process ends.
 """
 
 from __future__ import annotations
@@ -33,15 +34,15 @@ from kvservice.state_machine.tables.history import Change, Position
 TIMEOUT_US: Final = 8_000_000
 LATENCY_US: Final = 400
 DEPTH_MAX: Final = 3
-"""Commands that a client sends at once."""
+"""The maximum pipeline depth."""
 CHORE_SHARE: Final = 0.15
-"""Of the commands, those whose answers nobody judges: only the states of the nodes are compared."""
+"""The share of commands whose replies are not checked; only the nodes' states are compared afterwards."""
 LATE_US: Final = (20_000, 700_000, 3_000_000)
-"""A reply counts as late after up to one of these."""
+"""A reply counts as late after a random time of up to one of these."""
 UNANSWERED_MAX: Final = 12
 
 Plan = list[tuple[Asked | None, list[bytes]]]
-"""Commands to send, each with the operation that its answer ends."""
+"""Commands to send, each with the history operation that its reply completes, if any."""
 
 
 class Door(Protocol):
@@ -55,30 +56,30 @@ class Door(Protocol):
 
     @property
     def restores(self) -> int:
-        """How many snapshots its processes have loaded."""
+        """How many snapshots the host's processes have loaded."""
 
     @property
     def cluster_level(self) -> int:
-        """The feature level that its process has applied; 0 if there is none."""
+        """The cluster feature level that the host's process has applied; 0 if the host is down."""
 
     def number_at(self, key: bytes) -> int:
-        """Return the number that its process has at a key now; 0 if there is none."""
+        """Return the integer stored at a key on this host, or 0."""
 
     def changes_since(self, position: Position, count: int) -> tuple[Position, list[Change]]:
-        """Return from where on its process has all changes of keys, and up to ``count`` from a position on."""
+        """Return the oldest position in the host's change history, and up to ``count`` changes from ``position``."""
 
     def connect(self, client: Client) -> ClientSession:
-        """Open a session of the process that runs."""
+        """Open a session on the running process."""
 
     def receive(self, session: ClientSession, data: bytes) -> None:
-        """Give bytes to the process of a session, at once or when it runs again; nothing if it is gone."""
+        """Deliver bytes to a session's process, now or when it resumes. They are dropped if it has ended."""
 
     def disconnect(self, session: ClientSession) -> None:
         """Tell the process of a session that its client has closed it."""
 
 
 class ClientSession(Session):
-    """A connection as the server sees it. sent: what waits for its reply, in order; None is a chore."""
+    """The server side of a connection. ``sent`` has the unanswered operations in order, None for unchecked ones."""
 
     may_subscribe = True
 
@@ -104,7 +105,7 @@ class ClientSession(Session):
             self.client.pushed(self, encoded)
 
     def reply_failed(self, error: Exception) -> None:
-        """End the run: a real node would close the connection, and so hide a defect or a rule that a reply broke."""
+        """Fail the run. A real node would close the connection, which would hide the bug or the broken invariant."""
         raise error
 
     def close(self, after_replies: bool = True) -> None:
@@ -115,7 +116,7 @@ class ClientSession(Session):
 
 
 class Client:
-    """One client."""
+    """A client that reads and writes the ledger's keys. The other simulated clients subclass it."""
 
     timeout_us = TIMEOUT_US
 
@@ -132,9 +133,9 @@ class Client:
     ) -> None:
         self.name = name
         self._only_reads = only_reads
-        """It never waits for a write, so a node that leads no more, unknown to itself, can still answer it."""
+        """A read-only client never blocks on a write, so it can catch a deposed leader that still serves reads."""
         self.is_closing = False
-        """Only last reads are still wanted."""
+        """Whether the cycle is ending, so that only the final reads are sent."""
         self._clock = clock
         self._random = random
         self._ledger = ledger
@@ -146,13 +147,13 @@ class Client:
         self._is_waiting = False
         self._chores = 0
         self._asks = 0
-        """Counts plans to ask: only the newest is carried out."""
+        """Numbers the scheduled requests, so that only the newest one is sent."""
         self._later()
 
-    # ---- asking
+    # ---- sending
 
     def hurry(self, pause_us: int) -> None:
-        """Ask with another mean pause from now on; 0 is the usual one."""
+        """Set the mean pause between requests; 0 restores the default."""
         self._pause_us = pause_us or self._usual_pause_us
         if not self._is_waiting:
             self._later()
@@ -189,7 +190,7 @@ class Client:
         clock.after(self._random.randrange(self._random.choice(LATE_US)), self._send_more, self._turn)
 
     def _reads_of(self, commands: list[bytes]) -> list[bytes]:
-        """Return what a server reads of encoded commands: all at once, one by one, or cut anywhere."""
+        """Split encoded commands into socket reads: all in one, one per command, or at random offsets."""
         data, chance = b"".join(commands), self._random.random()
         if chance < 0.4:
             return [data]
@@ -208,16 +209,16 @@ class Client:
             self._send(plan)
 
     def _plan_while_waiting(self) -> Plan:
-        """Choose what to send behind commands whose replies are late. Most subclasses rest on these replies."""
+        """Choose commands to send while replies are late. Most subclasses need those replies first, and send none."""
         return self._plain_while_waiting() if type(self) is Client else []
 
     def _plain_while_waiting(self) -> Plan:
-        """Choose one plain command, mostly a read: behind an unanswered write it takes another way than alone."""
+        """Choose one command, usually a read: after an unanswered write it takes a different path than alone."""
         asked = self._ledger.next(self.name, only_reads=self._only_reads or self._random.random() < 0.8)
         return [(asked, asked.args)]
 
     def _plan(self) -> Plan:
-        """Choose commands, each with the operation that its answer ends."""
+        """Choose the next commands, each with the history operation that its reply completes."""
         sent: list[Asked | None] = []
         while len(sent) < 1 + self._random.randrange(DEPTH_MAX):
             asked = self._ledger.last_read(self.name)
@@ -247,7 +248,7 @@ class Client:
         return LATENCY_US + self._random.randrange(LATENCY_US)
 
     def _chore(self) -> list[bytes]:
-        """Return a command that changes keys nobody judges: deadlines, renames, bits."""
+        """Return a write on keys that have no checked history: expiry times, renames, bit operations."""
         choose = self._random.randrange
         self._chores += 1
         if self._ledger.has_collections and self._chores % 2:
@@ -269,21 +270,21 @@ class Client:
             ]
         )
 
-    # ---- what comes back
+    # ---- receiving
 
     def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Carry replies to the client."""
+        """Schedule the arrival of replies at the client."""
         # A connection keeps the order.
         arrives_us = max(self._clock.now_us + self._latency(), session.replied_us + 1)
         session.replied_us = arrives_us
         self._clock.after(arrives_us - self._clock.now_us, self._answered, session, replies)
 
     def pushed(self, session: ClientSession, encoded: bytes) -> None:
-        """Learn of messages that a server has sent."""
+        """Handle push messages from a server, which this client never expects."""
         raise RuleBroken("nothing unasked", f"{self.name} gets {encoded!r}")
 
     def reset_left(self, session: ClientSession) -> None:
-        """Carry the end of a connection to the client."""
+        """Schedule the arrival of a connection reset at the client."""
         arrives_us = max(self._clock.now_us + self._latency(), session.replied_us + 1)
         self._clock.after(arrives_us - self._clock.now_us, self._reset, session)
 
@@ -302,7 +303,7 @@ class Client:
             self._later()
 
     def _take(self, asked: Asked | None, reply: Reply) -> bool:
-        """Note a reply; False if another node may serve better."""
+        """Record a reply; return False if the client should try another node."""
         if isinstance(reply, ErrorReply):
             cause = reply.cause
             if isinstance(cause, RequestError):
@@ -328,7 +329,7 @@ class Client:
             self._give_up()
 
     def _give_up(self) -> None:
-        """Nothing comes any more on this connection: what waits is unknown."""
+        """Abandon the connection, and record every unanswered operation as unknown."""
         session = self._session
         assert session is not None
         self._leave()

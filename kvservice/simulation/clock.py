@@ -1,7 +1,7 @@
-"""Time that moves only when the next thing happens, and the queue of what will happen.
+"""The simulator's virtual clock and event queue. Time jumps from one event to the next.
 
-Guarantees: what is due at the same moment happens in the order it was asked for, so a run is a function of its seed.
-Leaves to the caller: not doing what it no longer wants done when its moment comes (there is no way to take it back).
+Guarantees: events due at the same time run in the order they were scheduled, so a run depends only on its seed.
+Leaves to the caller: ignoring events that it no longer wants, because they cannot be cancelled.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ Act = Callable[..., object]
 
 
 class VirtualClock:
-    """Microseconds since the run began."""
+    """Virtual time in microseconds since the start of the run."""
 
     __slots__ = ("_last", "_queue", "happened", "now_us")
 
     def __init__(self) -> None:
         self.now_us = 0
         self.happened = 0
-        """How many things have happened."""
+        """The number of events that have run."""
         self._last = 0
         self._queue: list[tuple[int, int, Act, tuple[Any, ...]]] = []
 
@@ -29,17 +29,17 @@ class VirtualClock:
         return len(self._queue)
 
     def after(self, delay_us: int, act: Act, *arguments: object) -> None:
-        """Do something later, at this moment at the earliest."""
+        """Schedule a call after a delay; a negative delay counts as zero."""
         self._last += 1
         heappush(self._queue, (self.now_us + max(0, delay_us), self._last, act, arguments))
 
     def at(self, due_us: int, act: Act, *arguments: object) -> None:
-        """Do something at a moment that is not over."""
+        """Schedule a call at a time that is not in the past."""
         self._last += 1
         heappush(self._queue, (due_us, self._last, act, arguments))
 
     def run_until(self, end_us: int) -> None:
-        """Let everything happen that is due up to and at a moment, and stand there."""
+        """Run all events due up to and including ``end_us``, and advance the clock to it."""
         queue = self._queue
         happened = 0
         while queue and queue[0][0] <= end_us:

@@ -1,15 +1,15 @@
-"""What each command does to a list, hash, set or sorted set when nothing else happens; `simulation/models` has strings.
+"""The sequential specification of list, hash, set and sorted-set commands. Strings are in simulation/models.
 
-Guarantees: pure functions. A value is a tuple of texts in one order that equal collections share, so that it can be
-compared and hashed:
+Guarantees: the functions are pure. A value is a tuple of strings in a canonical order, so that it can be compared and
+hashed:
 
     list          its elements
     hash          field, value, field, value …, by field
     set           its members, sorted
-    sorted set    member, score, member, score …, by score and then by member; scores are whole numbers
+    sorted set    member, score, member, score …, by score and then by member; scores are integers
 
-A collection that has lost its last element is None, the key that is not there.
-Leaves to the caller: keys of one type, and two different keys for commands that move something.
+An empty collection is None, like a missing key.
+Leaves to the caller: using each key for one type only, and two different keys for commands that move an element.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Texts = tuple[bytes, ...]
 Value = bytes | Texts | None
 Step = Callable[[Value, Args], tuple[Value, Answer]]
 Move = Callable[[Value, Value, Args], tuple[Value, Value, Answer]]
-"""The same for a command on two keys: their values before, and after."""
+"""Like Step, for a command on two keys: takes both values and returns both."""
 
 OK: Final = b"OK"
 ERROR: Final = b"ERR"
@@ -283,4 +283,4 @@ READS: Final = frozenset(
     | {b"ZRANGE", b"ZRANK", b"ZSCORE", b"ZCARD"}
 )
 UNORDERED: Final = {b"HGETALL": 2, b"SMEMBERS": 1}
-"""Commands that answer in any order, and how many texts belong together there; in a history they are sorted."""
+"""Commands whose reply has no defined order, with the strings per item. Histories store these replies sorted."""

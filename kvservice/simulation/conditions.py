@@ -1,4 +1,4 @@
-"""What a simulated run is like where chance is not to decide it."""
+"""Parameters that fix parts of a simulated run, which the seed would otherwise choose."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 
 class Conditions(NamedTuple):
-    """Those of one run. Times in us."""
+    """The fixed parameters of one run. Times are in microseconds."""
 
     nodes: int | None = None
     faults: tuple[str, ...] = ()
@@ -25,19 +25,21 @@ class Conditions(NamedTuple):
     rangers: int = 0
     mixers: int = 0
     workers: int = 0
-    """Clients more than there would be: who only read, send transactions, send scripts, wait for a list, publish
-    messages, read a stream as a group, watch keys, take locks, use ranges, mix all this in pipelines, and wait for a
-    list whatever fails."""
+    """The numbers of additional clients.
+
+    In field order, they use: reads only, MULTI, scripts, BLPOP, pub/sub, a consumer group, the change feed, locks, key
+    ranges, mixed pipelines, and BLPOP under all faults.
+    """
     evicts: bool = False
-    """Whether there is a limit of memory, which the clients with mixed pipelines reach."""
+    """Whether maxmemory is set, so that the clients with mixed pipelines cause evictions."""
     types: tuple[str, ...] = ("string",)
-    """Those of the keys whose histories are judged (`kvservice.simulation.workloads`)."""
+    """The data types whose histories are checked (simulation/workloads)."""
     patient: tuple[str, ...] = ()
     """Nodes whose election timeout is twice that of the others."""
     first_level: int | None = None
-    """The feature level of the program that the founders run until their first restart."""
+    """The feature level that the initial members run until their first restart."""
     entry_pause_us: int = 0
-    """How long an entry stands still wherever a command may pause (`kvservice.keyspace.pausing`); 0: none does."""
+    """How long an entry pauses at each point where a command can pause (keyspace/pausing); 0 disables pausing."""
 
 
 ANY: Final = Conditions()

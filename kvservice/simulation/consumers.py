@@ -1,10 +1,10 @@
-"""Simulated clients that share a stream by a group: some add entries, others read, confirm, and claim what others left.
+"""Simulated clients of a stream's consumer group: producers use XADD, consumers XREADGROUP, XACK and XAUTOCLAIM.
 
-Nothing that was added for certain may be lost: it is new to the group, pending, or confirmed. An entry is given out as
-new once, and confirmed once. Consumers forget some of what they got, as those do that end at work.
+Checks: every acknowledged entry is undelivered, pending or confirmed with XACK. An entry is delivered as new once, and
+confirmed once. Consumers drop some entries without confirming them, as crashing consumers do.
 
-Guarantees: what a server has sent to an open connection counts as told.
-Leaves to the caller: asking for the judgment when everything has healed.
+Guarantees: a reply counts as received once a server has sent it on an open connection.
+Leaves to the caller: running the final check after all faults have healed.
 """
 
 from __future__ import annotations
@@ -29,26 +29,26 @@ KEY: Final = b"stream"
 GROUP: Final = b"readers"
 BLOCK_MS: Final = (b"0", b"500", b"3000")
 FORGOTTEN_SHARE: Final = 0.2
-"""Of the entries, those that a consumer got and never confirms."""
+"""The share of delivered entries that a consumer never confirms."""
 CLAIM_SHARE: Final = 0.2
 IDLE_MS: Final = b"2000"
-"""From then on another consumer may claim an entry."""
+"""The idle time after which another consumer may claim an entry."""
 
 
 class Shared:
-    """What is known of the stream."""
+    """What all clients together know about the stream."""
 
     def __init__(self) -> None:
         self.added: set[bytes] = set()
-        """Ids of entries that certainly came."""
+        """Ids of the entries whose XADD was acknowledged."""
         self.given: set[bytes] = set()
-        """Those that were given out as new."""
+        """Ids of the entries that were delivered as new."""
         self.asked: Counter[bytes] = Counter()
-        """How often each was to be confirmed."""
+        """How often XACK was sent for each id."""
         self.confirmed: set[bytes] = set()
 
     def judge(self, machine: Machine) -> str:
-        """Return what is wrong with the stream in a state that all nodes have; nothing if all is well."""
+        """Check the stream in the converged state; return the problem, or ""."""
         stream = machine.databases[0].get(KEY)
         group = stream.groups.get(GROUP) if isinstance(stream, Stream) else None
         if not isinstance(stream, Stream) or group is None:
@@ -70,7 +70,7 @@ def _text_of(entry_id: int) -> bytes:
 
 
 class Adder(Client):
-    """Makes the group, and adds one entry after the other."""
+    """Creates the consumer group, then adds entries."""
 
     shared: Shared
     _has_group = False
@@ -92,11 +92,11 @@ class Adder(Client):
 
 
 class Consumer(Client):
-    """Reads for the group."""
+    """Reads, claims and confirms entries as a member of the group."""
 
     shared: Shared
     _asked: Sequence[bytes] = ()
-    """The newest command."""
+    """The last command sent."""
 
     def __init__(self, *arguments: object, **options: object) -> None:
         self._unconfirmed: list[bytes] = []
@@ -123,7 +123,7 @@ class Consumer(Client):
         return [b"XREADGROUP", b"GROUP", GROUP, name, b"COUNT", count, b"BLOCK", block_ms, b"STREAMS", KEY, b">"]
 
     def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Note what a server has sent."""
+        """Check and record the replies that a server has sent."""
         for reply in replies:
             if type(reply) is int:
                 self._note_confirmed(self._asked[3], reply)
@@ -155,7 +155,7 @@ class Consumer(Client):
 def consumer_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
-    """Return two that add, if there are any, and so many that read."""
+    """Return ``count`` consumers and, unless that is 0, two producers."""
     shared = Shared()
     clients: list[Adder | Consumer] = [
         *(Adder(f"a{at}", clock, Random(f"{seed} a{at}"), ledger, doors, pause_us) for at in range(2 if count else 0)),
@@ -167,7 +167,7 @@ def consumer_clients(
 
 
 def judge_stream(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
-    """Raise RuleBroken if something is wrong with the stream and stays so, although nothing fails any more."""
+    """Raise RuleBroken if the stream's state stays wrong although all faults have healed."""
     shared = next((client.shared for client in clients if isinstance(client, Consumer)), None)
     if shared is not None:
         settle("stream", shared.judge, clock, machine)

@@ -1,16 +1,17 @@
-"""A disk in memory that a power cut leaves half written, that fails calls, and that rots: a `persistence.disk.Disk`.
+"""An in-memory `persistence.disk.Disk` with power cuts, failing calls and bit rot.
 
-Model, harsher than a real disk where that costs nothing:
-- A power cut keeps, of the 512-byte sectors written since their last sync, any subset; each sector old or new.
-- Names (create, rename, unlink) survive from `fsync_dir` of their directory on; of later ones a power cut keeps a
-  prefix, in order, as a journal does. Directories themselves, and their renaming, survive at once.
-- `pwritev_durable` makes durable what it wrote and nothing else.
-- A failed sync leaves the pages readable but clean: a later sync reports success without writing them, as Linux does.
-- A write that fails has written half. A full disk refuses what makes a file longer.
-Leaves to the caller: what fails and when, and which sectors survive (`Chance`, seeded).
+The model is harsher than a real disk wherever that is cheap:
+- A power cut keeps any subset of the 512-byte sectors written since their last sync. Each sector is entirely old or
+  new.
+- Directory changes (create, rename, unlink) are durable after `fsync_dir`. Of later ones, a power cut keeps a prefix,
+  as a journal does. Creating and renaming directories is durable immediately.
+- `pwritev_durable` makes only its own bytes durable.
+- A failed sync leaves the pages readable but clean, so a later sync succeeds without writing them, as on Linux.
+- A failed write has written half of its bytes. A full disk refuses writes that extend a file.
+Leaves to the caller: which calls fail and when, and which sectors survive.
 
-How: a file is what reads see, and for each sector that is not durable the bytes that a power cut brings back. So a
-durable write of the log costs one slice assignment, and a cut costs what was dirty.
+A file stores its readable content and, for each dirty sector, the bytes that a power cut would restore. A durable log
+write therefore costs one slice assignment, and a power cut costs time proportional to the dirty sectors.
 """
 
 from __future__ import annotations
@@ -33,13 +34,13 @@ KeepSector = Callable[[], bool]
 
 
 class PowerCut(BaseException):
-    """The power failed at a call, and all later calls fail like this."""
+    """The power failed during a disk call. All later calls raise this too."""
 
 
 class SimulatedFile:
-    """One file. cache: what reads see. old: of each dirty sector the durable bytes, shorter where the file ended.
+    """One file. ``cache`` is what reads see. ``old`` has each dirty sector's durable bytes, short at the end of file.
 
-    lost: the same for sectors whose sync failed: no sync writes them, a power cut brings the old bytes back.
+    ``lost`` is like ``old``, for sectors whose sync failed: no later sync writes them, and a power cut restores them.
     """
 
     __slots__ = ("cache", "durable_size", "lost", "old")
@@ -64,7 +65,7 @@ class SimulatedFile:
         cache[offset:end] = content
 
     def store_durably(self, content: bytes, offset: int) -> None:
-        """Write and sync these sectors; hot."""
+        """Write bytes and sync their sectors. Hot path."""
         end = offset + len(content)
         if end > len(self.cache):
             self.cache.extend(bytes(end - len(self.cache)))
@@ -80,7 +81,7 @@ class SimulatedFile:
         self.durable_size = max(self.durable_size, end)
 
     def sync(self) -> None:
-        """Make durable what is dirty."""
+        """Make all dirty sectors durable."""
         self.old.clear()
         self.durable_size = len(self.cache)
 
@@ -90,7 +91,7 @@ class SimulatedFile:
         self.old.clear()
 
     def cut(self, keep: KeepSector) -> None:
-        """Become what a power cut leaves."""
+        """Apply a power cut."""
         size = self.durable_size
         for sector, content in sorted({**self.lost, **self.old}.items()):
             start = sector * SECTOR_BYTES
@@ -110,7 +111,7 @@ class SimulatedDisk:
 
     def __init__(self) -> None:
         self.calls = 0
-        """Calls that change something, so far."""
+        """The number of modifying calls so far."""
         self.syncs = 0
         self.is_full = False
         self._names: dict[Path, SimulatedFile] = {}
@@ -127,11 +128,11 @@ class SimulatedDisk:
     # ---- faults
 
     def fail(self, call: str, nth: int, errno: int) -> None:
-        """Let the nth call of a kind from now on fail. Kinds: open create pread pwrite sync rename unlink fsync_dir."""
+        """Make the nth next call of a type fail. Types: open create pread pwrite sync rename unlink fsync_dir."""
         self._faults[call] = nth, errno
 
     def mend(self) -> None:
-        """Take back every fault that has not happened yet, and give the disk room again."""
+        """Cancel all scheduled faults, and make the disk no longer full."""
         self._faults.clear()
         self._cut_at = 0
         self.is_full = False
@@ -142,7 +143,7 @@ class SimulatedDisk:
         self._cut_after = after
 
     def power_returns(self, keep: KeepSector, names_kept: int = 0) -> None:
-        """Become what a power cut leaves; names_kept of the unsynced name changes survived."""
+        """Apply a power cut in which the first ``names_kept`` unsynced directory changes survive."""
         for _, changes in self._pending[:names_kept]:
             _apply(self._durable_names, changes)
         self._pending.clear()
@@ -159,7 +160,7 @@ class SimulatedDisk:
 
     @property
     def names_pending(self) -> int:
-        """How many changes of names are not durable."""
+        """The number of directory changes that are not durable yet."""
         return len(self._pending)
 
     # ---- content, for faults and for checks
@@ -173,7 +174,7 @@ class SimulatedDisk:
         return bytes(self._names[path].cache)
 
     def rot(self, path: Path, offset: int, content: bytes) -> None:
-        """Put other bytes into a file, on the platter."""
+        """Overwrite bytes of a file on the medium itself, as bit rot does."""
         file = self._names[path]
         file.cache[offset : offset + len(content)] = content
 
@@ -183,7 +184,7 @@ class SimulatedDisk:
             self._rename_tree(directory, None)
 
     def wipe(self) -> None:
-        """Lose everything, as a new disk in the place of the old one."""
+        """Erase everything, as if the disk had been replaced."""
         is_full, calls, syncs = self.is_full, self.calls, self.syncs
         self.__init__()  # type: ignore[misc]
         self.is_full, self.calls, self.syncs = is_full, calls, syncs
@@ -236,7 +237,7 @@ class SimulatedDisk:
         self._end()
 
     def pwritev_durable(self, handle: int, buffers: Sequence[bytes], offset: int) -> None:
-        """Write the buffers at offset, durably; hot."""
+        """Write the buffers at offset, durably. Hot path."""
         if self._faults or self._cut_at or self.is_full or self._is_off:
             self.pwritev(handle, buffers, offset)
             self._sync(handle, offset, offset + sum(map(len, buffers)))
@@ -254,7 +255,7 @@ class SimulatedDisk:
         self._sync(handle, 0, None)
 
     def drop_cached(self, handle: int) -> None:
-        """Nothing happens: what is in memory and what is durable are kept apart already."""
+        """Do nothing: the simulation already keeps cached and durable content apart."""
         self._file(handle)
 
     def rename(self, source: Path, target: Path) -> None:
@@ -305,7 +306,7 @@ class SimulatedDisk:
         self._pending = [change for change in self._pending if change[0] != directory]
         self._end()
 
-    # ---- how it works
+    # ---- internals
 
     def _file(self, handle: int) -> tuple[Path, SimulatedFile]:
         if self._is_off:
@@ -360,7 +361,7 @@ class SimulatedDisk:
             raise DiskFailed(call, str(path), errno)
 
     def _begin(self, call: str, path: Path) -> None:
-        """Count a changing call, and let it fail or cut the power before it when that was asked for."""
+        """Count a modifying call, and inject a scheduled error or power cut before it."""
         self._check_power()
         self.calls += 1
         if self.calls == self._cut_at and not self._cut_after:

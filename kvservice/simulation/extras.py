@@ -1,7 +1,7 @@
-"""Clients of simulated clusters that only some runs have, by their conditions, and what is judged when all has healed.
+"""Creates the optional clients of a run, and runs their final checks.
 
-Guarantees: the chance of each client is its own, so the seeds of runs without it mean what they did before.
-Leaves to the caller: healing everything first.
+Guarantees: each client has its own random source, so adding one does not change the runs of seeds without it.
+Leaves to the caller: healing all faults before the final checks.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kvservice.simulation.watchers import watching_clients
 from kvservice.state_machine.machine import Machine
 
 SEEDS: Final = 10
-"""Of so many seeds that decide everything, those have the following clients that leave these remainders:"""
+"""In a run without fixed conditions, ``seed % SEEDS`` selects the optional clients by the ``*_AT`` values below."""
 LOCKERS_AT: Final = 7
 LOCKERS: Final = 4
 RANGERS_AT: Final = 4
@@ -36,7 +36,7 @@ WORKERS: Final = 2
 
 
 def evicts(conditions: Conditions, seed: int) -> bool:
-    """Tell whether the nodes of a run have a limit of memory."""
+    """Return whether the nodes of a run have maxmemory set."""
     return seed % SEEDS in EVICTION_AT if conditions == ANY else conditions.evicts
 
 
@@ -48,7 +48,7 @@ def extra_clients(
     doors: Callable[[], list[Door]],
     pause_us: int,
 ) -> list[Client]:
-    """Return the clients that the conditions name; without conditions, some seeds have more of them."""
+    """Return the clients that the conditions ask for or, without conditions, that the seed selects."""
     of_run = (seed, clock, ledger, doors, pause_us)
     has_lockers = conditions == ANY and seed % SEEDS == LOCKERS_AT
     has_rangers = conditions == ANY and seed % SEEDS == RANGERS_AT
@@ -67,6 +67,6 @@ def extra_clients(
 
 
 def judge_extras(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
-    """Raise RuleBroken if something is wrong in the state for good. Nobody asks for anything meanwhile."""
+    """Raise RuleBroken if the state stays wrong. Clients must not send new commands meanwhile."""
     for judge in (judge_queue, judge_stream, judge_locks):
         judge(clients, clock, machine)

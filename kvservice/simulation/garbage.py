@@ -1,11 +1,10 @@
-"""When the interpreter looks for garbage: after so many lives of nodes, and not by the number of objects made.
+"""Schedules Python's garbage collection by the number of simulated process starts instead of by allocations.
 
-A run makes tens of thousands of objects for each node that starts, nearly all of which live as long as it does: to go
-through them again and again costs a twentieth of a run. What an ended process holds most of is let go by
-`Process.end`; what is left, since it refers to itself, waits here.
+Each simulated process creates tens of thousands of objects that live as long as it does, and scanning them repeatedly
+costs 5 % of a run. `Process.end` frees most of a process's memory; the reference cycles are collected here.
 
-Guarantees: within `collecting_rarely` there is no collection but by `Garbage.after`; behind it all is as it was before.
-Leaves to the caller: saying how many lives have ended, now and then.
+Guarantees: inside `collecting_rarely`, only `Garbage.after` collects. Afterwards the previous setting is restored.
+Leaves to the caller: reporting the number of process starts from time to time.
 """
 
 from __future__ import annotations
@@ -16,12 +15,12 @@ from contextlib import contextmanager
 from typing import Final
 
 LIVES_MAX: Final = 100
-"""Lives after which garbage is collected: some 30 MiB, and a hundredth of the time that they took."""
+"""Process starts between collections. They leave about 30 MiB, and collecting takes 1 % of their run time."""
 
 
 @contextmanager
 def collecting_rarely() -> Iterator[None]:
-    """Let the interpreter collect nothing by itself."""
+    """Disable automatic garbage collection for the duration of the block."""
     was_enabled = gc.isenabled()
     gc.disable()
     try:
@@ -32,14 +31,14 @@ def collecting_rarely() -> Iterator[None]:
 
 
 class Garbage:
-    """Counts what one run leaves behind."""
+    """Triggers the collections of one run."""
 
     def __init__(self) -> None:
         self._collected = 0
-        """Lives begun before the last collection."""
+        """The number of process starts at the last collection."""
 
     def after(self, lives: int) -> None:
-        """Collect what is left of so many lives since the run began, if that is much."""
+        """Collect if enough processes have started since the last collection; ``lives`` is the run's total."""
         if lives - self._collected >= LIVES_MAX and not gc.isenabled():
             self._collected = lives
             gc.collect()

@@ -1,12 +1,11 @@
-"""What clients asked for and what they were told, with the order in time: the input of the linearizability checker.
+"""The history of client operations with their call and return times: the input of the linearizability checker.
 
-Guarantees: an operation whose command was certainly not applied is not in the history, so whatever it did all the same
-makes the history wrong. One whose outcome is unknown stays, and never returns. Times may be of any unit; of equal times
-a call counts as earlier than a return, which can only permit more.
-Leaves to the caller: one clock for all clients, and as answers the plain values that `kvservice.simulation.models`
-gives (an error is its first word).
-Layout of a line: JSON [client, called, returned | null, commands, answers | null]; bytes are Latin-1 text. An answer
-that is a text stands in a list, and one that is an array in a list as well: ["text"], [["text", null]].
+Guarantees: an operation that was reported as not applied is left out, so any effect it had is a violation. One with an
+unknown outcome stays in and never returns. Times may be in any unit. At equal times a call sorts before a return, which
+can only allow more orders.
+Leaves to the caller: using one clock for all clients, and giving results in the form of simulation/models.
+Layout of a line: JSON [client, called, returned | null, commands, answers | null]; bytes are Latin-1 text. A string
+result is wrapped in a list, and so is an array: ["text"], [["text", null]].
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, cast
 
 Answer = bytes | int | None | tuple[bytes | None, ...]
-"""A simple string is its bytes; an error is its first word, such as b"ERR". A number with a fraction is its text."""
+"""A command's result. A status is its bytes, an error its first word (b"ERR"), and a float its string form."""
 Args = tuple[bytes, ...]
 """One command on one key, which is its second argument."""
 Json = int | str | None | list["Json"]
@@ -53,24 +52,24 @@ class History:
         return len(self._open) + len(self._closed)
 
     def called(self, client: str, commands: Iterable[Sequence[bytes]], now: int) -> int:
-        """Note that a client sends commands that take effect together; return the number to name the operation by."""
+        """Record the call of commands that take effect atomically; return the operation's id."""
         self._last_id += 1
         self._open[self._last_id] = Operation(client, now, None, tuple(map(tuple, commands)), None)
         return self._last_id
 
     def answered(self, number: int, answers: Iterable[Answer], now: int) -> None:
-        """Note what the client was told."""
+        """Record an operation's results."""
         operation = self._open.pop(number)
         answers = tuple(answers)
         assert len(answers) == len(operation.commands), "one answer a command"
         self._closed[number] = operation._replace(returned=now, answers=answers)
 
     def not_applied(self, number: int) -> None:
-        """Note that the client was told that nothing was done."""
+        """Drop an operation that was reported as not applied."""
         del self._open[number]
 
     def unknown(self, number: int) -> None:
-        """Note that the client will not learn the outcome."""
+        """Record that an operation's outcome is unknown."""
         self._closed[number] = self._open.pop(number)
 
     def operations(self) -> list[Operation]:

@@ -1,14 +1,13 @@
-"""The keys that simulated clients use, the history of each, and its judgment once it is long enough.
+"""Hands out keys to the simulated clients, records their histories and checks them for linearizability.
 
-A cell is one key, or two that are written and read together, of one type. It takes OPERATIONS operations, then no
-more; when the last of them has ended, and last reads of it were answered, its history is judged and forgotten. So
-memory is bounded, and the judge's work is a sum of small problems.
+A cell is one key, or two keys of one type that are used together. It accepts OPERATIONS operations. When all have ended
+and its final reads are answered, its history is checked and discarded. This bounds memory and keeps each check small.
 
-States of a cell: open → full → (last reads) → judged.
+States of a cell: open → full → (final reads) → checked.
 
-Guarantees: a history without an order raises `RuleBroken`; every acknowledged write was in a judged history or is in an
-open cell.
-Leaves to the caller: asking, and telling the outcomes.
+Guarantees: a history that is not linearizable raises `RuleBroken`. Every acknowledged write is in a checked history or
+in a cell that is still to be checked.
+Leaves to the caller: sending the operations and reporting their outcomes.
 """
 
 from __future__ import annotations
@@ -25,15 +24,15 @@ from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.workloads import STRINGS, Workload
 
 CELLS: Final = 4
-"""Keys in use at a time: few, so that clients meet on them."""
+"""The number of open cells. It is small so that clients contend for the same keys."""
 OPERATIONS: Final = 40
 UNCERTAIN_MAX: Final = 7
-"""A cell with so many writes that are unanswered or of unknown outcome is full: the judge tries them in every order."""
+"""A cell closes at this many writes with pending or unknown outcomes, because the checker tries every order."""
 SPENT_MAX: Final = 1_000
 
 
 class Cell:
-    """One history. waiting: operations that have not ended. uncertain: writes whose outcome is not known."""
+    """One or two keys and their history. ``waiting`` counts open operations, ``uncertain`` writes without a result."""
 
     def __init__(self, number: int, keys: tuple[bytes, ...], workload: Workload) -> None:
         self.number = number
@@ -41,9 +40,9 @@ class Cell:
         self.workload = workload
         commands = [workload.read(key) for key in keys]
         self.reads = [commands] if workload.reads_at_once else [[command] for command in commands]
-        """Operations that read it completely, one after the other."""
+        """The sequence of operations that reads the whole cell."""
         self.read = 0
-        """How many of them were answered after all else."""
+        """How many of those final reads have been answered."""
         self.history = History()
         self.waiting = 0
         self.uncertain = 0
@@ -64,12 +63,12 @@ class Asked:
     def __init__(self, cell: Cell, number: int, args: list[bytes], commands: list[list[bytes]], is_last: bool) -> None:
         self.cell = cell
         self.is_last = is_last
-        """Whether this is one of the reads behind which the cell is judged."""
+        """Whether this is one of the final reads before the cell is checked."""
         self.number = number
         self.args = args
         """The command as it is sent."""
         self.commands = commands
-        """The same as commands on one key each, for the judge."""
+        """The same as single-key commands, for the checker."""
 
     @property
     def is_read(self) -> bool:
@@ -84,13 +83,13 @@ class Ledger:
         self.judged = 0
         self.operations = 0
         self.acknowledged = 0
-        """Writes that were acknowledged and whose histories are judged."""
+        """The number of acknowledged writes in checked histories."""
         self.undecided = 0
         self.unknown = 0
         self.answered_writes = 0
-        """Writes that were acknowledged, judged or not."""
+        """The number of acknowledged writes, checked or not."""
         self.spent: deque[bytes] = deque(maxlen=SPENT_MAX)
-        """Keys that nobody judges any more: deleting them keeps a long run below a limit of memory."""
+        """Keys of checked cells. Deleting them keeps a long run below maxmemory."""
         self._random = random
         self._workloads = workloads
         self._order = 0
@@ -111,33 +110,33 @@ class Ledger:
         return len(self._workloads) > 1
 
     def _now(self) -> int:
-        # A counter orders calls and returns as they happen, with no two at one moment.
+        # A counter gives every call and return a distinct time, in their real order.
         self._order += 1
         return self._order
 
-    # ---- asking
+    # ---- starting operations
 
     def next(self, client: str, *, only_reads: bool = False) -> Asked:
-        """Choose an operation and note that a client asks for it now."""
+        """Choose an operation and record its call."""
         cell = self.choose()
         commands = cell.reads[cell.taken % len(cell.reads)] if only_reads else self._commands(cell)
         return self.ask(cell, client, commands)
 
     def choose(self) -> Cell:
-        """Return a cell that takes operations."""
+        """Return a random open cell."""
         return self._open[self._random.randrange(len(self._open))]
 
     def takes(self, cell: Cell) -> bool:
-        """Tell whether a cell still takes operations."""
+        """Return whether a cell is still open."""
         return cell in self._open
 
     def transaction(self, client: str) -> Asked:
-        """Choose some commands on the keys of one cell, and note that a client asks for them as a whole."""
+        """Choose three commands on one cell and record their call as one atomic operation."""
         cell = self.choose()
         return self.ask(cell, client, [self._command(cell) for _ in range(3)])
 
     def ask(self, cell: Cell, client: str, commands: list[list[bytes]]) -> Asked:
-        """Note that a client asks now for commands on the keys of an open cell, which take effect together."""
+        """Record the call of an atomic operation on an open cell, and replace the cell if it is now full."""
         asked = self._asked(cell, client, commands, is_last=False)
         cell.uncertain += not asked.is_read
         if cell.uncertain >= UNCERTAIN_MAX:
@@ -148,7 +147,7 @@ class Ledger:
         return asked
 
     def last_read(self, client: str) -> Asked | None:
-        """Return the next of the reads that end a full cell of which nothing waits, or None."""
+        """Start the next final read of a full cell that has no open operation, or return None."""
         for position, cell in enumerate(self._full):
             if not cell.waiting:
                 del self._full[position]
@@ -156,7 +155,7 @@ class Ledger:
         return None
 
     def close_all(self) -> None:
-        """Take no more operations in any cell that has one."""
+        """Close every cell that has been used."""
         for position, cell in enumerate(self._open):
             if cell.taken:
                 cell.taken = OPERATIONS
@@ -165,7 +164,7 @@ class Ledger:
 
     @property
     def is_settled(self) -> bool:
-        """Whether every cell that has operations is judged."""
+        """Whether every used cell has been checked."""
         return not self._full and not any(cell.taken for cell in self._open)
 
     def _asked(self, cell: Cell, client: str, commands: list[list[bytes]], *, is_last: bool) -> Asked:
@@ -199,7 +198,7 @@ class Ledger:
     # ---- outcomes
 
     def answered(self, asked: Asked, answers: Sequence[Answer]) -> None:
-        """Note the answer of an operation."""
+        """Record an operation's results, and check its cell after the last final read."""
         cell = asked.cell
         cell.history.answered(asked.number, answers, self._now())
         if not asked.is_read:
@@ -215,16 +214,16 @@ class Ledger:
                 self._full.append(cell)
 
     def not_applied(self, asked: Asked) -> None:
-        """Note that an operation was refused, certainly without an effect."""
+        """Record that an operation was refused and certainly had no effect."""
         cell = asked.cell
         cell.history.not_applied(asked.number)
         cell.uncertain -= not asked.is_read
-        # Else a long refusal would fill cells with nothing.
+        # Otherwise a long outage would fill cells with refused operations.
         cell.taken -= not cell.is_full
         self._failed(asked)
 
     def lost(self, asked: Asked) -> None:
-        """Note that a client will not learn the outcome."""
+        """Record that an operation's outcome is unknown."""
         self.unknown += 1
         asked.cell.history.unknown(asked.number)
         self._failed(asked)

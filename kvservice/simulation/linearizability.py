@@ -1,25 +1,25 @@
-"""Is there an order of all operations that fits time and the sequential specification? The judge of every history.
+"""The linearizability checker: searches for an order of operations that fits real time and the sequential models.
 
 Guarantees:
-- `check` says "not linearizable" only when no order exists, and "linearizable" only when one does. When it gives up
-  (CONFIGURATIONS_MAX) it says that, never one of the two.
-- An operation of unknown outcome may have happened at any time after its call, or never.
-Leaves to the caller: keeping histories short (one key, some hundred operations), and few unknown ones among them: the
+- `check` reports a violation only if no such order exists, and success only if one does. If it gives up
+  (CONFIGURATIONS_MAX), it reports the keys as undecided.
+- An operation with an unknown outcome may take effect at any time after its call, or never.
+Leaves to the caller: keeping histories short (one key, a few hundred operations) with few unknown outcomes, because the
 problem is NP-complete.
 
-How: operations on keys that no operation joins are independent (Herlihy and Wing: linearizability is local), so each
-group of joined keys is judged alone. Its calls and returns are gone through in order of time with the set of all
-configurations that are still possible: (values, which pending operations have taken effect). An operation takes effect
-no earlier than some return demands it (just in time):
+Linearizability is local (Herlihy and Wing), so each group of keys connected by operations is checked separately. The
+checker steps through calls and returns in time order and keeps the set of configurations that are still possible. A
+configuration is the keys' values and the set of pending operations that have taken effect. An operation takes effect
+only when a return requires it (just-in-time linearization):
 
     call of X      X becomes pending.
-    return of X    from each configuration where X has not happened yet, let pending operations happen in every order
-                   that ends with X. Those that survive had X's answer. None survives: no order exists.
+    return of X    from each configuration in which X has not taken effect, apply pending operations in every order that
+                   ends with X, and keep those that produce the recorded results. If none is left, no order exists.
 
-Three cuts keep the set small, and none loses an order:
-A  A pending read whose answer fits happens at once: it changes nothing, and it never fits better later.
-B  Of unknown operations that are alike (the same commands) the one called first happens first.
-C  A configuration that has used more unknown operations than another with the same values allows nothing more: dropped.
+Three pruning rules keep the set small without losing any valid order:
+A  A pending read whose result matches is applied immediately: it changes nothing, so delaying it gains nothing.
+B  Of identical operations with unknown outcomes, the one called first takes effect first.
+C  A configuration is dropped if another is equal except that it has used only a subset of its unknown operations.
 
 Reference: Wing and Gong 1993; Lowe 2017 (just-in-time linearization); Horn and Kroening 2015 (locality).
 """
@@ -35,7 +35,7 @@ from kvservice.simulation.history import Args, Operation
 from kvservice.simulation.models import READS, STEPS, keys_of
 
 CONFIGURATIONS_MAX: Final = 200_000
-"""Configurations looked at for one return before a key is left undecided: about a second."""
+"""Configurations explored for one return before the keys are left undecided; about a second."""
 
 Values = tuple[Value, ...]
 """Values of the keys of a group, in the order of the group."""
@@ -44,7 +44,7 @@ Configuration = tuple[Values, int]
 
 
 class Violation(NamedTuple):
-    """Keys whose operations have no order: the operation whose answer fits nowhere, and what could be there instead."""
+    """A history that is not linearizable: the operation whose result is impossible, and the possible values."""
 
     keys: tuple[bytes, ...]
     operation: Operation
@@ -59,7 +59,7 @@ class Violation(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """What `check` found. histories: groups of keys judged. undecided: keys that took too long."""
+    """The result of `check`. ``histories`` counts key groups; ``undecided`` lists keys whose check was too long."""
 
     histories: int
     operations: int
@@ -68,16 +68,16 @@ class Verdict(NamedTuple):
 
     @property
     def is_linearizable(self) -> bool:
-        """Whether no group of keys is known to have no order."""
+        """Whether no violation was found. Some keys may be undecided."""
         return not self.violations
 
 
 Placed = tuple[tuple[int, ...], Args]
-"""A command with the places of its keys among the values."""
+"""A command, with the indexes of its keys in ``Values``."""
 
 
 class _Pending(NamedTuple):
-    """An operation of a group."""
+    """An operation that has been called and has not returned; ``bit`` identifies it in a configuration's mask."""
 
     operation: Operation
     commands: tuple[Placed, ...]
@@ -86,7 +86,7 @@ class _Pending(NamedTuple):
 
 
 def check(operations: Iterable[Operation], configurations_max: int = CONFIGURATIONS_MAX) -> Verdict:
-    """Judge a history. Raises KeyError for a command without a specification."""
+    """Check a history. Raises KeyError for a command that has no model."""
     groups = _groups(operations)
     violations: list[Violation] = []
     undecided: list[bytes] = []
@@ -103,12 +103,12 @@ def check(operations: Iterable[Operation], configurations_max: int = CONFIGURATI
     return Verdict(len(groups), count, tuple(violations), tuple(undecided))
 
 
-class _TooMany(Exception):  # noqa: N818 - says what is the case
+class _TooMany(Exception):  # noqa: N818 - names the condition
     """More configurations than allowed."""
 
 
 def _groups(operations: Iterable[Operation]) -> list[tuple[tuple[bytes, ...], list[Operation]]]:
-    """Return the keys and operations of each group of keys that operations join, directly or by others."""
+    """Partition the keys and operations into groups that operations connect, using union-find."""
     parents: dict[bytes, bytes] = {}
 
     def root(key: bytes) -> bytes:
@@ -149,6 +149,7 @@ def _judge(keys: tuple[bytes, ...], members: list[Operation], configurations_max
     for _, is_return, position in _events(members):
         operation = members[position]
         if not is_return:
+            # Reuse the bits of returned operations, so that the masks stay small.
             if free_bits:
                 bit = free_bits.pop()
             else:
@@ -172,7 +173,7 @@ def _judge(keys: tuple[bytes, ...], members: list[Operation], configurations_max
 
 
 def _seen(members: list[Operation], operation: Operation) -> list[Operation]:
-    """Return what was called before an operation returned."""
+    """Return the other operations that were called before ``operation`` returned."""
     assert operation.returned is not None
     return [one for one in members if one.called <= operation.returned and one is not operation]
 
@@ -180,7 +181,7 @@ def _seen(members: list[Operation], operation: Operation) -> list[Operation]:
 def _survivors(
     configurations: list[Configuration], returning: _Pending, pending: dict[int, _Pending], configurations_max: int
 ) -> list[Configuration]:
-    """Return the configurations in which an operation has happened, without its bit, as it is no longer pending."""
+    """Return the reachable configurations in which ``returning`` has taken effect, with its bit cleared."""
     bit = returning.bit
     survivors: dict[Configuration, None] = {}
     waiting = list(configurations)
@@ -205,14 +206,14 @@ def _following(values: Values, happened: int, returning: _Pending, others: list[
     after = _happen(values, returning)
     following: list[Configuration] = [] if after is None else [(after, happened | returning.bit)]
     if following and returning.is_read:
-        return following  # A
+        return following  # rule A
     tried: set[tuple[Placed, ...]] = set()
     for one in others:
         if happened & one.bit:
             continue
         is_unknown = one.operation.answers is None
         if is_unknown:
-            # B: the others stand in the order of their calls.
+            # Rule B: `others` is in call order, so only the first of identical operations is tried.
             if one.commands in tried:
                 continue
             tried.add(one.commands)
@@ -220,14 +221,15 @@ def _following(values: Values, happened: int, returning: _Pending, others: list[
         if after is None:
             continue
         if one.is_read and not is_unknown:
-            return [(after, happened | one.bit)]  # A
+            return [(after, happened | one.bit)]  # rule A
+        # An unknown operation that changes no value is the same as one that never took effect.
         if not is_unknown or after != values:
             following.append((after, happened | one.bit))
     return following
 
 
 def _happen(values: Values, pending: _Pending) -> Values | None:
-    """Return the values after an operation; None when its answers would have been others."""
+    """Apply an operation to the values; return None if that contradicts its recorded results."""
     answers = pending.operation.answers
     if len(values) == 1 and len(pending.commands) == 1:
         _, args = pending.commands[0]
@@ -246,7 +248,7 @@ def _happen(values: Values, pending: _Pending) -> Values | None:
 
 
 def _without_dominated(configurations: list[Configuration], unknown_bits: int) -> list[Configuration]:
-    """Drop configurations that have used up more unknown operations than another that is otherwise equal (C)."""
+    """Apply rule C: drop configurations that differ from another only by having used more unknown operations."""
     if len(configurations) == 1 or not unknown_bits:
         return configurations
     alike: dict[tuple[Values, int], list[int]] = defaultdict(list)

@@ -1,15 +1,14 @@
-"""Simulated clients that take locks, and write by the tokens that they got, old ones too.
+"""Simulated clients that take locks and make writes guarded by fencing tokens, including stale ones.
 
-Each has a lease, and keeps it alive when it comes to it. Its clock is nobody's: it may take itself for the holder long
-after its lease has ended, and goes on writing. What the lock protects is one key for each lock, which holds the token
-of the last writer.
+Each client has a lease and renews it at random times. It ignores the clock, so it may keep writing long after its lease
+has expired. Each lock protects one key, which holds the token of the last writer.
 
-Judged is that a token belongs to one lease and one lock, that who asks after somebody was told a token gets a greater
-one, or the same for the same lease, and that nobody writes with a token smaller than that of the last writer. When all
-has healed and nobody keeps a lease alive, all end.
+Checks: a token belongs to one lease and one lock. A request made after a token was returned gets a greater token, or
+the same one for the same lease. No write succeeds with a token smaller than the last writer's. Once faults have healed
+and renewals stop, all leases expire.
 
-Guarantees: what a server has sent to an open connection counts as told.
-Leaves to the caller: asking for the last judgment.
+Guarantees: a reply counts as received once a server has sent it on an open connection.
+Leaves to the caller: running the final check.
 """
 
 from __future__ import annotations
@@ -33,24 +32,24 @@ from kvservice.state_machine.tables.leases import LeaseTable
 
 NAMES: Final = (b"lock 1", b"lock 2")
 TTL_MS: Final = (1_000, 4_000)
-"""Shorter than what the last judgment waits."""
+"""The range of lease TTLs, all shorter than the final check waits."""
 
 
 class Register:
-    """What was told of locks."""
+    """What all clients together know about the locks."""
 
     def __init__(self) -> None:
         self.holders: dict[int, tuple[bytes, int]] = {}
         """Lock and lease of each token."""
         self.newest: dict[bytes, int] = dict.fromkeys(NAMES, 0)
-        """The greatest token of each lock that somebody was told."""
+        """The greatest token that any client has received for each lock."""
         self.writes = 0
-        """How many were made by a token."""
+        """The number of guarded writes that succeeded."""
         self.refused = 0
-        """How many were not, because another one holds the lock."""
+        """The number of guarded writes that were refused because the token no longer held the lock."""
 
     def tell(self, who: str, name: bytes, lease: int, token: int, floor: int) -> None:
-        """Note a token that somebody is told who has asked when ``floor`` was the newest. Raise RuleBroken."""
+        """Check and record a received token; ``floor`` was the newest when it was requested. Raise RuleBroken."""
         if self.holders.setdefault(token, (name, lease)) != (name, lease):
             raise RuleBroken("one holder a token", f"{who} gets {token} for {lease}, which {self.holders[token]} has")
         if token < floor:
@@ -58,23 +57,23 @@ class Register:
         self.newest[name] = max(self.newest[name], token)
 
     def judge(self, machine: Machine) -> str:
-        """Return what is wrong with the leases in a state that all nodes have, when nobody keeps one alive."""
+        """Check that no lease or lock remains in the converged state; return the problem, or ""."""
         table = machine.tables.of(LeaseTable)
         left = [lease.number for lease in table.behind(0)]
         return f"leases do not end: {left}" if left else "locks are left" if table.locks.digest else ""
 
 
 class Locker(Client):
-    """One such client."""
+    """A client that takes locks."""
 
     register: Register
     _lease = 0
     _asked: Sequence[bytes] = ()
-    """The newest command."""
+    """The last command sent."""
     _floor = 0
-    """The newest token of the lock that it asks for, as it was when it asked."""
+    """The newest known token of the requested lock at the time of the request."""
     _last: tuple[bytes, int] = (NAMES[0], 0)
-    """The lock that it had last, and the token."""
+    """The name and token of the lock that this client acquired last."""
 
     def _connects(self) -> bool:
         if not super()._connects():
@@ -116,7 +115,7 @@ class Locker(Client):
         return [WAIT, name, lease]
 
     def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Note what a server has sent."""
+        """Check and record the replies that a server has sent."""
         for reply in replies:
             name = self._asked[0]
             if isinstance(reply, ErrorReply):
@@ -148,7 +147,7 @@ class Locker(Client):
 def locking_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
-    """Return so many that take locks."""
+    """Return ``count`` clients that take locks."""
     register = Register()
     lockers = [Locker(f"k{at}", clock, Random(f"{seed} k{at}"), ledger, doors, pause_us) for at in range(count)]
     for locker in lockers:
@@ -157,12 +156,12 @@ def locking_clients(
 
 
 def register_of(clients: Sequence[Client]) -> Register | None:
-    """Return what was told of locks, if anybody takes some."""
+    """Return the clients' shared Register, or None if none of them takes locks."""
     return next((client.register for client in clients if isinstance(client, Locker)), None)
 
 
 def judge_locks(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
-    """Raise RuleBroken if a lease does not end although nobody keeps it alive."""
+    """Raise RuleBroken if a lease does not expire although no client renews it."""
     register = register_of(clients)
     if register is not None:
         settle("leases end", register.judge, clock, machine)

@@ -1,10 +1,10 @@
-"""Simulated clients that publish and subscribe.
+"""Simulated pub/sub clients.
 
-A publisher writes its number to a key and publishes it, in one transaction. Whoever hears a message must find that
-write at the node it is connected to. All who listen hear the same messages in the same order, from the moment they are
-told that they subscribe: none twice, and none missing, unless their node got a snapshot in place of entries.
+A publisher writes a counter to a key and publishes it, in one transaction. Checks: a subscriber that receives a message
+finds that write on its own node. From the time their subscriptions are confirmed, all subscribers receive the same
+messages in the same order, with no duplicates. None is missing unless the node loaded a snapshot instead of entries.
 
-Guarantees: what a server has sent to an open connection counts as heard.
+Guarantees: a message counts as received once a server has sent it on an open connection.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ SUBSCRIBERS: Final = 3
 
 
 class Feed:
-    """What came behind what on one channel, as anybody has heard it."""
+    """The order of the channel's messages, as observed by all subscribers."""
 
     def __init__(self) -> None:
         self._next: dict[bytes, bytes] = {}
 
     def hear(self, who: str, before: bytes, message: bytes) -> None:
-        """Note a message that came behind another one, or behind none. Raise RuleBroken."""
+        """Check and record that ``message`` followed ``before``, which is empty for the first. Raise RuleBroken."""
         publisher, _, number = message.partition(b" ")
         if before.startswith(publisher + b" ") and int(before[len(publisher) + 1 :]) >= int(number):
             raise RuleBroken("each message once, in order", f"{who} hears {message!r} behind {before!r}")
@@ -42,7 +42,7 @@ class Feed:
 
 
 class Publisher(Client):
-    """Publishes one number after the other."""
+    """Publishes consecutive numbers."""
 
     last: int = 0
 
@@ -56,11 +56,11 @@ class Publisher(Client):
 
 
 class Subscriber(Client):
-    """Listens at one node as long as that is there, then at another."""
+    """Stays subscribed on one node until its connection ends, then subscribes on another."""
 
     feed: Feed
     heard: int = 0
-    """Messages in all."""
+    """The total number of messages received."""
     _listening: ClientSession | None = None
     _before: bytes = b""
     """The last message on this connection."""
@@ -73,7 +73,7 @@ class Subscriber(Client):
         return [(None, [b"SUBSCRIBE", CHANNEL])]
 
     def pushed(self, session: ClientSession, encoded: bytes) -> None:
-        """Judge messages that a server has sent."""
+        """Check the messages that a server has sent."""
         if session is not self._listening or self._door is None:
             return
         reader = hiredis.Reader()
@@ -93,7 +93,7 @@ class Subscriber(Client):
 def messaging_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
-    """Return so many that publish, and some that listen if there are any."""
+    """Return ``count`` publishers and, unless that is 0, SUBSCRIBERS subscribers."""
     feed = Feed()
     subscribers = [
         Subscriber(f"l{at}", clock, Random(f"{seed} l{at}"), ledger, doors, pause_us)
@@ -109,5 +109,5 @@ def messaging_clients(
 
 
 def messages_heard(clients: list[Client]) -> int:
-    """Return how many messages were heard in all."""
+    """Return the total number of messages received."""
     return sum(client.heard for client in clients if isinstance(client, Subscriber))

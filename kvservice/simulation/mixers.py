@@ -1,17 +1,17 @@
-"""Simulated clients whose pipelines mix all ways of running a command.
+"""Simulated clients whose pipelines mix all kinds of commands.
 
-One pipeline has plain commands, transactions, scripts, functions and blocking commands in any order. What they do to
-the keys of a cell is judged by its history. Beside that, a client has one *conversation* at a time: some round trips on
-keys that are in no cell, whose replies must fit each other.
+A pipeline has single commands, transactions, scripts, functions and blocking commands in any order. Their effects on a
+cell's keys are checked through its history. Each client also runs one *conversation* at a time: a few round trips on
+keys outside the cells, whose replies must be consistent.
 
-    watch       what EXEC overwrites is what was read after WATCH, also after a long silence and a second WATCH
-    version     what a Txn overwrites is what was read after the version that it compares
-    lease       a key is gone when its lease was revoked
-    persist     a key that has lost its deadline is not evicted by a volatile policy
-    own writes  a script finds what it has just written
+    watch       EXEC overwrites the value that was read after WATCH, even after a long idle time and a second WATCH
+    version     a Txn overwrites the value that was read after the version it compares
+    lease       a key is gone once its lease has been revoked
+    persist     a key whose TTL was removed is not evicted by a volatile policy
+    own writes  a script sees its own writes
 
-Guarantees: replies that do not fit raise `RuleBroken`.
-Leaves to the caller: a volatile policy if there is a limit of memory, so that the keys of cells stay.
+Guarantees: inconsistent replies raise `RuleBroken`.
+Leaves to the caller: using a volatile eviction policy if maxmemory is set, so that the cells' keys are not evicted.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ Conversation = Generator[Commands, list[Reply], None]
 
 PARTS_MAX: Final = 4
 SILENCE_US: Final = (14_000_000, 28_000_000)
-"""Longer than a leader keeps the watches of a node that it misses."""
+"""Longer than the leader keeps the WATCH keys of a node that it cannot reach."""
 MAXMEMORY: Final = 1 << 20
 BALLAST_BYTES: Final = MAXMEMORY // 4
 COMMANDS_SHA: Final = sha1(COMMANDS, usedforsecurity=False).hexdigest().encode()
@@ -57,12 +57,12 @@ CREATING: Final = (
 
 
 class Mixer(Client):
-    """One such client."""
+    """A client with mixed pipelines."""
 
     has_ballast = False
-    """Whether it fills the memory."""
+    """Whether the client writes large values to reach maxmemory."""
     is_slow = False
-    """Whether it may be silent for long between WATCH and EXEC."""
+    """Whether the client stays idle for a long time between WATCH and EXEC."""
 
     def __init__(
         self,
@@ -75,13 +75,13 @@ class Mixer(Client):
     ) -> None:
         super().__init__(name, clock, random, ledger, doors, pause)
         self.checked: set[str] = set()
-        """The rules of conversations that it got to check."""
+        """The names of the conversation checks that this client has made."""
         self._conversation: Conversation | None = None
         self._next: Commands = []
         """What the conversation sends with the next pipeline."""
         self._heard: list[Reply] = []
         self._kinds: deque[str] = deque()
-        """Of each command of the newest pipeline: "conversation", "several" for a transaction or script, or ""."""
+        """For each command of the last pipeline: "conversation", "several" for a transaction or script, or ""."""
         self._silent_until_us = 0
         self._is_trusted = False
 
@@ -115,7 +115,7 @@ class Mixer(Client):
         if is_new:
             self._conversation = self._new_conversation()
             self._next = next(self._conversation)
-        # A node asks for a version by a call of its own, never beside a script.
+        # A real node requests a version in a call of its own, never in a pipeline with a script.
         count = 0 if self._next[0][0] == versions.GIVE else self._random.randint(1, PARTS_MAX)
         parts = [self._part() for _ in range(count)]
         others = [(kind, asked, args) for kind, plan in parts for asked, args in plan]
@@ -139,7 +139,7 @@ class Mixer(Client):
         asked = self._ledger.transaction(self.name)
         commands = [*asked.commands]
         if self._random.random() < 0.5:
-            # The log gets something else than these commands: what chance has chosen, or a pop that does not wait.
+            # Add commands that are rewritten for the log: a random SPOP, or a BLPOP that does not block.
             commands += self._random.choice(
                 ([[b"SADD", b"pool", b"a", b"b", b"c"], [b"SPOP", b"pool"]], [[b"BLPOP", b"waited", b"0"]])
             )
@@ -150,7 +150,7 @@ class Mixer(Client):
         return "several", [(asked, [*call, b"%d" % len(keys), *keys, *arguments_for(commands)])]
 
     def _unjudged(self) -> Commands:
-        """Choose commands whose replies nobody judges: the states of the nodes are compared."""
+        """Choose commands whose replies are not checked; only the nodes' states are compared afterwards."""
         if self.has_ballast and self._random.random() < 0.5:
             return self._ballast()
         if self._ledger.spent:
@@ -177,7 +177,7 @@ class Mixer(Client):
         return b"%b.%d" % (self.name.encode(), self._chores)
 
     def _take(self, asked: Asked | None, reply: Reply) -> bool:
-        """Note a reply; False if another node may serve better."""
+        """Record a reply; return False if the client should try another node."""
         kind = self._kinds.popleft() if self._kinds else ""
         if kind == "conversation":
             self._hear(reply)
@@ -204,7 +204,7 @@ class Mixer(Client):
 
     @property
     def _is_corrected(self) -> bool:
-        """Whether the cluster is past the levels at which a second WATCH and an eviction have their released faults."""
+        """Whether the cluster's feature level includes the fixes for a second WATCH and for eviction."""
         return self._door is not None and self._door.cluster_level >= CORRECTED_LEVEL
 
     def _hear(self, reply: Reply) -> None:
@@ -291,7 +291,7 @@ def mixing_clients(
     doors: Callable[[], list[Door]],
     pause_us: int,
 ) -> list[Client]:
-    """Return so many such clients; every third is slow."""
+    """Return ``count`` clients with mixed pipelines; every third one is slow."""
     mixers = [Mixer(f"x{at}", clock, Random(f"{seed} x{at}"), ledger, doors, pause_us) for at in range(count)]
     for at, mixer in enumerate(mixers):
         mixer.has_ballast, mixer.is_slow = has_ballast, at % 3 == 2

@@ -1,9 +1,9 @@
-"""What each command does to its keys when nothing else happens: the sequential specification that histories must fit.
+"""The sequential specification of string commands, which histories are checked against.
 
-Strings are here, all other types in `kvservice.simulation.collection_models`. Both are written apart from the commands
-of the product on purpose, so that a defect there does not excuse itself.
-Guarantees: pure functions (value, arguments) -> (value, answer); a value is None for a key that is not there.
-Leaves to the caller: keys with a deadline, which need the time of the log.
+The other types are in simulation/collection_models. The models deliberately share no code with the real commands, so
+that a bug there cannot hide itself.
+Guarantees: the models are pure functions (value, arguments) -> (value, result). A missing key has the value None.
+Leaves to the caller: keys with an expiry time, which would need the log's time.
 Reference: the Redis command pages.
 """
 

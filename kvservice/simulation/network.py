@@ -1,12 +1,11 @@
-"""A network that loses, delays, repeats and reorders, cuts links also one way, and breaks connections.
+"""A simulated network that drops, delays, duplicates and reorders messages, cuts links and resets connections.
 
-Model: between each ordered pair of nodes there is one connection at a time. What is sent on it arrives once, in order,
-unless the weather says otherwise. A connection ends when either process ends or the network breaks it; what was under
-way on it is lost, and nothing of it arrives on the next one. A process that ends resets its connections, a machine that
-loses power or a link that is cut says nothing.
+Each ordered pair of nodes has one connection at a time, which delivers messages once and in order unless ``Weather``
+says otherwise. A connection ends when either process ends or the network resets it, and its messages in flight are
+lost. A process that ends resets its connections, while a power cut or a cut link is silent.
 
-Guarantees: a message never reaches a later incarnation of its receiver, and is repeated within one connection only.
-Leaves to the caller: what nodes do with it, and when the weather changes.
+Guarantees: a message never reaches a later incarnation of its receiver, and is duplicated only within one connection.
+Leaves to the caller: handling the messages, and changing the weather.
 """
 
 from __future__ import annotations
@@ -26,15 +25,15 @@ class Endpoint(Protocol):
         """Take messages of one connection, in the order they arrive."""
 
     def connection_lost(self, peer: str) -> None:
-        """Learn that the connection to a peer ended or was refused."""
+        """Handle a connection to a peer that was reset or refused."""
 
 
 class Weather(NamedTuple):
-    """How the network behaves. Times in us, chances 0..1 a batch of messages."""
+    """The network's behaviour. Times are in microseconds; probabilities apply per batch of messages."""
 
     latency_us: int = 200
     spread_us: int = 300
-    """Latency is latency_us and up to so much more, mostly little."""
+    """The maximum random latency added to ``latency_us``, skewed towards small values."""
     loss: float = 0.0
     repeat: float = 0.0
     reorder: float = 0.0
@@ -56,13 +55,13 @@ class Connection:
         self.sender = sender
         self.receiver = receiver
         self.epoch = 0
-        """Grows whenever the connection ends; what is under way carries the epoch it was sent in."""
+        """Incremented when the connection ends, so that messages in flight from an earlier epoch are dropped."""
         self.opens_us = 0
-        """Nothing is sent before."""
+        """Messages sent before this time are dropped."""
         self.last_arrival_us = 0
         self.cut = False
         self.factor = 1
-        """Slow links: latency times this."""
+        """The latency multiplier of a slow link."""
 
 
 class Network:
@@ -74,7 +73,7 @@ class Network:
         self.lost = 0
         self.repeated = 0
         self.heals = 0
-        """How often every link was healed: what was to end before has ended."""
+        """The number of global heals, so that a fault's timer can tell that it has been superseded."""
         self._clock = clock
         self._random = random
         self._endpoints: dict[str, Endpoint] = {}
@@ -90,13 +89,13 @@ class Network:
     # ---- processes
 
     def attach(self, name: str, endpoint: Endpoint) -> None:
-        """Let a process that has started be reached."""
+        """Connect a process that has started to the network."""
         self._endpoints[name] = endpoint
         for connection in self._of(name):
             connection.opens_us = min(connection.opens_us, self._clock.now_us) + self._random.randrange(5_000)
 
     def detach(self, name: str, *, resets: bool) -> None:
-        """Take a process that has ended away; resets: its kernel is still there to tell the others."""
+        """Remove a process that has ended. With ``resets``, its kernel is still running and notifies the peers."""
         self._endpoints.pop(name, None)
         for connection in self._of(name):
             connection.epoch += 1
@@ -112,7 +111,7 @@ class Network:
         return [connection for pair, connection in self._connections.items() if name in pair]
 
     def _tell_lost(self, name: str, peer: str) -> None:
-        """Let a process learn, after the usual time, that a peer has reset or refused a connection."""
+        """Notify a process, after the link's latency, that a peer has reset or refused a connection."""
         if not self.connection(peer, name).cut and name in self._endpoints:
             incarnation = self._endpoints[name].incarnation
             self._clock.after(self._latency(self.connection(peer, name)), self._lost_now, name, incarnation, peer)
@@ -125,7 +124,7 @@ class Network:
     # ---- links
 
     def cut(self, sender: str, receiver: str) -> None:
-        """Let nothing through from one to the other; the way back stays."""
+        """Cut a link in one direction."""
         self.connection(sender, receiver).cut = True
 
     def slow(self, sender: str, receiver: str, factor: int) -> None:
@@ -133,7 +132,7 @@ class Network:
         self.connection(sender, receiver).factor = factor
 
     def heal(self) -> None:
-        """Undo every cut and every slow link; what was sent on a slow one does not hold up what follows."""
+        """Restore all cut and slow links. Long-delayed messages are dropped, so that they do not hold up new ones."""
         self.heals += 1
         for connection in self._connections.values():
             connection.cut = False
@@ -143,7 +142,7 @@ class Network:
                 connection.last_arrival_us = 0
 
     def break_connection(self, sender: str, receiver: str) -> None:
-        """Reset a connection: what is under way is lost, both ends learn of it, and one of them connects again."""
+        """Reset a connection: messages in flight are lost, both ends are notified, and it reopens after a delay."""
         connection = self.connection(sender, receiver)
         connection.epoch += 1
         connection.opens_us = self._clock.now_us + RECONNECT_US + self._random.randrange(RECONNECT_SPREAD_US)
@@ -153,7 +152,7 @@ class Network:
     # ---- messages
 
     def send(self, sender: str, receiver: str, incarnation: int, messages: list[Any]) -> None:
-        """Send messages together; hot."""
+        """Send a batch of messages. Hot path."""
         self.sent += len(messages)
         connection = self._connections.get((sender, receiver)) or self.connection(sender, receiver)
         clock, weather = self._clock, self.weather
@@ -187,7 +186,7 @@ class Network:
         endpoint.deliver(connection.sender, incarnation, messages)
 
     def transfer_us(self, sender: str, receiver: str, count: int) -> int | None:
-        """Return how long so many bytes take, None when they do not arrive: no link, nobody there, bad luck."""
+        """Return how long a transfer of ``count`` bytes takes, or None if it fails."""
         connection = self.connection(sender, receiver)
         is_open = receiver in self._endpoints and self._clock.now_us >= connection.opens_us and not connection.cut
         if not is_open or self._random.random() < self.weather.loss:
@@ -195,7 +194,7 @@ class Network:
         return self._latency(connection) * 2 + count * connection.factor // self.weather.bytes_per_us
 
     def stream_us(self, sender: str, receiver: str) -> int | None:
-        """Return how long a message of a stream takes, None while it does not arrive. What is lost is sent again."""
+        """Return a stream message's delay, or None while the link is down. A loss adds a retransmission delay."""
         connection = self.connection(sender, receiver)
         if receiver not in self._endpoints or connection.cut or self._clock.now_us < connection.opens_us:
             return None

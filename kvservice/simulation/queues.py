@@ -1,14 +1,14 @@
-"""Simulated clients that share a list as a queue: some push, some wait for what comes.
+"""Simulated clients that use a list as a queue, with RPUSH and BLPOP.
 
-Nothing that was pushed for certain may be lost, and nothing may be taken twice. Only a node that dies with clients who
-wait may take along what it was about to tell them, as much as one for each.
+Checks for takers: no acknowledged element is lost, and none is popped twice. The exception is a node that dies with
+blocked clients, which may lose one undelivered element per client.
 
-Workers wait for another list, under all faults. A node that is cut off while it passes something on cannot know that it
-is taken to be gone, and that others get this too; so they may get an element twice. But an element may be lost only by
+Workers use a second list, under all faults. A node that is partitioned while it delivers an element cannot know that
+the cluster has given the element to another client, so workers may get duplicates. An element may be lost only through
 a pop whose outcome its worker did not learn.
 
-Guarantees: what a server has sent to an open connection counts as taken.
-Leaves to the caller: asking for the judgment when everything has healed; for takers, faults that do not cut nodes off.
+Guarantees: an element counts as popped once a server has sent it on an open connection.
+Leaves to the caller: running the final check after healing, and injecting no partitions in runs with takers.
 """
 
 from __future__ import annotations
@@ -32,24 +32,24 @@ KEY: Final = b"queue"
 JOBS: Final = b"jobs"
 TIMEOUTS: Final = (b"0", b"0", b"0.5", b"3")
 IMPATIENT_SHARE: Final = 0.3
-"""Of the waits, those that a client may break off by closing its connection."""
+"""The share of blocking commands that a client may abandon by closing its connection."""
 PATIENCE_US: Final = 500_000
 
 
 class Queue:
-    """What is known of one list."""
+    """What all clients together know about one list."""
 
     def __init__(self, key: bytes) -> None:
         self.key = key
         self.last = 0
         self.pushed: set[bytes] = set()
-        """What certainly was."""
+        """The elements whose push was acknowledged."""
         self.taken: Counter[bytes] = Counter()
         self.excused = 0
-        """Waits that a node has taken along when it died."""
+        """How many elements may be lost, because of pops whose outcome is unknown."""
 
     def judge(self, machine: Machine) -> str:
-        """Return what is wrong with the list in a state that all nodes have; nothing if all is well."""
+        """Check the list in the converged state; return the problem, or ""."""
         value = machine.databases[0].get(self.key)
         left = value.items() if isinstance(value, List) else []
         lost = self.pushed - self.taken.keys() - set(left)
@@ -57,14 +57,14 @@ class Queue:
             return f"lost are {sorted(lost)}, and {self.excused} may be"
         if left and machine.context.tables.of(BlockedClientTable).key_count:
             return f"clients wait, and there are {left}"
-        # Excuses that nothing needed must not cover later losses.
+        # An unused allowance must not hide later losses.
         self.pushed -= lost
         self.excused = 0
         return ""
 
 
 class Pusher(Client):
-    """Pushes one number after the other."""
+    """Pushes consecutive numbers."""
 
     queue: Queue
     _pushing: bytes = b""
@@ -83,7 +83,7 @@ class Pusher(Client):
 
 
 class Taker(Client):
-    """Waits for numbers."""
+    """Pops with BLPOP, and checks that no element is delivered twice."""
 
     queue: Queue
 
@@ -95,7 +95,7 @@ class Taker(Client):
         return [(None, [b"BLPOP", KEY, self._random.choice(TIMEOUTS)])]
 
     def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Note what a server has sent."""
+        """Check and record the replies that a server has sent."""
         for reply in replies:
             if isinstance(reply, list):
                 taken = reply[1]
@@ -107,13 +107,13 @@ class Taker(Client):
 
     def _give_up(self) -> None:
         assert self._session is not None
-        # Closed, and not by this client: its node has ended.
+        # If the server closed the session, its node has died.
         self.queue.excused += self._session.is_closed
         super()._give_up()
 
 
 class Worker(Client):
-    """Waits for numbers, and keeps its connection while its node is away."""
+    """Pops with BLPOP, with a timeout long enough to keep its connection while its node is partitioned."""
 
     queue: Queue
     timeout_us = 30_000_000
@@ -122,7 +122,7 @@ class Worker(Client):
         return [] if self.is_closing else [(None, [b"BLPOP", JOBS, self._random.choice((b"0.5", b"3"))])]
 
     def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Note what a server has sent."""
+        """Record the replies that a server has sent."""
         for reply in replies:
             if isinstance(reply, list):
                 self.queue.taken[cast("bytes", reply[1])] += 1
@@ -142,7 +142,7 @@ class Worker(Client):
 def working_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
-    """Return so many workers, and as many that push."""
+    """Return ``count`` workers and as many producers."""
     queue = Queue(JOBS)
     clients: list[Pusher | Worker] = [
         *(Pusher(f"j{at}", clock, Random(f"{seed} j{at}"), ledger, doors, pause_us) for at in range(count)),
@@ -156,7 +156,7 @@ def working_clients(
 def queue_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
-    """Return two that push, if there are any, and so many that wait."""
+    """Return ``count`` takers and, unless that is 0, two producers."""
     queue = Queue(KEY)
     clients: list[Pusher | Taker] = [
         *(Pusher(f"p{at}", clock, Random(f"{seed} p{at}"), ledger, doors, pause_us) for at in range(2 if count else 0)),
@@ -168,7 +168,7 @@ def queue_clients(
 
 
 def judge_queue(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
-    """Raise RuleBroken if something is wrong with the list and stays so, although nothing fails any more."""
+    """Raise RuleBroken if a list's state stays wrong although all faults have healed."""
     queue = next((client.queue for client in clients if isinstance(client, Taker)), None)
     if queue is not None:
         settle("queue", queue.judge, clock, machine)
@@ -182,7 +182,7 @@ def judge_queue(clients: Sequence[Client], clock: VirtualClock, machine: Callabl
 def settle(
     rule: str, judge: Callable[[Machine], str], clock: VirtualClock, machine: Callable[[], Machine | None]
 ) -> None:
-    """Wait until ``judge`` has nothing to say against the state. Raise RuleBroken if it goes on complaining."""
+    """Run the cluster until ``judge`` finds no problem in its state. Raise RuleBroken after five virtual seconds."""
     complaint = ""
     for _ in range(50):
         state = machine()

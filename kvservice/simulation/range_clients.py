@@ -1,10 +1,10 @@
-"""Simulated clients that write, read and remove ranges of keys.
+"""Simulated clients that write, read and delete key ranges.
 
-They write five keys at once with one value, and remove all of them at once. So whoever reads the range, in whatever
-direction, finds all five with one value, or none. Now and then they remove the first of the keys that others give
-deadlines: nodes that do not agree which these are have different states soon.
+They set five keys atomically to one value, and delete all five atomically. A range read in either direction must
+therefore find all five with the same value, or none. They also delete the first few of a set of keys with TTLs; nodes
+that disagree about which keys those are soon diverge.
 
-Leaves to the caller: comparing the states of nodes.
+Leaves to the caller: comparing the nodes' states.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from kvservice.simulation.rules import RuleBroken
 
 KEYS: Final = [b"range:%d" % number for number in range(5)]
 END: Final = b"range;"
-"""The first key behind all that begin like these."""
+"""The exclusive end of the range that holds KEYS."""
 
 
 class RangeClient(Client):
-    """One such client."""
+    """A client that uses key ranges."""
 
     ranges_read = 0
-    """Ranges that it found full."""
+    """The number of range reads that found all keys."""
     _writes = 0
     _asked: Sequence[bytes] = ()
-    """The newest command."""
+    """The last command sent."""
 
     def _connects(self) -> bool:
         if not super()._connects():
@@ -60,12 +60,12 @@ class RangeClient(Client):
         if kind < 0.7:
             return [DELETE_RANGE, b"{c}", b"{d", b"%d" % self._random.randrange(1, 4)]
         if kind < 0.8:
-            # Nodes drop such keys at different times, and must remove the same ones all the same.
+            # Nodes remove expired keys at different times, but a range deletion must still pick the same keys.
             return [b"SET", b"{c}%d" % self._random.randrange(8), b"", b"PX", b"%d" % self._random.randrange(1, 200)]
         return [RANGE, KEYS[0], END, b"10", VALUES, self._random.choice((UP, DOWN))]
 
     def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
-        """Judge what a server has sent."""
+        """Check the replies that a server has sent."""
         for reply in replies:
             if isinstance(reply, ErrorReply):
                 continue
@@ -88,10 +88,10 @@ class RangeClient(Client):
 def range_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
-    """Return so many of them."""
+    """Return ``count`` clients that use key ranges."""
     return [RangeClient(f"g{at}", clock, Random(f"{seed} g{at}"), ledger, doors, pause_us) for at in range(count)]
 
 
 def ranges_read(clients: Sequence[Client]) -> int:
-    """Return how many full ranges they have found."""
+    """Return the total number of range reads that found all keys."""
     return sum(client.ranges_read for client in clients if isinstance(client, RangeClient))

@@ -1,8 +1,8 @@
-"""One simulated run from its seed, and what is printed about it: a line, and for a failure all that replays it.
+"""Runs one seed and reports the result: a summary line and, for a failure, everything needed to replay it.
 
-Guarantees: whatever ends a run, a broken rule or any other exception, becomes a `Failure` with the newest events of the
-run; speed counts processor time, so what else the machine does does not change it.
-Leaves to the caller: printing, and the exit code (cli/simulate).
+Guarantees: a broken invariant or any other exception becomes a `Failure` with the run's last events. Speed is measured
+in processor time, so other load on the machine does not affect it.
+Leaves to the caller: printing and the exit code (cli/simulate).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ HOUR_SECONDS: Final = 3600
 
 
 class Failure(NamedTuple):
-    """What ended a run early. at_seconds: of virtual time. detail: a traceback unless a rule was broken."""
+    """Why a run failed. ``at_seconds`` is virtual time; ``detail`` is a traceback, or empty for a broken invariant."""
 
     at_seconds: float
     reason: str
@@ -30,7 +30,7 @@ class Failure(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What a run has done. faults: how many of each kind. acknowledged: writes in histories that were judged."""
+    """The statistics of a run. ``faults`` counts by type; ``acknowledged`` counts writes in checked histories."""
 
     seed: int
     nodes: int
@@ -65,7 +65,7 @@ class Report(NamedTuple):
 
 
 def simulate(seed: int, virtual_seconds: float, conditions: Conditions = ANY) -> Report:
-    """Run a seed for so much virtual time, to the end of a cycle of phases."""
+    """Run a seed for at least ``virtual_seconds``, up to the end of a cycle of phases."""
     started = process_time()
     world = World(seed, conditions)
     failure: Failure | None = None

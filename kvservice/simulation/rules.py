@@ -1,21 +1,21 @@
-"""What must hold in a cluster at every moment, whatever fails: checked while a run goes on.
+"""The safety invariants, which are checked continuously during a simulated run.
 
-Rules, by the Raft paper's names where it has one:
+They have the Raft paper's names where it has one:
 
-    election safety        one leader a term
-    one vote               a voter gives its vote to one candidate a term, also across restarts; not if its disk is lost
-    elected                who leads was given votes of a majority (of both sets while joint)
-    durable vote           a vote that is told, or asked with, is on the voter's disk, and found there at the next start
-    state machine safety   what one node applied at an index, every node applies there, and never something else
+    election safety        at most one leader per term
+    one vote               a voter votes for one candidate per term, also across restarts, unless its disk is lost
+    elected                a leader has the votes of a majority (of both voter sets in a joint configuration)
+    durable vote           a vote is on the voter's disk before it is sent, and is still there at the next start
+    state machine safety   all nodes apply the same entry at an index
     order of applying      each node applies every index once, in order
-    durable acknowledgment no follower reports more than its disk has
-    quorum                 what a leader applies is durable on a majority (of both sets while joint)
-    match                  what the newest leader counts of a peer is on the peer's disk
-    own term               a leader commits by counting no entry that is not of its term
-    equal states           at the same index all machines are in the same state
+    durable acknowledgment a follower acknowledges only entries that are on its disk
+    quorum                 an entry that a leader applies is durable on a majority (of both voter sets if joint)
+    match                  the newest leader's match index for a peer is on that peer's disk
+    own term               a leader commits by counting replicas only for entries of its own term
+    equal states           at the same index, all state machines are equal
 
-Guarantees: a rule that is broken raises `RuleBroken` at the event that broke it.
-Leaves to the caller: telling it what happens; histories (`kvservice.simulation.ledger`).
+Guarantees: a violation raises `RuleBroken` in the event that causes it.
+Leaves to the caller: reporting the events, and checking client histories (simulation/ledger).
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ if TYPE_CHECKING:
     from replication.core.messages import Entry, HardState
 
 REMEMBERED: Final = 20_000
-"""Indexes whose entry and digest are kept: a node that is further behind gets a snapshot."""
+"""How many recent entries and digests are kept. A node that is further behind gets a snapshot."""
 NEVER: Final = 1 << 62
 PLAIN: Final = frozenset({bytes, int})
 
 
-class RuleBroken(Exception):  # noqa: N818 - says what is the case
-    """The cluster did what it must never do."""
+class RuleBroken(Exception):  # noqa: N818 - names the condition
+    """An invariant was violated."""
 
     def __init__(self, rule: str, text: str) -> None:
         self.rule = rule
@@ -47,10 +47,10 @@ class RuleBroken(Exception):  # noqa: N818 - says what is the case
 
 
 class DurableLog:
-    """What one disk is known to hold durably of the log: the term of each index. Survives its processes.
+    """The checker's record of what one disk durably holds: the term at each log index. It outlives processes.
 
-    base: all up to here is in a snapshot. is_doubtful: the disk was damaged since, so nothing is concluded from it.
-    unreported_from: the lowest index that a write changes of which it is not known whether it happened.
+    ``base``: entries up to here are in a snapshot. ``is_doubtful``: the disk was damaged, so the record proves nothing.
+    ``unreported_from``: the lowest index affected by a write that may or may not have completed.
     """
 
     __slots__ = ("base", "hard_state", "is_doubtful", "last", "terms", "unreported_from")
@@ -61,11 +61,11 @@ class DurableLog:
         self.last = 0
         self.is_doubtful = False
         self.hard_state: HardState | None = None
-        """The newest that is known to be durable."""
+        """The newest hard state that is known to be durable."""
         self.unreported_from = NEVER
 
     def begins(self, queued: Sequence[list[Entry] | int]) -> None:
-        """Note that a write begins, of entries or of the index that the log goes on behind."""
+        """Record the start of a write of entries, or of a restart of the log at a snapshot index."""
         for written in queued:
             first = written if isinstance(written, int) else written[0].index
             self.unreported_from = min(self.unreported_from, first)
@@ -80,7 +80,7 @@ class DurableLog:
                 self.append(written)
 
     def recovered(self, base: int, terms: dict[int, int], last: int) -> None:
-        """Go on from what a start has found."""
+        """Reset the record to the log that a starting process has recovered."""
         self.base, self.terms, self.last = base, terms, last
         self.unreported_from = NEVER
 
@@ -96,7 +96,7 @@ class DurableLog:
             self.last = index
 
     def restart(self, index: int) -> None:
-        """Note that the log goes on behind a snapshot."""
+        """Record that the log restarts after a snapshot."""
         self.terms.clear()
         self.base = self.last = index
 
@@ -108,12 +108,12 @@ class DurableLog:
             self.base = before_index - 1
 
     def holds(self, index: int, term: int) -> bool:
-        """Tell whether the entry is durable here, as far as is known."""
+        """Return whether the entry is known to be durable on this disk."""
         return index <= self.base or self.terms.get(index) == term
 
 
 class Rules:
-    """The rules of one run."""
+    """Checks the invariants of one run. Each method records an event and raises RuleBroken on a violation."""
 
     def __init__(self) -> None:
         self.disks: dict[str, DurableLog] = {}
@@ -125,7 +125,7 @@ class Rules:
         """False in a run in which states are made to differ (kvservice.simulation.diverging_world)."""
         self._votes: dict[str, dict[int, str]] = {}
         self._voters: dict[tuple[int, str], set[str]] = {}
-        """Who was ever told to vote for a candidate in a term."""
+        """The nodes that have sent a vote, by term and candidate."""
         self._entries: dict[int, Entry] = {}
         self._digests: dict[int, tuple[str, int]] = {}
         self._applied: dict[str, int] = {}
@@ -135,7 +135,7 @@ class Rules:
         self._applied[name] = applied
 
     def leads(self, name: str, term: int, configuration: Configuration) -> None:
-        """Note that a node considers itself the leader of a term, elected by a configuration."""
+        """Check a node that has become the leader of a term under a configuration."""
         leader = self.leaders.setdefault(term, name)
         if leader != name:
             raise RuleBroken("election safety", f"{name} leads term {term}, and so does {leader}")
@@ -145,7 +145,7 @@ class Rules:
                 raise RuleBroken("elected", f"{name} leads term {term} by votes of {sorted(voted)} out of {voters}")
 
     def votes(self, voter: str, candidate: str, term: int) -> None:
-        """Note a vote that leaves a node."""
+        """Check a vote that a node sends."""
         disk = self.disks[voter]
         if disk.hard_state is not None and disk.hard_state[:2] != (term, candidate):
             raise RuleBroken(
@@ -157,21 +157,22 @@ class Rules:
             raise RuleBroken("one vote", f"{voter} votes for {candidate} in term {term}, and has voted for {earlier}")
 
     def loses_disk(self, voter: str) -> None:
-        """Note that a node begins anew, in quarantine, and cannot know its votes.
+        """Forget the votes of a node that restarts in quarantine after losing its disk.
 
-        It is safe to vote again once a leader has committed an entry without it: whoever got its vote before has not
-        that entry, and a majority that voted for them would have refused the leader's append, or refuses them now.
+        It can safely vote again once a leader has committed an entry without it. Any candidate that got its earlier
+        vote lacks that entry, so a majority for that candidate would have refused the leader's append, or refuses the
+        candidate now.
         """
         self._votes.pop(voter, None)
 
     def acknowledges(self, name: str, index: int) -> None:
-        """Note that a node reports its log to be durable up to an index."""
+        """Check a follower's acknowledgment that its log is durable up to an index."""
         disk = self.disks[name]
         if index > max(disk.last, disk.base) and not disk.is_doubtful:
             raise RuleBroken("durable acknowledgment", f"{name} reports {index}, its disk has {disk.last}")
 
     def applies(self, name: str, entry: Entry) -> None:
-        """Note that a node is about to apply an entry; hot."""
+        """Check an entry that a node is about to apply. Hot path."""
         index = entry.index
         known = self._entries.get(index)
         if known is None:
@@ -194,7 +195,7 @@ class Rules:
             self._digests = {index: kept for index, kept in self._digests.items() if index >= first}
 
     def found(self, name: str, hard_state: HardState) -> None:
-        """Note the hard state that a node starts with."""
+        """Check the hard state that a node has recovered at startup."""
         known = self.disks[name].hard_state
         if known is not None and (
             hard_state.term < known.term or (hard_state.term == known.term and known.vote not in ("", hard_state.vote))
@@ -203,12 +204,12 @@ class Rules:
         self.disks[name].hard_state = hard_state
 
     def counts(self, leader: str, committed: int, committed_at_election: int, term_start_index: int) -> None:
-        """Note how far a leader's log is committed, and was when it was elected."""
+        """Check that a leader has not advanced its commit index to an entry of an earlier term."""
         if committed_at_election < committed < term_start_index:
             raise RuleBroken("own term", f"{leader} commits {committed}, its term begins at {term_start_index}")
 
     def matches(self, leader: str, leader_term: int, peer: str, index: int, term: int | None) -> None:
-        """Note up to which entry a leader takes a peer's log for its own. Older leaders may be behind the times."""
+        """Check a leader's match index for a peer. Deposed leaders are exempt, because their view may be stale."""
         disk = self.disks.get(peer)
         if disk is None or disk.is_doubtful or term is None or leader_term < max(self.leaders):
             return
@@ -217,9 +218,10 @@ class Rules:
             raise RuleBroken("match", text)
 
     def commits(self, leader: str, entry: Entry, configurations: Sequence[Configuration]) -> None:
-        """Note that a leader applies an entry of its own term: a quorum must have it durably.
+        """Check that an entry of the leader's own term is durable on a quorum when the leader applies it.
 
-        By one of the newest configurations: with an entry that changes them, those before it may have been committed.
+        Any of the given configurations will do, because entries before a membership change may have been committed
+        under the previous one.
         """
         if not any(self._is_on_quorum(entry, configuration) for configuration in configurations):
             voters = [configuration.voters for configuration in configurations]
@@ -237,7 +239,7 @@ class Rules:
         return disk is not None and (disk.is_doubtful or disk.holds(entry.index, entry.term))
 
     def state(self, name: str, index: int, digest: int) -> None:
-        """Note the digest of a node's state at an index."""
+        """Check a node's state digest against that of the first node to reach the index."""
         known = self._digests.setdefault(index, (name, digest))
         self.states_compared += known[0] != name
         if known[1] != digest and self.compares_states:
@@ -249,7 +251,7 @@ def _named(entry: Entry) -> str:
 
 
 def digest_of(databases: Sequence[Database], stamp_ms: int) -> int:
-    """Return a digest of all keys that are not expired, in whatever order; equal states are equal in one process only.
+    """Return a digest of all unexpired keys, independent of their order. It is comparable only within one process.
 
     The order of keys in a slot depends on when a node removed expired ones, which no command can observe.
     """

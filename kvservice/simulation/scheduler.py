@@ -1,8 +1,8 @@
-"""Runs the shipped coroutines of one simulated process on the virtual clock: a `snapshots.scheduler.Scheduler`.
+"""Runs one simulated process's coroutines on the virtual clock; implements `snapshots.scheduler.Scheduler`.
 
-Guarantees: every step of a coroutine is one event of the process, so it can be paused or killed wherever it waits. What
-a step raises comes out of that event.
-Leaves to the caller: coroutines that await nothing but this scheduler.
+Guarantees: each step of a coroutine is one event of the process, so the process can be paused or killed at any await.
+An exception from a step propagates out of that event.
+Leaves to the caller: coroutines must await only this scheduler.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from kvservice.simulation.clock import VirtualClock
 from kvservice.snapshots.scheduler import Parameters, Result
 
 WORK_SECONDS: Final = (0.001, 0.001, 0.001, 0.025)
-"""One is added with every look at the clock, which stands still within an event. The last ends a slice of work."""
+"""Virtual time stands still within an event, so each clock read adds one of these. The last ends a work slice."""
 WAIT_SECONDS_MAX: Final = 0.01
-"""Every wait takes up to so much longer than was asked for, so that other events fall into it."""
+"""The maximum random time added to every sleep, so that other events interleave with it."""
 
 
 @coroutine
@@ -67,7 +67,7 @@ class SimulatedScheduler:
         self._step(work)
 
     def spawn(self, work: Coroutine[object, None, None]) -> None:
-        """Run a coroutine from the next turn on."""
+        """Start a coroutine in the next event-loop iteration."""
         self._running.append(work)
         self._later(0, partial(self._step, work))
 

@@ -1,6 +1,6 @@
-"""Simulated clients whose transactions are scripts, and who count calls in a short time as rate limiters do.
+"""Simulated clients that run their transactions as Lua scripts, and also run a rate-limiter script.
 
-A script of commands on the keys of a cell is judged as the transaction would be: all take effect together, or none.
+A script on a cell's keys is checked like a transaction: all its commands take effect atomically, or none does.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.transactors import TRANSACTIONS_EVERY, Transactor, transactors
 
 SCRIPTS_EVERY: Final = 4
-"""Of the seeds that decide everything, each such one has a client with scripts."""
+"""In runs without fixed conditions, one seed in this many has a script client."""
 SCRIPTS_AT: Final = 2
-"""Not where clients with transactions are."""
+"""The seed's remainder, chosen so that these runs differ from those with a transaction client."""
 LIMITS_SHARE: Final = 0.3
 
 COMMANDS: Final = b"""
@@ -33,9 +33,9 @@ while at <= #ARGV do
 end
 return replies
 """
-"""Runs the commands that its arguments have: <n> <n words> <n> <n words> ...
+"""A script that runs the commands in its arguments: <n> <n words> <n> <n words> ...
 
-Numbers of Lua are exact up to 2^53 only, here as in Redis. So what INCR answers beyond that is read as text.
+Lua numbers are exact only up to 2^53, as in Redis, so a larger result of INCR is read back as a string.
 """
 LIMITER: Final = b"""
 local count = redis.call('INCR', KEYS[1])
@@ -51,7 +51,7 @@ def arguments_for(commands: list[list[bytes]]) -> list[bytes]:
 
 
 class Scripter(Transactor):
-    """One such client."""
+    """A client that sends scripts."""
 
     def _plan(self) -> Plan:
         """Choose what to send next: the commands of a transaction as one script."""
@@ -62,13 +62,13 @@ class Scripter(Transactor):
             commands = [command for _asked, command in planned[1:-1]]
             script = [b"EVAL", COMMANDS, b"0", *arguments_for(commands)]
             if self._written is planned[-1][0]:
-                # It rests on watched keys: the script is all that the transaction has.
+                # The transaction depends on watched keys, so keep MULTI and EXEC around the script.
                 return [planned[0], (None, script), planned[-1]]
             return [(planned[-1][0], script)]
         return planned
 
     def _take(self, asked: Asked | None, reply: Reply) -> bool:
-        """Note a reply; False if another node may serve better."""
+        """Record a reply; return False if the client should try another node."""
         if asked is None:
             if type(reply) is int and reply < 0:
                 raise RuleBroken("time of scripts", f"a key that lives for {LIMIT_MS} ms has a time to live of {reply}")
@@ -78,7 +78,7 @@ class Scripter(Transactor):
 
 
 def counts_by_seed(seed: int) -> tuple[int, int]:
-    """Return how many clients with transactions and with scripts a seed has that decides everything."""
+    """Return the numbers of transaction and script clients for a seed without fixed conditions."""
     return int(seed % TRANSACTIONS_EVERY == 0), int(seed % SCRIPTS_EVERY == SCRIPTS_AT)
 
 
@@ -91,7 +91,7 @@ def programs(
     doors: Callable[[], list[Door]],
     pause_us: int,
 ) -> list[Transactor]:
-    """Return so many clients. Their chance is their own: seeds without them mean what they did before."""
+    """Return the transaction and script clients. Each has its own random source, so other seeds are unaffected."""
     return [
         *transactors(with_transactions, seed, clock, ledger, doors, pause_us),
         *(Scripter(f"s{at}", clock, Random(f"{seed} s{at}"), ledger, doors, pause_us) for at in range(with_scripts)),

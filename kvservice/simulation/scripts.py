@@ -1,9 +1,9 @@
-"""Runs Lua for a simulated process: both shipped ends of the link to the script process, joined in memory.
+"""Runs Lua for a simulated process, by connecting the real node and script-process code in memory.
 
-So scripts run on their own copies of keys (`kvservice.scripting.key_cache`), as in a real node.
+Scripts therefore use their key cache (scripting/key_cache), as on a real node.
 
-Guarantees: a list of scripts runs within one event, some time after it was sent.
-Leaves to the caller: scripts that end.
+Guarantees: a batch of scripts runs within one event, some time after it was sent.
+Leaves to the caller: scripts must terminate.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Simulated clients that send transactions: some at once, some that rest on what they have read and watch.
+"""Simulated clients that send MULTI transactions, some of them guarded by Redis WATCH.
 
-An EXEC is judged as one operation on the keys of a cell: all its commands take effect together, or none. One that rests
-on watched keys counts as an operation that read them too: nothing may have changed since.
+An EXEC is checked as one atomic operation on a cell's keys. A guarded one also includes the reads made after WATCH,
+because the watched keys must not have changed since.
 """
 
 from __future__ import annotations
@@ -19,25 +19,25 @@ from kvservice.simulation.history import Answer
 from kvservice.simulation.ledger import Asked, Cell, Ledger
 
 TRANSACTIONS_EVERY: Final = 4
-"""Of the seeds that decide everything, each such one has a client with transactions."""
+"""In runs without fixed conditions, one seed in this many has a transaction client."""
 WATCHING_SHARE: Final = 0.5
-"""Of the transactions, those that rest on what was read."""
+"""The share of transactions that use WATCH."""
 
 
 class Transactor(Client):
-    """One such client."""
+    """A client that sends transactions."""
 
     _watched: Cell | None = None
-    """The cell whose keys it watches and has read."""
+    """The cell whose keys the client is watching."""
     _seen: list[Answer]
-    """What it has read of them."""
+    """The values read from those keys."""
     _before: list[Answer]
-    """What it had read when it sent its newest transaction that rests on something."""
+    """The values that the last guarded transaction was based on."""
     _written: Asked | None = None
-    """The operation that rests on that."""
+    """The history operation of that transaction."""
 
     def _plan(self) -> Plan:
-        """Choose what to send next: a transaction, or the reads that the next one will rest on."""
+        """Choose what to send next: a transaction, or the WATCH and reads that guard the next one."""
         last = self._ledger.last_read(self.name)
         if last is not None:
             return [(last, last.args)]
@@ -49,7 +49,7 @@ class Transactor(Client):
             self._chores += 1
             value = b"%b.%d" % (self.name.encode(), self._chores)
             writes = [cell.workload.put(key, value) for key in cell.keys]
-            # In the order in which the answers will be put together.
+            # Reads come first, in the order in which `_take` assembles the results.
             asked = self._written = self._ledger.ask(cell, self.name, _reads(cell) + writes)
             self._before = seen
             return [(None, [b"MULTI"]), *((None, write) for write in writes), (asked, [b"EXEC"])]
@@ -60,10 +60,10 @@ class Transactor(Client):
         return [(None, [b"MULTI"]), *((None, command) for command in asked.commands), (asked, [b"EXEC"])]
 
     def _take(self, asked: Asked | None, reply: Reply) -> bool:
-        """Note a reply; False if another node may serve better."""
+        """Record a reply; return False if the client should try another node."""
         if asked is None:
             if isinstance(reply, ErrorReply):
-                # Nothing is watched where WATCH was refused, as while a member is too old.
+                # WATCH may have been refused, as it is while a member runs too old a version.
                 self._watched = None
             elif self._watched is not None and not isinstance(reply, Status):
                 self._seen.append(answer_of(self._watched.workload.whole, reply))
@@ -92,5 +92,5 @@ def _reads(cell: Cell) -> list[list[bytes]]:
 def transactors(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Transactor]:
-    """Return some such clients. Their chance is their own: seeds without them mean what they did before."""
+    """Return ``count`` transaction clients. Each has its own random source, so other seeds are unaffected."""
     return [Transactor(f"t{at}", clock, Random(f"{seed} {at}"), ledger, doors, pause_us) for at in range(count)]

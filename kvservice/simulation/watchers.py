@@ -1,9 +1,9 @@
-"""Simulated clients that watch keys: each follows the history of changes at one node, and goes on at another.
+"""Simulated change-feed clients: each follows one node's change history for a while, then resumes on another.
 
-All who watch find the same change behind a change, with the same place in the log, wherever they look: none is missing
-and none comes twice. Who looks for changes that a node has dropped, or never had, begins anew.
+Checks: on every node, each change is followed by the same next change at the same log position, so none is missing or
+duplicated. A client whose position is older than a node's history starts over.
 
-Leaves to the caller: sending changes (kvservice.grpc.watching has its own tests); that somebody changes keys.
+Leaves to the caller: changing keys. Sending the changes (grpc/watching) has its own tests.
 """
 
 from __future__ import annotations
@@ -20,17 +20,17 @@ from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.tables.history import Change, Position
 
 READ_MAX: Final = 20
-"""So many changes are read at once, so that nodes are left in the middle of things."""
+"""Changes read at a time. It is small so that clients switch nodes in the middle of the history."""
 
 
 class Trail:
-    """What came behind what, as anybody has seen it."""
+    """The order of changes, as observed by all clients."""
 
     def __init__(self) -> None:
         self._next: dict[Position, Change] = {}
 
     def see(self, who: str, before: Position, change: Change) -> None:
-        """Note a change that came behind another one. Raise RuleBroken."""
+        """Check and record that ``change`` followed the position ``before``. Raise RuleBroken."""
         if change.position <= before:
             raise RuleBroken("each change once, in order", f"{who} sees {change} behind {before}")
         if (known := self._next.setdefault(before, change)) != change:
@@ -38,16 +38,16 @@ class Trail:
 
 
 class KeyWatcher(Client):
-    """Watches all keys."""
+    """Follows the changes of all keys."""
 
     trail: Trail
     seen: int = 0
-    """Changes in all."""
+    """The total number of changes seen."""
     _told: ClientSession | None = None
-    """The session in which it has said that it watches."""
+    """The session on which the client has enabled change recording."""
     _next: Position = (0, 0)
     _last: Position | None = None
-    """Place of the last change that it saw; None where it began anew."""
+    """The position of the last change seen; None after starting over."""
 
     def _plan(self) -> Plan:
         if self.is_closing or self._session is None or self._door is None:
@@ -62,7 +62,7 @@ class KeyWatcher(Client):
         return []
 
     def _look(self, door: Door) -> None:
-        """Read on at a node."""
+        """Read the next changes from a node."""
         first, changes = door.changes_since(self._next, READ_MAX)
         if first > self._next:
             self._next, self._last = first, None
@@ -78,7 +78,7 @@ class KeyWatcher(Client):
 def watching_clients(
     count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
 ) -> list[Client]:
-    """Return so many that watch."""
+    """Return ``count`` change-feed clients."""
     trail = Trail()
     watchers = [KeyWatcher(f"w{at}", clock, Random(f"{seed} w{at}"), ledger, doors, pause_us) for at in range(count)]
     for watcher in watchers:

@@ -1,7 +1,7 @@
-"""What simulated clients do with the keys of each type.
+"""The commands that simulated clients run on each data type.
 
-Guarantees: all commands have a model (`kvservice.simulation.models`), and are right for a key of that type or none.
-Leaves to the caller: values, of which each is new, and the two keys of a cell that something can be moved between.
+Guarantees: every checked command has a model (simulation/models), and is valid on a key of its type or a missing key.
+Leaves to the caller: supplying unique values, and the two keys of a cell for commands that move an element.
 """
 
 from __future__ import annotations
@@ -13,19 +13,19 @@ from typing import Final, NamedTuple
 Words = tuple[bytes, ...]
 Keys = tuple[bytes, ...]
 Choice = Callable[[Random, bytes, Keys, Callable[[], bytes]], list[bytes]]
-"""Chooses a command on a key, one of those of a cell."""
+"""Chooses a command, given a random source, a key, all keys of its cell and a generator of values."""
 
 PARTS: Final = 4
-"""Fields and members that clients meet on."""
+"""The number of distinct fields or members, small so that clients contend for them."""
 
 
 class Workload(NamedTuple):
-    """That of one type."""
+    """The commands for one data type."""
 
     whole: Words
-    """The command that reads all of a key, which is its second word."""
+    """The command that reads a whole value, without its key."""
     write: Words
-    """A command that writes a value, its last word."""
+    """A command that writes a value, without its key and the value."""
     choose: Choice
     reads_at_once: bool = False
     """Whether one command reads several keys: MGET."""
@@ -153,16 +153,16 @@ WORKLOADS: Final = {"string": STRINGS, "list": LISTS, "hash": HASHES, "set": SET
 
 EVERY_TYPE_AT: Final = frozenset({2, 4})
 SEEDS: Final = 5
-"""Of so many seeds that decide everything, those whose clients use keys of every type; the others use strings only."""
+"""In runs without fixed conditions, all types are used if ``seed % SEEDS`` is in EVERY_TYPE_AT, else strings."""
 
 
 def types_by_seed(seed: int) -> tuple[str, ...]:
-    """Return the types that the clients of a seed use which decides everything."""
+    """Return the data types for a seed without fixed conditions."""
     return tuple(WORKLOADS) if seed % SEEDS in EVERY_TYPE_AT else ("string",)
 
 
 def chore_on_collections(random: Random, number: int) -> list[bytes]:
-    """Return a command on keys of all types that nobody judges: only the states of the nodes are compared."""
+    """Return a collection command whose reply is not checked; only the nodes' states are compared afterwards."""
     choose = random.randrange
     key, other, text, count = b"{d}%d" % choose(9), b"{d}%d" % choose(9), b"%d" % number, b"%d" % choose(1, 9)
     many = [b"%d" % choose(40) for _ in range(choose(1, 30))]
