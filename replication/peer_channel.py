@@ -1,10 +1,10 @@
-"""Channels to other nodes: how one is opened, with which bounds, and by which certificates.
+"""Opens gRPC channels to other nodes, with their limits and TLS certificates.
 
-Guarantees: every channel is a connection of its own and resolves the name of the peer anew, so a member whose address
-changed behind its name is found at the next attempt; no proxy of the environment stands between nodes; certificates are
-read from their files for every channel and for every handshake that the server accepts, so replacing the files is
-enough. With TLS both sides show a certificate of the same authority; with a cluster secret, every call its proof.
-Leaves to the caller: when to try again, and closing what it opened.
+Guarantees: every channel has its own connection and resolves the peer's name again, so a member whose IP address has
+changed is found at the next attempt. Proxy variables of the environment are ignored. Certificates are read from their
+files for every channel and every accepted handshake, so replacing the files rotates them. With TLS both sides present a
+certificate from the same CA. With a cluster secret every call carries a proof of it.
+Leaves to the caller: retrying, and closing the channels.
 Reference: gRPC core, grpc_types.h (channel arguments).
 """
 
@@ -23,9 +23,9 @@ from replication.peer_secret import ClusterSecret, Proof, unproven
 
 MEBIBYTE: Final = 1024 * 1024
 METADATA_BYTES_MAX: Final = 16 * 1024
-"""Of a call to the server; gRPC's default."""
+"""The metadata limit of a call to the server; gRPC's default."""
 SETTLE_SECONDS: Final = 0.02
-"""What handshakes that have just begun get before their certificates are replaced; they need microseconds."""
+"""Time for handshakes in progress to finish before their certificates are replaced. They need microseconds."""
 
 
 class PeerOptions(NamedTuple):
@@ -36,21 +36,21 @@ class PeerOptions(NamedTuple):
     read_ahead_bytes: int = 16 * MEBIBYTE
     """Sent before the receiver has read: 800 MB/s where a round trip takes 20 ms."""
     queue_messages_max: int = 4096
-    """Messages that wait for a peer; the core's own window is smaller, so only a flood of heartbeats reaches it."""
+    """Messages queued per peer. The core's own window is smaller, so only a flood of heartbeats reaches this."""
     queue_bytes_max: int = 64 * MEBIBYTE
-    """Bytes that wait for a peer, or one message that is longer."""
+    """Bytes queued per peer. A single larger message is accepted into an empty queue."""
     request_bytes_max: int = 4 * MEBIBYTE
-    """A request is closed when it is so long: a heartbeat behind it waits 4 ms at 1 GB/s."""
+    """The size limit of a batch of messages: a heartbeat queued behind one waits 4 ms at 1 GB/s."""
     snapshot_bytes_per_second: int = 100 * MEBIBYTE
-    """Of all snapshots together that this node sends; 0 = no limit. Half of what a disk takes, so the log keeps up."""
+    """The limit for all outgoing snapshots together; 0 = none. Half a disk's bandwidth, so that the log keeps up."""
     retry_seconds_min: float = 0.02
     retry_seconds_max: float = 1.0
     greeting_seconds: float = 2.0
     """For connection, handshake and greeting; a lost SYN is sent again after one second."""
     greeting_seconds_max: float = 32.0
-    """That time is doubled up to here while a peer is too slow for it; otherwise no attempt would ever succeed."""
+    """The timeout doubles up to this while a peer is too slow for it; otherwise no attempt would ever succeed."""
     keepalive_seconds: float = 5.0
-    """A connection over which a ping is not answered for so long is given up; elections do not wait for it."""
+    """A connection is closed if a ping stays unanswered this long. Elections do not wait for that."""
     rpcs_max: int = 256
     """Calls that the server runs at one time: four a peer, with 64 members."""
     connections_max: int = 256
@@ -62,16 +62,16 @@ def _sizes_and_pings(options: PeerOptions) -> list[tuple[str, int]]:
     return [
         ("grpc.max_receive_message_length", options.message_bytes_max),
         ("grpc.max_send_message_length", options.message_bytes_max),
-        # Read ahead by a fixed measure: probes for a better one find less, and wake idle nodes 20 times a second.
+        # Use a fixed window: bandwidth probes choose a smaller one, and wake idle nodes 20 times a second.
         ("grpc.http2.bdp_probe", 0),
         ("grpc.http2.lookahead_bytes", options.read_ahead_bytes),
         ("grpc.keepalive_time_ms", keepalive_ms),
         ("grpc.keepalive_timeout_ms", keepalive_ms),
-        # What a ping waits for its answer is this one; without it, a minute whatever the time-out above says.
+        # This is the timeout that applies to a ping. Without it gRPC waits a minute, whatever the one above says.
         ("grpc.http2.ping_timeout_ms", keepalive_ms),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
-        # Twice as patient as peers ping; the default of 5 minutes would answer them with GOAWAY too_many_pings.
+        # Accept pings twice as often as peers send them. The default of 5 minutes would cause GOAWAY too_many_pings.
         ("grpc.http2.min_ping_interval_without_data_ms", keepalive_ms // 2),
         ("grpc.http2.min_recv_ping_interval_without_data_ms", keepalive_ms // 2),
     ]
@@ -81,7 +81,7 @@ def client_arguments(options: PeerOptions) -> list[tuple[str, int]]:
     """Return the arguments of a channel to a peer."""
     return [
         *_sizes_and_pings(options),
-        # Without it, channels to one address share a connection: bulk would stand in front of heartbeats.
+        # Otherwise channels to one address share a connection, and snapshots would delay heartbeats.
         ("grpc.use_local_subchannel_pool", 1),
         ("grpc.enable_http_proxy", 0),
         ("grpc.enable_retries", 0),
@@ -90,7 +90,7 @@ def client_arguments(options: PeerOptions) -> list[tuple[str, int]]:
 
 
 def server_arguments(options: PeerOptions) -> list[tuple[str, int]]:
-    """Return the arguments of the server; an address that is taken is refused, also by a second process of ours."""
+    """Return the arguments of the server. SO_REUSEPORT is off, so a second Redan process cannot share the port."""
     return [
         *_sizes_and_pings(options),
         ("grpc.so_reuseport", 0),
@@ -98,25 +98,25 @@ def server_arguments(options: PeerOptions) -> list[tuple[str, int]]:
         ("grpc.absolute_max_metadata_size", METADATA_BYTES_MAX),
         ("grpc.http.tarpit", 0),
         ("grpc.max_allowed_incoming_connections", options.connections_max),
-        # Who connects and says nothing is cut off: others need the place.
+        # Drop connections that never complete a handshake, since they count against the limit.
         ("grpc.server_handshake_timeout_ms", int(options.keepalive_seconds * 1000)),
     ]
 
 
 def problem_of(error: Exception) -> str:
-    """Return why a call failed, for people."""
+    """Return a readable reason why a call failed."""
     return f"{error.code().name}: {error.details()}" if isinstance(error, grpc.aio.AioRpcError) else str(error)
 
 
 def is_timeout(error: BaseException) -> bool:
-    """Tell whether a call failed only because its time was over."""
+    """Return whether a call failed because it timed out."""
     if isinstance(error, grpc.aio.AioRpcError):
         return error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
     return isinstance(error, TimeoutError)
 
 
 def longer_greeting(options: PeerOptions, seconds: float) -> float:
-    """Return the time for the next greeting, after one for which ``seconds`` were not enough."""
+    """Return the timeout for the next greeting, after one that timed out after ``seconds``."""
     return min(2 * seconds, options.greeting_seconds_max)
 
 
@@ -142,16 +142,16 @@ class Dialer:
         return grpc.aio.secure_channel(address, credentials, options=arguments)
 
     async def proof(self, channel: grpc.aio.Channel, timeout_seconds: float = 0.0) -> Proof:
-        """Return what the next call on a channel carries to show who makes it. Raise AioRpcError, SecretUnknown."""
+        """Return the credentials for the next call on a channel. Raise AioRpcError, SecretUnknown."""
         if self._secret is None:
             return unproven(self._name)
         return await self._secret.prove(channel, self._name, timeout_seconds or self.options.greeting_seconds)
 
 
 def server_credentials(tls: PeerTls) -> grpc.ServerCredentials:
-    """Return credentials for one address that ask every client for a certificate.
+    """Return credentials for one address that require a client certificate.
 
-    Blocks on files; raise OSError if one is no use. They are read again at each handshake.
+    Blocks on files, and raises OSError if one is unusable. The files are read again at each handshake.
     """
     check_pems(tls)
     return reloading_credentials(partial(read_pems, tls), requires_certificate=True)

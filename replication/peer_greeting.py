@@ -1,9 +1,9 @@
-"""The greeting at the start of every stream between nodes: who speaks, to whom, of which cluster.
+"""The greeting that starts every stream between nodes. It names the sender, the receiver and the cluster.
 
-Guarantees: a stream carries nothing before its greeting was accepted. A node of another cluster, a node under another
-name (an address that was given to somebody else), a node that speaks to itself, and one whose program is too old for
-the log of the cluster are refused with a text that names both sides.
-Leaves to the caller: proof of the name; that is what certificates are for.
+Guarantees: a stream carries nothing before its greeting is accepted. The greeting is refused, with a text that names
+both sides, if the peer is of another cluster, has an unexpected name (its address was reassigned), has this node's own
+name, or runs a version too old for the cluster's log.
+Leaves to the caller: authenticating the name, which certificates do.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ ADVICE_FOR_COPIES: Final = (
 
 
 class GreetingRefused(Exception):  # noqa: N818 -- it says what happened
-    """The other side is not who it should be; the text is for an operator."""
+    """The peer is not the expected node. The text is meant for the operator."""
 
 
 class Introduction(NamedTuple):
-    """What a peer said of itself."""
+    """The content of a peer's accepted greeting."""
 
     name: str
     incarnation: int
-    """Which start of the peer this is; grows with every start."""
+    """Identifies the peer's process; it increases with every start."""
     peer_address: str
     resp_address: str
     grpc_address: str
     feature_level: int
-    """What it can read, as far as this node knows levels."""
+    """The newest feature level that the peer supports, capped at this node's own."""
     in_return: bool = False
-    """The peer knows this node only because this node had greeted it."""
+    """The peer dialed only because this node had greeted it; this node is not in its configuration."""
     read_mode: str = ""
-    """What its reads rest on; empty from an earlier version."""
+    """The peer's ``read_mode``; empty from an earlier version."""
     election_timeout_ms: int = 0
     cluster_level: int = 0
     """The feature level of the cluster, as far as it knows."""
@@ -47,7 +47,7 @@ class Introduction(NamedTuple):
 
 
 class NodeIdentity:
-    """Who this node is; ``cluster_id`` is empty until it belongs to a cluster, and then stays."""
+    """This node's identity. ``cluster_id`` is empty until the node enters a cluster, and never changes after that."""
 
     __slots__ = (
         "cluster_id",
@@ -86,10 +86,10 @@ class NodeIdentity:
         self.read_mode = read_mode
         self.election_timeout_ms = election_timeout_ms
         self.cluster_level: Callable[[], int] = lambda: OLDEST_LEVEL
-        """Tells which feature level the cluster has reached: who cannot read it is refused."""
+        """Returns the cluster's feature level. Peers that do not support it are refused."""
 
     def greeting(self, receiver: str, *, in_return: bool = False) -> raft_pb2.Greeting:
-        """Return what this node says first to ``receiver``; ``in_return`` if it is in no configuration known here."""
+        """Return this node's greeting. ``in_return``: ``receiver`` is in no configuration known here."""
         return raft_pb2.Greeting(
             cluster_id=self.cluster_id,
             sender=self.name,
@@ -108,9 +108,9 @@ class NodeIdentity:
         )
 
     def accept(self, greeting: raft_pb2.Greeting, *, expected: str | None = None) -> Introduction:
-        """Return who greets. Raise GreetingRefused if it is nobody that this node talks to.
+        """Check a greeting and return its content. Raise GreetingRefused.
 
-        ``expected`` is the name of the peer that was dialed; None where this node was dialed.
+        ``expected`` is the name of the peer that was dialed; None for an incoming stream.
         """
         if not greeting.sender:
             raise GreetingRefused("the first request of a stream has to be a greeting that names its sender")
@@ -142,7 +142,7 @@ class NodeIdentity:
         )
 
     def _check_levels(self, greeting: raft_pb2.Greeting) -> None:
-        """Raise GreetingRefused if one of both could not read what the other one has in its log."""
+        """Raise GreetingRefused if either node could not read the other's log."""
         readable, reached = max(greeting.feature_level, OLDEST_LEVEL), self.cluster_level()
         if readable < reached:
             raise GreetingRefused(too_old(greeting.sender, readable, reached))

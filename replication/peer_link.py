@@ -1,16 +1,16 @@
-"""The stream to one peer: dialed, greeted, fed from a bounded queue, dialed again when it breaks.
+"""The outgoing stream to one peer: dials, greets, sends from a bounded queue, and redials when the stream breaks.
 
 States: dialing → open → waiting (20 ms, doubled up to 1 s, jittered) → dialing; closed from any of them.
 
-Guarantees: `send` never waits. All that is sent in one turn of the event loop travels in one request, and what is sent
-while a request is on its way, in the next. The queue is bounded in messages and bytes; what does not fit is dropped and
-counted. A peer that cannot be reached at its address is tried in turn where it says of itself that it is (``said``).
-A broken or refused stream is reported in the event loop's next turn, once for each time. While the stream is
-not open the last few messages are kept, so that a vote asked for during the connect is not lost.
-Leaves to the caller: repeating what is lost (the consensus core does), and running `run` in a task.
+Guarantees: `send` never blocks. Messages sent in one event-loop turn travel in one request, and those sent while a
+request is being written travel in the next. The queue is bounded in messages and bytes; what does not fit is dropped
+and counted. If the configured address fails, it is tried in turn with the address that the peer advertises (``said``).
+Each broken or refused stream is reported once, in the next event-loop turn. While the stream is closed the last few
+messages are kept, so that a vote request sent during the connect is not lost.
+Leaves to the caller: resending lost messages (the Raft core does), and running `run` in a task.
 
-Measured here, two processes on two cores that others used as well: from kill -9 of the peer to the report of its loss
-5 ms at the median of 20 (3 ms at best); to connect and greet 2 to 5 ms. Throughput: replication/wire.
+Between two processes on two cores, kill -9 of a peer is reported after 5 ms at the median, and connecting and greeting
+takes 2 to 5 ms. For throughput see replication/wire.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ HELD_MESSAGES_MAX: Final = 16
 """Messages kept for a peer that cannot be reached: of a leader, the heartbeats of the last second or two."""
 HELD_BYTES_MAX: Final = 1024 * 1024
 ALONE_BYTES_MAX: Final = 64
-"""Of a request that is kept; a heartbeat and its answer have less than half of that."""
+"""The size limit of the cached request. A heartbeat and its reply take less than half of it."""
 STEADY_SECONDS: Final = 1.0
-"""A stream that was open for so long starts the back-off anew; one that breaks at once does not."""
+"""A stream that stayed open this long resets the back-off."""
 
 STATUS_SECONDS: Final = 0.5
-"""The status of a stream follows its end at once, or never."""
+"""How long to wait for the status of a stream that has ended. It arrives at once or never."""
 
 WRITE_CUT_SHORT: Final = "Internal error from Core"
-"""What gRPC's Python layer says of a write into a stream that is being refused; the refusal itself it has lost then."""
+"""The error that grpc.aio reports, in place of the real reason, for a write into a stream that is being refused."""
 
 RawStream = grpc.aio.StreamStreamCall[bytes, bytes]
 
@@ -67,7 +67,7 @@ class LinkCounts(NamedTuple):
 
 
 class PeerLink:
-    """The way to one peer."""
+    """The outgoing stream to one peer."""
 
     def __init__(
         self,
@@ -81,17 +81,17 @@ class PeerLink:
         on_failed: Callable[[PeerLink, bool], None],
         on_greeted: Callable[[Introduction], None],
     ) -> None:
-        # on_lost: told at once of every end of an open stream (True) and of every attempt that failed (False).
-        # on_failed: told the same once ``problem`` says why.
+        # on_lost: called immediately when an open stream ends (True) or an attempt fails (False). on_failed: called for
+        # the same events once ``problem`` has the reason.
         self.peer = peer
         self.address = address
-        """Where the configuration, or whoever made this link, has it."""
+        """The peer's address according to the configuration, or to the creator of this link."""
         self.said = ""
-        """Where the peer says that it is, if it ever did."""
+        """The address that the peer advertises, if known."""
         self.target = address
-        """Where it was reached last, or is looked for now."""
+        """The address in use, or being tried."""
         self.in_return = in_return
-        """The peer is in no configuration, and dialed only because it speaks to this node."""
+        """The peer is in no known configuration, and is dialed only because it contacted this node."""
         self.is_open = False
         self.channel: grpc.aio.Channel | None = None
         """The connection of the stream, from the greeting until it is closed."""
@@ -109,7 +109,7 @@ class PeerLink:
         self._queued_bytes = 0
         self._digest: StateDigest | None = None
         self._alone: Message | None = None
-        """The last message that was a request by itself, and that request: an idle group says the same all the time."""
+        """The last message sent alone. Its encoding is cached in ``_request``, since an idle group repeats itself."""
         self._request = b""
         self._wake = asyncio.Event()
         """Set while there may be something to write, or the stream has ended."""
@@ -150,7 +150,7 @@ class PeerLink:
             self._keep_newest()
 
     def send_digest(self, digest: StateDigest) -> None:
-        """Send a digest with the next request; a newer one takes the place of one that waits."""
+        """Send a digest with the next request, replacing any digest that is still queued."""
         self._digest = digest
         if self.is_open:
             self._wake.set()
@@ -162,7 +162,7 @@ class PeerLink:
             self._dropped += 1
 
     def _next_request(self) -> bytes:
-        """Take what fits into one request, at least one message or the digest; something waits."""
+        """Dequeue and encode as much as fits into one request. Requires a queued message or digest."""
         queue = self._queue
         digest, self._digest = self._digest, None
         if digest is None and len(queue) == 1:
@@ -203,12 +203,12 @@ class PeerLink:
                 self._requests_sent += 1
                 await call.write(request)
             if self._is_draining:
-                # A closed connection would take with it what the peer has not read yet.
+                # Wait for the peer to finish: closing the connection would discard what it has not read yet.
                 await call.done_writing()
                 await call.code()
                 return
 
-    # -- its life ------------------------------------------------------------------------------------------------------
+    # -- connecting ----------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Keep the stream open until cancelled, or until all is sent after `drain`."""
@@ -235,11 +235,11 @@ class PeerLink:
                 delay = min(2 * delay, self._options.retry_seconds_max)
 
     def hurry(self) -> None:
-        """Dial at once if this waits to dial again: the peer has just shown that it is there."""
+        """Skip the back-off, because the peer has just shown that it is up."""
         self._hurry.set()
 
     def drain(self) -> None:
-        """Let `run` end once what waits is sent, or could not be."""
+        """Let `run` end once the queue is sent or the stream has failed."""
         self._is_draining = True
         self._wake.set()
         self._hurry.set()
@@ -256,7 +256,7 @@ class PeerLink:
                     call: RawStream = channel.stream_stream(EXCHANGE)(metadata=proof.metadata)
                     introduction = await self._greet(call, proof)
             except (LinkBroken, grpc.aio.AioRpcError, OSError) as error:
-                # Only a peer that has taken the connection gets more time: a name that leads nowhere is looked up anew.
+                # Extend the timeout only for a peer that accepted the connection. A dead name is resolved again soon.
                 if is_timeout(error) and channel is not None and channel.get_state() is grpc.ChannelConnectivity.READY:
                     self._greeting_seconds = longer_greeting(self._options, seconds)
                 self._on_lost(self, False)
@@ -275,7 +275,7 @@ class PeerLink:
                 await channel.close()
 
     async def _greet(self, call: RawStream, proof: Proof) -> Introduction:
-        """Say who this is, and return who answers. Raise LinkBroken, OSError."""
+        """Exchange greetings and return the peer's. Raise LinkBroken, OSError."""
         request = raft_pb2.ExchangeRequest(greeting=self._identity.greeting(self.peer, in_return=self.in_return))
         try:
             await call.write(request.SerializeToString())
@@ -301,12 +301,12 @@ class PeerLink:
             self._wake.set()
 
     def _ended(self, _call: object) -> None:
-        """Learn, in the event loop, that the stream has ended: by a reset, by the end of the peer, or by ourselves."""
+        """Handle the end of the stream, whichever side ended it."""
         if not self.is_open:
             return
         self.is_open = False
         self._losses += 1
-        # What waits was meant for a conversation that is over; the core begins again with a probe.
+        # The queued messages are useless now: the core restarts replication with a probe.
         self._dropped += len(self._queue)
         self._queue.clear()
         self._queued_bytes = 0
@@ -315,7 +315,7 @@ class PeerLink:
 
 
 async def _reason(call: RawStream) -> str:
-    """Return why a stream ended, for people."""
+    """Return a readable reason why a stream ended."""
     try:
         async with asyncio.timeout(STATUS_SECONDS):
             code, details = await call.code(), await call.details()

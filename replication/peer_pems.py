@@ -1,6 +1,6 @@
-"""The PEM files by which nodes speak TLS to each other: read, and looked at before anything listens.
+"""Reads and validates the PEM files for TLS between nodes.
 
-Guarantees: of a file that cannot be used it is said which one it is and why, also where OpenSSL or gRPC would not.
+Guarantees: the error for an unusable file names the file and the reason, even where OpenSSL or gRPC would not.
 Leaves to the caller: reading them off the event loop, and again when they are replaced (replication/peer_channel).
 """
 
@@ -46,7 +46,7 @@ def check_pems(tls: PeerTls) -> None:
             raise PemUnusable(part, f"{path} cannot be read: {error.strerror}") from error
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
-        # A key that is encrypted would be asked for at the terminal.
+        # Without a password, OpenSSL would prompt on the terminal for an encrypted key.
         context.load_cert_chain(tls.certificate, tls.key, password="")
     except ssl.SSLError as error:
         text = f"{tls.certificate} and {tls.key} are no certificate (PEM) with its key: {error}"

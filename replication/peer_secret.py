@@ -1,16 +1,16 @@
-"""The cluster secret: how two nodes show each other that both know it, without saying it.
+"""Mutual challenge-response authentication of nodes with the cluster secret, which itself is never sent.
 
-Order, for every call between nodes: the side that dials asks for a number that was never used (Challenge) and gives one
-of its own → its call carries that number and an HMAC of both under the secret → the side that answers checks it before
-it reads anything else, and sends an HMAC of its own in front of its answer → the side that dials checks that one.
+For every call between nodes: the caller sends a nonce and requests one (Challenge) → its call carries the server's
+nonce and an HMAC of both under the secret → the server checks it before processing anything else, and sends its own
+HMAC ahead of the response → the caller checks that HMAC.
 
-Guarantees: what is refused is refused before a byte of it is looked at. A number counts once, and for a minute. The two
-HMACs differ by their label, so neither side can give back what it was given. They are compared in constant time. The
-secret stands in no log, no error and no message, and there is no text of this object that has it.
-Leaves to the caller: saying in its log who was refused. Whoever sits on the wire can still read and change what
-follows: that is what certificates are for. Whoever reaches the port can ask for numbers without knowing the secret, and
-so drive out those of others before their calls come, who then have to ask again: keep the port to nodes.
-Reference: RFC 2104 (HMAC), with SHA-256 and 256 bits of a random number from each side.
+Guarantees: an unauthenticated request is refused before it is parsed. A nonce is valid once, for a minute. The two
+HMACs have different labels, so neither side can reflect the other's. They are compared in constant time. The secret
+appears in no log, error, message or repr.
+Leaves to the caller: logging refused callers. An attacker on the network can still read and change the traffic that
+follows; TLS prevents that. Anyone who reaches the port can request nonces without the secret, which evicts those of
+real nodes and makes them retry, so restrict the port to the nodes.
+Reference: RFC 2104 (HMAC), with SHA-256 and a 256-bit nonce from each side.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ NONCE_KEY: Final = "redan-nonce-bin"
 PROOF_KEY: Final = "redan-proof-bin"
 NONCE_BYTES: Final = 32
 ISSUED_MAX: Final = 1024
-"""Numbers that wait for their call: 64 members with four calls each, four times over."""
+"""Outstanding nonces: 64 members with four calls each, times four."""
 ISSUED_SECONDS: Final = 60.0
 UNNAMED: Final = "(unnamed)"
 DIALS: Final = b"redan: the node that dials"
@@ -44,7 +44,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9._-]{1,63}")
 
 
 class Unproven(Exception):  # noqa: N818 -- it says what happened
-    """A call without the proof that its caller knows the secret; the text is for an operator."""
+    """The caller has not proved that it knows the secret. The text is meant for the operator."""
 
 
 class SecretUnknown(OSError):  # noqa: N818 -- it says what happened
@@ -52,13 +52,13 @@ class SecretUnknown(OSError):  # noqa: N818 -- it says what happened
 
 
 class Proof(NamedTuple):
-    """What one call to another node carries, and what has to come back."""
+    """The metadata that authenticates one call, and the proof expected in return."""
 
     metadata: tuple[tuple[str, str | bytes], ...]
     expected: bytes = b""
 
     async def check(self, call: Any) -> None:
-        """Wait for the other side's proof. Raise SecretUnknown if it has none; call it once an answer has begun."""
+        """Check the server's proof, once its response has begun. Raise SecretUnknown."""
         if self.expected:
             given = _value_of(await call.initial_metadata() or (), PROOF_KEY)
             if not isinstance(given, bytes) or not hmac.compare_digest(given, self.expected):
@@ -66,11 +66,11 @@ class Proof(NamedTuple):
 
 
 class _Issued(NamedTuple):
-    """A number that waits for its call."""
+    """A nonce that was issued and not used yet."""
 
     name: str
     nonce: bytes
-    """The number of the side that dials."""
+    """The caller's nonce."""
     until_s: float
 
 
@@ -83,7 +83,7 @@ class ClusterSecret:
         assert secret
         self._key = secret.encode("utf-8", "surrogateescape")
         self._issued: dict[bytes, _Issued] = {}
-        """By the number; the oldest first."""
+        """By this node's nonce, oldest first."""
 
     def _proof(self, label: bytes, name: str, dialing: bytes, answering: bytes) -> bytes:
         return hmac.digest(self._key, b"\0".join((label, name.encode(), dialing + answering)), "sha256")
@@ -91,9 +91,9 @@ class ClusterSecret:
     # -- the side that dials -------------------------------------------------------------------------------------------
 
     async def prove(self, channel: grpc.aio.Channel, name: str, timeout_seconds: float) -> Proof:
-        """Return what the next call on a channel has to carry; ``name`` is this node's.
+        """Run the challenge and return the proof for the next call on a channel; ``name`` is this node's.
 
-        Raise AioRpcError, or SecretUnknown for an answer that is none.
+        Raise AioRpcError, or SecretUnknown for a malformed response.
         """
         mine = secrets.token_bytes(NONCE_BYTES)
         ask: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(CHALLENGE)
@@ -112,7 +112,7 @@ class ClusterSecret:
     # -- the side that answers -----------------------------------------------------------------------------------------
 
     def challenge(self, name: str, nonce: bytes) -> bytes:
-        """Return a number for the next call of a node that dials with a number of its own. Raise Unproven."""
+        """Issue a nonce for a caller's next call, in exchange for the caller's own. Raise Unproven."""
         if not _NAME.fullmatch(name):
             raise Unproven("it gives no name that a node can have")
         if len(nonce) != NONCE_BYTES:
@@ -126,7 +126,7 @@ class ClusterSecret:
         return mine
 
     def accept(self, metadata: Iterable[tuple[str, str | bytes]]) -> bytes:
-        """Return what proves this node to a caller that has proven itself. Raise Unproven."""
+        """Check the caller's proof, and return this node's. Raise Unproven."""
         given = tuple(metadata)
         mine, proof = _value_of(given, NONCE_KEY), _value_of(given, PROOF_KEY)
         if not isinstance(mine, bytes) or not isinstance(proof, bytes):
@@ -140,18 +140,18 @@ class ClusterSecret:
 
 
 def unproven(name: str) -> Proof:
-    """Return what a call of a node without a secret carries."""
+    """Return the call metadata of a node that has no secret."""
     return Proof(((NAME_KEY, name),) if name else ())
 
 
 def named_by(metadata: Iterable[tuple[str, str | bytes]]) -> str:
-    """Return who a caller says it is, which may be anybody."""
+    """Return the name that a caller claims. It is not authenticated."""
     name = _value_of(metadata, NAME_KEY)
     return printable_name(name) if isinstance(name, str) else UNNAMED
 
 
 def printable_name(name: str) -> str:
-    """Return a name that a caller gave, if it is one that a node can have."""
+    """Return a caller's name if it is a valid node name, else a placeholder."""
     return name if _NAME.fullmatch(name) else UNNAMED
 
 

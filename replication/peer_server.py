@@ -1,10 +1,10 @@
-"""The gRPC server of the peer plane, for other nodes only.
+"""The gRPC server on the peer port.
 
-Guarantees: an address that is taken is an OSError before anything is served, also when the process that has it is one
-of ours. With TLS every caller has to show a certificate of the nodes' authority. Calls at one time, sizes of messages
-and pings are bounded (`PeerOptions`).
-Leaves to the caller: what is answered (replication/peer_servicer); start it before the directory is looked at: nodes
-that start together ask each other who they are.
+Guarantees: an address in use raises OSError before anything is served, even if another Redan process holds it. With TLS
+every caller must present a certificate from the nodes' CA. Concurrent calls, message sizes and pings are bounded
+(`PeerOptions`).
+Leaves to the caller: the handlers (replication/peer_servicer), and starting the server before the data directory is
+read, since nodes that start together query each other.
 Reference: gRPC core, grpc_types.h (channel arguments).
 """
 
@@ -22,7 +22,7 @@ from replication.peer_pems import PeerTls
 from replication.peer_servicer import PeerServicer
 
 STOP_SECONDS: Final = 0.5
-"""What calls get to end by themselves; streams are told first."""
+"""The grace period for running calls at shutdown. Streams are cancelled first."""
 
 
 def open_port(add: Callable[[str], int], addresses: Sequence[str], port: int = 0) -> int:
@@ -49,16 +49,16 @@ class PeerServer:
     def __init__(self, address: str, servicer: PeerServicer, options: PeerOptions, tls: PeerTls | None = None) -> None:
         # address: host:port; port 0 lets the system choose.
         self.address = address
-        """Where it listens; the port is the true one once it has started."""
+        """The listening address, with the actual port once the server has started."""
         self._servicer = servicer
         self._options = options
         self._tls = tls
         self._server: grpc.aio.Server | None = None
 
     async def start(self, addresses: Sequence[str] = ()) -> None:
-        """Bind and serve. Raise OSError when an address cannot be had, or a certificate cannot be read.
+        """Bind and serve. Raise OSError if an address is unavailable or a certificate is unreadable.
 
-        ``addresses`` are those behind ``address``, if that is a name or has several.
+        ``addresses`` are the resolved addresses of ``address``, if that is a host name or a list.
         """
         options, tls = self._options, self._tls
         addresses = addresses or [self.address]

@@ -1,13 +1,14 @@
-"""RaftService: what this node answers to other nodes.
+"""Implements RaftService, the RPCs that a node serves to other nodes.
 
-Guarantees: with a cluster secret, nothing of a call is looked at before its proof (UNAUTHENTICATED). Nothing but a
-greeting is read before the greeting was accepted; who is refused learns why (FAILED_PRECONDITION with a text for an
-operator). Of each sender one process counts. A later start is refused while another process of that name answers or
+Guarantees: with a cluster secret, a call's proof is checked before its request is parsed (UNAUTHENTICATED). Nothing but
+the greeting is read until the greeting is accepted, and a refusal gives its reason (FAILED_PRECONDITION).
+Only one process of each member is accepted. A new incarnation is refused while another process of that name answers or
 keeps its stream open, because it may run on a copy of the data directory. Once it is accepted, its Exchange stream ends
-the one before, and earlier starts are refused. Bytes that are no message end the stream with INVALID_ARGUMENT and reach
-nobody. The end of a stream is reported as the loss of its sender, in the event loop's turn in which it is known.
-Introduce and Challenge are answered from the first moment; the rest once `attach` was called, and UNAVAILABLE before.
-Leaves to the caller: what Introduce, Join and Forward say, and stopping the server.
+the previous one, and older incarnations are refused.
+Undecodable bytes end the stream with INVALID_ARGUMENT and are not delivered. The end of a stream is reported as the
+loss of its sender in the same event-loop turn. Introduce and Challenge work from the start; the other RPCs return
+UNAVAILABLE until `attach` is called.
+Leaves to the caller: the logic of Introduce, Join and Forward, and stopping the server.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from replication.snapshot_receiver import SnapshotReceiver, TransferRefused
 from replication.wire import Batch, StateDigest, WireError, decode_request
 
 GREETING_SECONDS: Final = 10.0
-"""For the first request of a stream: a connection that says nothing holds one call of `PeerOptions.rpcs_max`."""
+"""Timeout for a stream's first request, since a silent stream uses up one of `PeerOptions.rpcs_max`."""
 SENDERS_MAX: Final = 128
-"""Senders whose latest start is remembered: twice the members that a cluster can have."""
+"""How many senders' incarnations are remembered: twice the maximum number of members."""
 
 RawContext = grpc.aio.ServicerContext[bytes, bytes]
 _Proto = TypeVar("_Proto", bound=Message)
@@ -46,13 +47,13 @@ class RpcRefused(Exception):  # noqa: N818 -- it says what happened
 
 
 class PeerListener(Protocol):
-    """The node, as its peers reach it. No call waits."""
+    """The Raft node's interface for incoming messages. No call blocks."""
 
     def receive(self, sender: str, incarnation: int, messages: list[CoreMessage]) -> None:
-        """Take messages of a peer, in order."""
+        """Handle a peer's messages in order."""
 
     def peer_lost(self, peer: str) -> None:
-        """Learn that a stream from or to a peer has ended, or was refused."""
+        """Report that a stream to or from a peer has ended or was refused."""
 
 
 class ForwardStream(Protocol):
@@ -72,7 +73,7 @@ class StreamEnded(Exception):  # noqa: N818 -- it says what happened
 
 
 class Attached(NamedTuple):
-    """What a node has once it belongs to a cluster."""
+    """The handlers that exist once the node is in a cluster."""
 
     listener: PeerListener
     snapshots: SnapshotReceiver
@@ -93,7 +94,7 @@ async def _nobody_answers(_name: str) -> Mapping[str, int]:
 
 
 class PeerServicer:
-    """The service of one node."""
+    """The RaftService handlers of one node."""
 
     def __init__(
         self,
@@ -108,10 +109,10 @@ class PeerServicer:
         on_refused: Callable[[str, str, str], None] = lambda _name, _address, _text: None,
         secret: ClusterSecret | None = None,
     ) -> None:
-        # find: returns, by address, the start of each process that answers where a node is known to be.
-        # on_greeted: told of every Exchange stream that begins. on_unheard: told of every end of one that has no
-        # successor. on_defect: told what the listener should not have raised; by default the event loop's exception
-        # handler is. on_refused: told the name that a caller gave, where it called from, and why it is refused.
+        # find: returns the incarnation of each process that answers at a peer's known addresses, by address.
+        # on_greeted: called when an Exchange stream begins. on_unheard: called when one ends without a successor.
+        # on_defect: called with an unexpected exception of the listener; by default the event loop's handler gets it.
+        # on_refused: called with a refused caller's claimed name, its address and the reason.
         self._identity = identity
         self._introduce = introduce
         self._join = join
@@ -122,13 +123,13 @@ class PeerServicer:
         self._on_refused = on_refused
         self._secret = secret
         self.bytes_received = self.messages_received = 0
-        """Bytes and number of the messages of peers so far; snapshots are counted by their receiver."""
+        """Bytes and messages received from peers so far. Snapshots are counted by their receiver."""
         self.topics: dict[str, Callable[[bytes], Awaitable[bytes]]] = {}
-        """What Inspect answers to the argument of a request, by topic."""
+        """The handlers of the Inspect RPC, by topic."""
         self._attached: Attached | None = None
         self._inbound: dict[str, _Inbound] = {}
         self._incarnations: dict[str, int] = {}
-        """The latest start of each sender that was accepted, the longest unheard first."""
+        """The latest accepted incarnation of each sender, least recently seen first."""
         self._is_stopping = False
 
     def attach(self, attached: Attached) -> None:
@@ -141,7 +142,7 @@ class PeerServicer:
         return len(self._inbound)
 
     def hears(self, peer: str) -> bool:
-        """Tell whether a peer has an open stream to this node."""
+        """Return whether a peer has an open stream to this node."""
         return peer in self._inbound
 
     def stop(self) -> None:
@@ -187,7 +188,7 @@ class PeerServicer:
             await self._receive_until_end(context, attached, introduction)
         except asyncio.CancelledError:
             if self._inbound.get(sender) is not mine or self._is_stopping:
-                # Ended by us: without a status the other side would wait for one.
+                # This node ended the stream. Send a status, or the peer would keep waiting for one.
                 await context.abort(grpc.StatusCode.ABORTED, "a later stream took its place, or the node stops")
             raise
         finally:
@@ -207,7 +208,7 @@ class PeerServicer:
                 return
             self.bytes_received += len(raw)
             if raw != last:
-                # An idle group says the same all the time.
+                # An idle group repeats the same request, so decode only when it changes.
                 try:
                     last, batch = raw, decode_request(raw)
                 except WireError as error:
@@ -303,7 +304,7 @@ class PeerServicer:
     # -- what all calls begin with -------------------------------------------------------------------------------------
 
     async def _require_proof(self, context: RawContext) -> None:
-        """End the call of a node that does not show that it knows the cluster secret; show it ours."""
+        """Abort the call unless the caller proves that it knows the cluster secret, and send this node's proof."""
         if self._secret is None:
             return
         metadata = context.invocation_metadata() or ()
@@ -320,7 +321,7 @@ class PeerServicer:
     # -- what all streams begin with -----------------------------------------------------------------------------------
 
     async def _begin_stream(self, context: RawContext) -> tuple[Attached, bytes]:
-        """Return what serves a stream, and its first request; end the call if it has no proof or comes too early."""
+        """Return the handlers and a stream's first request. Abort if it is unauthenticated or comes too early."""
         # A refusal waits for the first request, as that of a unary call does. If it came while the caller was still
         # writing, grpc.aio would report "Internal error from Core" there in place of the reason.
         raw = await _first_request(context)
@@ -333,7 +334,7 @@ class PeerServicer:
         return self._attached
 
     async def _accepted(self, context: RawContext, first: _Greeted | None) -> Introduction:
-        """Return who speaks; end the call if it is nobody that this node talks to."""
+        """Return the caller's greeting, or abort the call if it is refused."""
         try:
             peer = self._identity.accept(first.greeting if first is not None else raft_pb2.Greeting())
             if peer.incarnation > self._incarnations.get(peer.name, 0):
@@ -343,19 +344,20 @@ class PeerServicer:
             name = printable_name(first.greeting.sender) if first is not None else UNNAMED
             self._on_refused(name, context.peer(), str(error))
             await _refuse(context, str(error))
-        # The node may have begun to stop while the sender was looked for.
+        # The node may have begun to stop during the wait for ``_find``.
         await self._require_attached(context)
         return peer
 
     def _refuse_second_process(self, peer: Introduction, answering: Mapping[str, int]) -> None:
-        """Raise GreetingRefused unless this start of a peer is the only one that may be running."""
+        """Raise GreetingRefused if another incarnation of this peer may still be running."""
         for address, incarnation in answering.items():
             if incarnation != peer.incarnation:
                 raise GreetingRefused(runs_already(peer.name, address))
         inbound = self._inbound.get(peer.name)
         if inbound is None or inbound.peer.incarnation == peer.incarnation:
             return
-        # After a power failure a stream stays open until a ping is missed. Who answers in its place need not wait.
+        # After a power failure the old stream stays open until a ping times out. A new process that answers at the same
+        # address has evidently replaced the old one, and need not wait for that.
         if not answering or inbound.peer.peer_address != peer.peer_address:
             raise GreetingRefused(
                 f"another process of {peer.name} is still connected to {self._identity.name}; "
@@ -363,7 +365,7 @@ class PeerServicer:
             )
 
     def _remember_start(self, peer: Introduction) -> None:
-        """Take this start of a peer as its latest. Raise GreetingRefused if a later one was accepted."""
+        """Record this incarnation as the peer's latest. Raise GreetingRefused if a later one was accepted."""
         latest = self._incarnations.get(peer.name, 0)
         if peer.incarnation < latest:
             raise GreetingRefused(
@@ -377,15 +379,15 @@ class PeerServicer:
 
 
 class _Greeted(Protocol):
-    """A first request."""
+    """A stream's first request, which carries a greeting."""
 
     @property
     def greeting(self) -> raft_pb2.Greeting:
-        """Who speaks."""
+        """The sender's greeting."""
 
 
 class _ServedForward:
-    """A Forward stream behind its greeting."""
+    """A Forward stream after its greeting."""
 
     def __init__(self, peer: Introduction, context: RawContext) -> None:
         self.peer = peer
@@ -410,7 +412,7 @@ class _ServedForward:
 
 
 async def _first_request(context: RawContext) -> bytes:
-    """Return the first request; empty bytes if none came, which no greeting is."""
+    """Return the first request, or empty bytes (never a valid greeting) if the stream ended first."""
     try:
         async with asyncio.timeout(GREETING_SECONDS):
             return await _next_request(context.read) or b""

@@ -1,15 +1,14 @@
-"""The other nodes, as this one reaches them: a link to each, snapshots to those far behind, calls to any of them.
+"""The outgoing side of the peer network: a link to each peer, snapshot transfers, and unary calls.
 
-Implements the port Transport. One task a peer: a slow or dead one costs the others nothing.
+Implements the Transport port. Each peer has its own task, so a slow or dead peer does not delay the others.
 
-Guarantees: `send`, `send_snapshot`, `send_digest` and `peers_changed` never wait. The loss of a peer is reported in the
-event loop's turn in which a stream to it breaks or a dial is refused. While the peer's own stream to this node is open
-a refused dial is no loss: it lives, and only the way there is closed.
-A member is dialed at the address that the configuration has, unless `moves` says that it has left it. A node that
-greets and is in no configuration known here (it leads, and this node has yet to learn of its group) is dialed at the
-address that it gave, as long as it is heard.
-A member that greets and cannot be reached at the configuration's address is looked for where it says that it is, too.
-Leaves to the caller: telling it about the inbound side (`greeted`, `unheard`, `hears`), what is sent, and stopping it.
+Guarantees: `send`, `send_snapshot`, `send_digest` and `peers_changed` never block. The loss of a peer is reported in
+the event-loop turn in which its stream breaks or a dial is refused. A refused dial is not reported while the peer's own
+stream to this node is open, since the peer is evidently alive.
+A member is dialed at its configured address, unless `moves` redirects it. If that fails and the member has greeted, its
+advertised address is tried too. A node that greets but is in no known configuration, such as a leader whose
+configuration has not arrived yet, is dialed at its advertised address for as long as its stream is open.
+Leaves to the caller: reporting the inbound streams (`greeted`, `unheard`, `hears`), what is sent, and calling `stop`.
 """
 
 from __future__ import annotations
@@ -35,34 +34,34 @@ from replication.wire import StateDigest
 
 FORWARD: Final = "/redan.raft.v1.RaftService/Forward"
 DRAIN_SECONDS: Final = 2.0
-"""For what waits for a peer that was removed: with it goes the news of its removal."""
+"""Time to flush the queue of a removed peer, which includes the commit of its removal."""
 REASONS_MAX: Final = 2
-"""A member has two addresses at most: that of the configuration, and its own word."""
+"""A member has at most two addresses: the configured one and the advertised one."""
 SNAPSHOT_PAUSE_SECONDS: Final = 1.0
-"""Between a snapshot that failed and the report of it: the core asks for another as soon as it hears."""
+"""Delay before a failed transfer is reported, because the core then requests the next one at once."""
 FIND_SECONDS: Final = 1.0
-"""For asking which process of a peer answers: half of the time that its greeting, which waits meanwhile, may take."""
+"""Timeout for asking which process of a peer is running: half the timeout of the greeting that waits for it."""
 
 
 class PeerEvent(Enum):
-    """What is worth a line in the log."""
+    """Events that are logged."""
 
     CONNECTED = "connected"
     LOST = "lost"
     UNREACHABLE = "unreachable"
-    """The first of a row of attempts that failed, or one that failed for another reason than the last."""
+    """The first failed attempt in a series, or one that failed for a new reason."""
     SNAPSHOT_SENT = "snapshot_sent"
     SNAPSHOT_NOT_SENT = "snapshot_not_sent"
 
 
 class PeersListener(Protocol):
-    """The node, as its links reach it. No call waits."""
+    """The Raft node's interface for events of its links. No call blocks."""
 
     def peer_lost(self, peer: str) -> None:
-        """Learn that a stream from or to a peer has ended, or was refused."""
+        """Report that a stream to or from a peer has ended or was refused."""
 
     def snapshot_sent(self, peer: str, ok: bool) -> None:
-        """Learn that a peer has installed a snapshot, or that it could not be sent."""
+        """Report that a peer has installed a snapshot, or that the transfer failed."""
 
 
 class Peers:
@@ -77,11 +76,11 @@ class Peers:
         hears: Callable[[str], bool] = lambda _peer: False,
         on_event: Callable[[PeerEvent, str, str], None] = lambda _event, _peer, _text: None,
     ) -> None:
-        # hears: whether a peer has an open stream to this node. on_event: told what happened, to whom, and why.
+        # hears: whether a peer has an open stream to this node. on_event: called with event, peer and reason.
         self.introductions: dict[str, Introduction] = {}
-        """What each peer last said of itself. Bound: members, and those who greeted."""
+        """The last greeting of each peer. Bound: the members, and other nodes that greeted."""
         self.moves: Mapping[tuple[str, str], str] = {}
-        """Where to dial a member instead, by its name and an address that it has left; set before the first links."""
+        """The new address of each moved member, by its name and old address. Set before the first link is made."""
         self._identity = identity
         self._dialer = dialer
         self._snapshots = snapshots
@@ -94,13 +93,13 @@ class Peers:
         """Of every link, also of those that are being drained."""
         self._transfers: dict[str, asyncio.Task[None]] = {}
         self._bytes_sent = self._messages_sent = 0
-        """Of links that have ended."""
+        """The totals of links that have ended."""
         self._said: dict[str, list[str]] = {}
-        """Why each peer could not be reached, as far as it was logged: a reason for each address that was tried."""
+        """The logged reasons why each peer was unreachable, one per address tried."""
         self._forward_seconds = dialer.options.greeting_seconds
         """How long the next Forward stream may take to open."""
         self._forward_problem: tuple[str, str] | None = None
-        """To whom the last Forward stream could not be opened and why, if that was logged."""
+        """The peer and reason of the last logged failure to open a Forward stream."""
         self._is_stopped = False
 
     def attach(self, listener: PeersListener) -> None:
@@ -116,9 +115,9 @@ class Peers:
             link.send(messages)
 
     def send_snapshot(self, peer: str, snapshot: InstallSnapshot) -> None:
-        """Begin to stream the newest snapshot; ``snapshot_sent`` of the node is called in the end.
+        """Start sending the newest snapshot. The node's ``snapshot_sent`` is called at the end.
 
-        A transfer to the same peer that is under way ends without that call.
+        A running transfer to the same peer is cancelled without that call.
         """
         if (before := self._transfers.pop(peer, None)) is not None:
             before.cancel()
@@ -127,9 +126,9 @@ class Peers:
             task.add_done_callback(_raise_defect)
 
     def peers_changed(self, configuration: Configuration) -> None:
-        """Dial members that are new or have moved; in the next turn, end links to those that are no longer members.
+        """Dial new and moved members, and close the links to removed ones in the next event-loop turn.
 
-        What is sent to them in this turn still goes: the news of their removal.
+        The delay lets this turn's messages, which announce the removal, still reach them.
         """
         name = self._identity.name
         written = {peer: configuration.addresses.get(peer, "") for peer in configuration.members if peer != name}
@@ -145,14 +144,14 @@ class Peers:
                 self._end(peer)
 
     def send_digest(self, digest: StateDigest) -> None:
-        """Send a digest of the state to everybody; a newer one takes the place of one that waits."""
+        """Send a state digest to every peer, replacing any digest that is still queued."""
         for link in self._links.values():
             link.send_digest(digest)
 
     # -- the inbound side ----------------------------------------------------------------------------------------------
 
     def greeted(self, introduction: Introduction) -> None:
-        """Learn that a peer has opened a stream to this node."""
+        """Record that a peer has opened a stream to this node."""
         peer = introduction.name
         self.introductions[peer] = introduction
         link = self._links.get(peer)
@@ -163,7 +162,7 @@ class Peers:
             self._dial(peer, introduction.peer_address, in_return=True)
 
     def unheard(self, peer: str) -> None:
-        """Learn that a peer's stream to this node has ended, and no other took its place."""
+        """Record that a peer's stream to this node has ended without a successor."""
         link = self._links.get(peer)
         if link is not None and link.in_return:
             self._end(peer)
@@ -177,12 +176,12 @@ class Peers:
 
     @property
     def bytes_sent(self) -> int:
-        """Bytes of messages and snapshots sent so far, to peers of now and of before."""
+        """Bytes of messages and snapshots sent so far, including to former peers."""
         return self._bytes_sent + sum(link.counts.bytes_sent for link in self._tasks) + self._snapshots.bytes_sent
 
     @property
     def messages_sent(self) -> int:
-        """Messages of consensus sent so far, to peers of now and of before."""
+        """Raft messages sent so far, including to former peers."""
         return self._messages_sent + sum(link.counts.messages_sent for link in self._tasks)
 
     def address_of(self, peer: str) -> str:
@@ -200,9 +199,9 @@ class Peers:
         return response
 
     async def ask_member(self, name: str, address: str, timeout_seconds: float) -> raft_pb2.IntroduceResponse | None:
-        """Return what a node of this name and cluster says at an address; None if there is none.
+        """Ask who is at an address; return the answer if it is this member of this cluster, else None.
 
-        Raises TimeoutError if nobody has answered or refused the connection in time.
+        Raises TimeoutError if the connection was neither answered nor refused in time.
         """
         identity = self._identity
         request = raft_pb2.IntroduceRequest(
@@ -219,7 +218,7 @@ class Peers:
         return response if response.name == name and response.cluster_id in ("", identity.cluster_id) else None
 
     async def find(self, peer: str) -> dict[str, int]:
-        """Return, by address, the start of each process of a peer that answers where the peer is known to be."""
+        """Return the incarnation of each process that answers at one of the peer's known addresses, by address."""
         said = self.introductions[peer].peer_address if peer in self.introductions else ""
         found: dict[str, int] = {}
 
@@ -288,14 +287,14 @@ class Peers:
         return call
 
     def _forward_failed(self, peer: str, problem: str) -> None:
-        """Report once that commands cannot go to a peer whose link is open: nothing else would show it."""
+        """Report, once, that forwarding to a peer fails although its link is open. Nothing else would show it."""
         if self._is_linked(peer) and self._forward_problem != (peer, problem):
             self._forward_recovered(unless=peer)
             self._forward_problem = (peer, problem)
             self._on_event(PeerEvent.UNREACHABLE, peer, problem)
 
     def _forward_recovered(self, *, unless: str = "") -> None:
-        """Take back the last such report, also if commands go to another leader by now."""
+        """Withdraw the last report of ``_forward_failed``, even if commands go to another leader by now."""
         reported, self._forward_problem = self._forward_problem, None
         if reported is not None and (peer := reported[0]) != unless and self._is_linked(peer):
             self._on_event(PeerEvent.CONNECTED, peer, self.address_of(peer))
@@ -442,7 +441,7 @@ class ForwardCall:
             task = asyncio.current_task()
             if not self._is_closed or (task is not None and task.cancelling()):
                 raise
-            return None  # `close` ended the stream, nobody this task
+            return None  # `close` ended the stream; this task itself was not cancelled
         if not isinstance(raw, bytes):
             self.problem = self.problem or "the leader ended the stream"
             return None
@@ -467,6 +466,6 @@ class ForwardCall:
 
 
 def _raise_defect(task: asyncio.Task[Any]) -> None:
-    """Let nobody miss that a task of this module ended by a defect."""
+    """Pass an unexpected exception of a task to the event loop's handler."""
     if not task.cancelled() and (error := task.exception()) is not None:
         task.get_loop().call_exception_handler({"message": "a link to a peer has failed", "exception": error})
