@@ -1,20 +1,20 @@
-"""Tells a peer that is busy with one long command from a peer that is gone.
+"""Distinguishes a peer that is busy with one long command from a peer that is gone.
 
-Long commands pause, but one call of C cannot: on a slow machine, encoding a very long reply holds a node's event loop
-for longer than an election timeout. An election does not help, because the next leader would get the same command.
+Long commands yield to the event loop, but a single C call cannot. On a slow machine, encoding a very long reply blocks
+the loop for longer than an election timeout. An election would not help: the next leader would get the same command.
 
-A silent peer gets two calls of a method that does not exist, on the connection of its link. The first is refused by the
-peer's event loop. The second, the ping, has too much metadata, so gRPC's own threads refuse it, which need neither the
-loop nor the interpreter lock. (gRPC has no way to send a PING of HTTP/2 on demand.)
+A silent peer gets two calls to a nonexistent method, on the connection of its link. The peer's event loop rejects the
+first. The second, the ping, has too much metadata, so gRPC's own threads reject it, which need neither the event loop
+nor the GIL. (gRPC has no way to send an HTTP/2 PING on demand.)
 
     first call   ping         the peer is
     answered     -            silent for another reason
     open         answered     busy
     open         open         stopped, or cut off
 
-Guarantees: one probe at a time for each peer; none waits longer than PROBE_SECONDS. No timer waits for a probe, so a
-peer that is gone is missed as early as without it.
-Leaves to the caller: who is silent, and how long a busy peer is waited for (``Raft.peer_busy``).
+Guarantees: one probe at a time per peer, and no call waits longer than PROBE_SECONDS. No timeout waits for a probe, so
+a peer that is gone is detected as early as without probes.
+Leaves to the caller: choosing the peers to probe, and how long to wait for a busy one (``Raft.peer_busy``).
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ PADDING: Final = (("redan-ping", "0" * (METADATA_BYTES_MAX + 1)),)
 PROBE_SECONDS: Final = 10.0
 """As long as the core waits for a busy peer."""
 ANSWER_SECONDS: Final = 0.02
-"""An event loop that turns has answered by then."""
+"""A running event loop has answered by then."""
 PING_SECONDS: Final = 0.1
 """Between pings: a heartbeat interval."""
 
 
 class BusyPeers:
-    """The probes of one node."""
+    """Probes silent peers."""
 
     def __init__(self, spawn: Callable[[Coroutine[None, None, None]], None]) -> None:
         self._spawn = spawn
         self._probed: set[PeerLink] = set()
 
     def probe(self, link: PeerLink | None, on_busy: Callable[[str], None]) -> None:
-        """Find out why a peer is silent; ``on_busy`` gets its name again and again while it is busy."""
+        """Find out why a peer is silent. ``on_busy`` is called with its name repeatedly while it is busy."""
         if link is not None and link.is_open and link not in self._probed:
             self._probed.add(link)
             self._spawn(self._probe(link, on_busy))

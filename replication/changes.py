@@ -1,7 +1,7 @@
-"""Membership changes that somebody waits for: from the proposal to the end of the joint configuration, if there is one.
+"""Tracks membership changes from their proposal until the final configuration is applied.
 
-Guarantees: whoever waits is told once.
-Leaves to the caller: proposing, and ending a joint configuration (the core does it by itself).
+Guarantees: each callback is called once.
+Leaves to the caller: proposing, and leaving a joint configuration (the core does that automatically).
 Reference: Raft thesis, section 4.3.
 """
 
@@ -13,7 +13,7 @@ ChangeDone = Callable[[Exception | None], None]
 
 
 class PendingChange:
-    """A change that is in the log and not applied, in the place of a batch."""
+    """Takes the place of the command batch in the proposal of a membership change."""
 
     __slots__ = ("done",)
 
@@ -22,7 +22,7 @@ class PendingChange:
 
 
 class Changes:
-    """Changes that are applied and have not come to their end."""
+    """Changes that are applied but still in their joint configuration."""
 
     __slots__ = ("_waiting",)
 
@@ -30,7 +30,7 @@ class Changes:
         self._waiting: list[ChangeDone] = []
 
     def applied(self, batch: object | None, *, is_joint: bool) -> None:
-        """Learn that a configuration was applied, with the change that was proposed here as it or None."""
+        """Record an applied configuration. ``batch`` is its PendingChange if this node proposed it."""
         if isinstance(batch, PendingChange):
             self._waiting.append(batch.done)
         if not is_joint:

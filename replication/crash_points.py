@@ -32,4 +32,4 @@ REPAIR_CRASH_POINTS: Final = {
 
 
 def no_crash(_point: str) -> None:
-    """Do nothing: production's crash point."""
+    """Do nothing. This is the crash point in production."""

@@ -1,7 +1,7 @@
-"""Reads old entries of the log: for a peer that is behind what memory holds, and for the rest of a replay.
+"""Reads old log entries from disk, for a lagging peer and for the replay after a restart.
 
-Guarantees: a result has at least one entry or is an error; it is bounded by ``bytes_max`` and one entry.
-Leaves to the caller: not to wait for the disk in an event loop (replication/threaded_reader).
+Guarantees: a result has at least one entry, or is an error. It exceeds ``bytes_max`` by at most one entry.
+Leaves to the caller: keeping these blocking reads off the event loop (replication/threaded_reader).
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ def read_entries(
             if pause is not None and len(entries) % PAUSE_ENTRIES == 0:
                 pause()
     except StorageError as error:
-        # What was read before the damage is of use: the next read begins at the damage.
+        # Return the entries before the damage. The next read starts at the damage and reports it.
         return entries or error
     return entries or Damaged("the log", 0, f"it does not hold the entry {from_index}")
 
 
 class InlineReader:
-    """Reads within the call: for a node that no event loop waits for."""
+    """Reads synchronously, for a node without an event loop."""
 
     def __init__(self, storage: LogStore) -> None:
         self._storage = storage

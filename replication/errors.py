@@ -1,12 +1,12 @@
-"""What a proposal, a read or a change of members may be told. The service translates these into the client's errors.
+"""The errors of proposals, reads and membership changes. kvservice translates them into errors for clients.
 
 Tree, sorted by what the caller may conclude::
 
     ReplicationError
-    ├── NotLeading       nothing was appended: this node does not lead (any more)
-    ├── Overloaded       nothing was appended: too much waits for a majority already
-    ├── Stopped          nothing was appended: this node stops
-    ├── NotApplied       it was appended, but another entry took its place: it is certain that it was never applied
+    ├── NotLeading       nothing was appended: this node is not the leader
+    ├── Overloaded       nothing was appended: too many bytes are uncommitted
+    ├── Stopped          nothing was appended: this node is stopping
+    ├── NotApplied       it was appended, but another entry replaced it, so it is never applied
     └── OutcomeUnknown   it was appended, and may or may not be applied
 """
 
@@ -18,7 +18,7 @@ class ReplicationError(Exception):
 
 
 class NotLeading(ReplicationError):
-    """This node does not lead; ``leader`` names who does, if known."""
+    """This node is not the leader. ``leader`` names the leader, if known."""
 
     def __init__(self, leader: str | None) -> None:
         self.leader = leader
@@ -41,7 +41,7 @@ class NotApplied(ReplicationError):
 
 
 class OutcomeUnknown(ReplicationError):
-    """The entry's fate was not learnt: leadership was lost, and time or a snapshot went over it."""
+    """Leadership was lost, and then the wait timed out or a snapshot replaced the entry's part of the log."""
 
     def __init__(self, index: int, term: int, reason: str) -> None:
         super().__init__(f"whether the entry {index} of term {term} was applied is unknown: {reason}")

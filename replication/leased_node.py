@@ -1,25 +1,24 @@
-"""A node that, while it leads, serves reads on its clock alone: ``read_mode`` lease.
+"""Lease reads (``read_mode`` lease): the leader serves reads without a ReadIndex round while its lease is valid.
 
-The lease begins when a round of heartbeats began that a majority has answered, and lasts 7/8 of the shortest time in
-which a follower may give its vote away: that is the shortest election timeout but for one tick, since the first of its
-ticks may come at once. So the lease is over in time while no clock runs a seventh faster than another, at every
-timeout. It rests on clocks that run alike, on voters that honour it, and on nothing else: the end is compared with the
-clock at each read, so that a process which was paused does not serve what it knew.
+The lease starts when the leader began a heartbeat round that a majority then answered. It lasts 7/8 of the shortest
+time after which a follower may vote for another node. That time is the minimum election timeout less one tick, since a
+follower's first tick may come immediately. So the lease ends in time as long as no clock runs a seventh faster than
+another. It depends only on that and on voters that honour it. Each read compares the end of the lease with the clock,
+so a process that was paused does not serve stale data.
 
-No clock of a virtual machine counts the time for which the machine was paused, as it is while it moves to another host.
-So the wall clock is asked as well: the lease is over when that has gone on past its end, whatever the steady one says.
-Between the moment that the machine goes on and the moment that its host or NTP sets the wall clock right, old values
-may be read. Who cannot have that reads by rounds: ``read_mode`` linearizable.
+The clocks of a virtual machine stop while it is paused, as during a live migration. So the lease also ends when the
+wall clock passes its end, whatever the monotonic clock says. Stale reads are still possible between the moment the
+machine resumes and the moment its host or NTP corrects the wall clock. ``read_mode`` linearizable has no such gap.
 
-A node honours leases that were made of an election timeout no longer than its own, if it is in this mode: then it
-forgets no leader early. So there is no lease before every other voter has said in its present life that it does, and
-reads go by rounds. Whoever starts again with other settings has to be down for an election timeout before: what it
-promised in its last life may be what a lease rests on.
+A node in lease mode never forgets its leader early, and so honours leases based on an election timeout no longer than
+its own. The leader takes no lease, and uses ReadIndex, until every other voter has announced this since its last start.
+A node that restarts with different settings must stay down for an election timeout first, because a lease may still
+depend on what it promised before.
 
-Guarantees: no lease beside a voter that is not known to honour it, nor in a term in which leadership was offered to
-another voter: the offer may arrive late, and an election that the leader asked for waits for nobody's lease. No vote of
-a node that has just started: what it promised by following, before, it has forgotten.
-Leaves to the caller: ``lease_clock_ms``, which has to go on while the process is stopped or the machine sleeps.
+Guarantees: there is no lease while any voter is not known to honour it. There is none in a term in which a leadership
+transfer was started, since TimeoutNow may arrive late and that election ignores leases. A node that has just started
+grants no votes, because it has forgotten what it promised as a follower.
+Leaves to the caller: ``lease_clock_ms``, which must keep running while the process is stopped or the machine sleeps.
 Reference: Raft thesis, section 6.4.1.
 """
 
@@ -32,11 +31,11 @@ from replication.core.raft import LEASE_EIGHTHS
 from replication.node import TICK_MS, Node
 
 TICKS_REMEMBERED = 256
-"""More than the longest lease: a round that began earlier gives none any more."""
+"""Longer than the longest lease, so an older round cannot support one."""
 
 
 class LeasedNode(Node):
-    """A node whose reads rest on a lease where there are other voters."""
+    """A node that serves reads under a lease while it is the leader."""
 
     lease_clock_ms: Callable[[], int]
     """A monotonic clock in ms; to be set before the start."""
@@ -48,7 +47,7 @@ class LeasedNode(Node):
 
     @property
     def reads_at_once(self) -> bool:
-        """Whether reads may run on the applied state without asking, at this moment."""
+        """Whether reads may skip ReadIndex at this moment."""
         return self._is_sole_leader or (
             self.lease_clock_ms() < self._lease_end_ms and self._wall_clock_ms() < self._lease_end_wall_ms
         )
@@ -58,11 +57,11 @@ class LeasedNode(Node):
         self._is_sole_leader = is_sole_leader
 
     def start(self) -> None:
-        """Do what every node does at the start."""
+        """Start the node."""
         self._tick_times: dict[int, tuple[int, int]] = {}
-        """When each of the newest ticks that was called for itself began, by the lease's clock and the wall clock."""
+        """The start of each recent individually delivered tick, by the lease clock and by the wall clock."""
         self._promises: dict[str, int] = {}
-        """For how long each peer follows a leader that it has heard, at least, in ms. Bound: those who greeted."""
+        """For how many ms each peer refuses to vote after hearing from a leader. Bound: the peers that greeted."""
         super().start()
 
     def tick(self) -> None:
@@ -74,28 +73,28 @@ class LeasedNode(Node):
         super().tick()
 
     def receive(self, sender: str, incarnation: int, messages: Iterable[Message]) -> None:
-        """Take messages of one life of a peer; give no vote away until no lease of before the start can be left."""
+        """Handle a peer's messages, but drop vote requests until any lease from before the start has expired."""
         self._catch_up()
         if self._ticks < self.raft.settings.election_ticks_min:
             messages = [message for message in messages if type(message) is not RequestVote]
         super().receive(sender, incarnation, messages)
 
     def promised(self, peer: str, promised_ms: int) -> bool:
-        """Learn how long a peer votes for nobody in its present life, once it has heard of a leader; 0: no time at all.
+        """Record for how long a peer refuses to vote after hearing from a leader; 0 if it promises nothing.
 
-        To be called before ``receive`` is given messages of that life. Return whether it is news that the peer does not
-        honour the leases of this node.
+        Call this before ``receive`` gets messages from that incarnation of the peer. Return True if the peer does not
+        honour this node's leases and that was not known yet.
         """
         is_news = self._promises.get(peer) != promised_ms
         self._promises[peer] = promised_ms
         if self._is_honoured_by((peer,)):
             return False
-        # Until it is looked whether this one has a vote.
+        # Drop the lease until ``_advance`` has checked whether this peer is a voter.
         self._lease_end_ms = 0
         return is_news
 
     def _is_honoured_by(self, voters: tuple[str, ...]) -> bool:
-        """Tell whether a lease of this node is honoured by all of these but itself."""
+        """Return whether all these voters, apart from this node, honour this node's lease."""
         raft, promises = self.raft, self._promises
         least_ms = raft.settings.election_ticks_min * TICK_MS
         return all(promises.get(voter, 0) >= least_ms for voter in voters if voter != raft.name)
@@ -106,7 +105,7 @@ class LeasedNode(Node):
         super().stop()
 
     def transfer(self, to: str) -> None:
-        """Hand leadership to another voter: whatever comes of it, the lease of this term is over."""
+        """Transfer leadership. Whatever the outcome, there is no more lease in this term."""
         self._term_without_lease = self.raft.term
         self._lease_end_ms = 0
         super().transfer(to)

@@ -1,20 +1,18 @@
-"""The time of the log: what entries are stamped with, and what deadlines are compared with.
+"""Log time: the clock that timestamps entries, and against which expiry times are compared.
 
-The rule:
+1. Log time is the leader's wall clock, but never earlier than a previous timestamp.
+2. While the wall clock is behind log time, log time advances by the monotonic clock, 1% slower. So ``EX 2`` expires
+   after 2.02 s, and the wall clock catches up by an hour in four days. This holds across leader changes, since every
+   node knows the last timestamp and when it arrived.
+3. If the wall clock jumps ahead by more than AHEAD_MS while the node runs, the jump is accepted only after DOUBT_MS.
+   Until then the monotonic clock extrapolates the old time, so a brief jump has no effect.
 
-1. The log's time is the wall clock of the leader, and never before an earlier stamp.
-2. While the wall clock is behind it, it goes on by the steady clock, a hundredth slower: so ``EX 2`` ends after 2.02 s,
-   and the wall clock catches up, an hour in four days. That holds over hand-overs and failovers, as every node knows
-   the last stamp, and when it came.
-3. A wall clock that is set ahead by more than AHEAD_MS while the node runs is believed after DOUBT_MS. Until then the
-   steady clock says how it would have gone on. One that is ahead for a moment moves nothing.
+A node cannot know whether its clock is right at startup, so it trusts it. If the wall clock is behind the log at
+startup, the node cannot know how long the cluster was down either, and keys expire that much later.
 
-What cannot be known: whether the clock is right that a node starts with, so it is believed; and how long no node ran,
-if the wall clock is behind the log at the start: deadlines come later by as much.
-
-Guarantees: stamps never decrease, whatever clocks do. Asking for the time changes no later answer but by rule 3.
-Leaves to the caller: a steady clock that goes on while the machine sleeps, asking at least every few seconds, and
-telling every stamp that goes into the log (``seen``).
+Guarantees: timestamps never decrease, whatever the clocks do. Reading the time affects later reads only by rule 3.
+Leaves to the caller: a monotonic clock that keeps running during suspend, reading the time at least every few seconds,
+and reporting every timestamp that enters the log (``seen``).
 """
 
 from __future__ import annotations
@@ -23,12 +21,12 @@ from collections.abc import Callable
 from typing import Final
 
 AHEAD_MS: Final = 1000
-"""More than clocks are slewed or leap by, and less than anybody's lock lives."""
+"""More than clock slewing or a leap second, and less than the TTL of a typical lock."""
 DOUBT_MS: Final = 10_000
 SLOWER: Final = 100
-"""Behind the log's time the steady clock counts for one part in so many less."""
+"""While the wall clock is behind, log time loses one part in this many (rule 2)."""
 LOOK_MS: Final = 100
-"""As long as the wall clock has gone on by less since both clocks were read, it is right."""
+"""The wall clock is trusted without reading the monotonic clock for this long after both were compared."""
 
 Clock = Callable[[], int]
 
@@ -51,16 +49,16 @@ class LogTime:
         self._wall_ms = wall_clock_ms
         self._steady_ms = steady_clock_ms
         self.last_ms = last_ms
-        """The latest stamp that is known."""
+        """The latest known timestamp."""
         steady_ms = steady_clock_ms()
         self._base = last_ms, steady_ms
-        """About the last stamp: the log's time, and what the steady clock said then."""
+        """A pair of log time and monotonic time from around the last timestamp; the starting point of rule 2."""
         self._offset_ms = wall_clock_ms() - steady_ms
-        """The wall clock that is believed, less the steady one."""
+        """The accepted wall clock minus the monotonic clock."""
         self._ahead_since_ms: int | None = None
-        """Since when the wall clock is ahead of that."""
+        """The monotonic time at which the wall clock jumped ahead."""
         self._looked = self._base
-        """The same as ``_base`` of the last time both clocks were read, if the log's time was the wall clock."""
+        """Wall and monotonic time at the last comparison in which log time followed the wall clock."""
         self._looked_ms = -LOOK_MS
 
     def now_ms(self) -> int:
@@ -82,7 +80,7 @@ class LogTime:
         return wall_ms
 
     def _believed(self, wall_ms: int, steady_ms: int) -> int:
-        """Return the wall clock, or how it would have gone on if it was set ahead just now: rule 3."""
+        """Return the wall clock, or its extrapolation if it has recently jumped ahead (rule 3)."""
         offset_ms = wall_ms - steady_ms
         if offset_ms - self._offset_ms > AHEAD_MS:
             if self._ahead_since_ms is None:
@@ -94,13 +92,13 @@ class LogTime:
         return wall_ms
 
     def _slow(self, steady_ms: int) -> int:
-        """Return how far the log's time has come since the last stamp by rule 2."""
+        """Return log time according to rule 2."""
         base_ms, at_ms = self._base
         passed_ms = steady_ms - at_ms
         return base_ms + passed_ms - passed_ms // SLOWER
 
     def seen(self, stamp_ms: int) -> None:
-        """Learn the stamp of an entry of the log, of this node or another; hot."""
+        """Record the timestamp of a log entry, from this node or another. Hot path."""
         if stamp_ms <= self.last_ms:
             return
         self.last_ms = stamp_ms

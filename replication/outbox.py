@@ -1,7 +1,7 @@
-"""What leaves for the peers, grouped by peer.
+"""Groups outgoing Raft messages by peer.
 
-Guarantees: messages to one peer keep their order; those of one call travel together.
-Leaves to the caller: holding back what rests on the disk until that has reported (replication/node).
+Guarantees: messages to one peer keep their order, and those of one call are sent together.
+Leaves to the caller: holding back votes and acknowledgements until they are durable (replication/node).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ Addressed = tuple[str, Message]
 
 
 class Outbox:
-    """Sends what a Ready brings."""
+    """Sends the messages of a Ready."""
 
     __slots__ = ("_crash_point", "_transport")
 
@@ -30,7 +30,7 @@ class Outbox:
         self._crash_point("sent")
 
     def promise(self, promises: list[Addressed], term: int) -> None:
-        """Send what rests on the disk. A promise of an earlier term than ``term`` is of use to nobody any more."""
+        """Send messages that waited for the disk. Those of a term before ``term`` are obsolete and dropped."""
         self._crash_point("promising")
         self._group_and_send(promise for promise in promises if promise[1].term >= term)
         self._crash_point("promised")

@@ -1,7 +1,7 @@
-"""The Protocols through which the replication layer calls its surroundings; it owns them, others implement them.
+"""The interfaces through which the replication layer calls the rest of the program.
 
-Rules for implementers: no call waits, none raises but where it says so, and all happen on the thread of the node. A
-call from the state machine or the transport back into the node is allowed: the node finishes what it is at first.
+Rules for implementations: no call blocks, none raises unless its docstring says so, and all run on the node's thread.
+The state machine and the transport may call back into the node, which finishes its current step first.
 """
 
 from __future__ import annotations
@@ -18,33 +18,33 @@ if TYPE_CHECKING:
 
 
 class StateMachine(Protocol):
-    """Applies committed entries, and is told what happens to what it proposed."""
+    """Applies committed entries, and receives the outcomes of its proposals and reads."""
 
     @property
     def stamp_ms(self) -> int:
-        """Stamp of the last applied entry in ms; never decreases."""
+        """The timestamp of the last applied entry, in ms. It never decreases."""
 
     def apply(self, entry: Entry, batch: object | None) -> bool:
-        """Change the state by one committed entry, of any kind: only COMMANDS do more than move index, term and time.
+        """Apply one committed entry. Kinds other than COMMANDS only advance index, term and time.
 
-        ``batch`` is what this node proposed the entry with, or None for an entry read from disk or from a peer; it
-        carries the parsed commands and whom to answer.
+        ``batch`` is the object that this node proposed the entry with, holding the parsed commands and the waiting
+        clients. It is None for an entry from disk or from a peer.
 
-        Return True if the entry takes long and goes on in later turns. ``Node.applied`` is to be called at its end, and
-        until then the machine gets no entry, read, refused proposal or snapshot.
+        Return True for a long entry that continues in later event-loop turns, and call ``Node.applied`` at its end.
+        Until then the state machine gets no entry, read, refused proposal or snapshot.
         """
 
     def read(self, batch: object) -> None:
         """Run reads on the applied state and answer them; in the order of ``Node.read``."""
 
     def refused(self, batch: object, error: ReplicationError) -> None:
-        """Learn that a batch of ``Node.propose`` or ``Node.read`` will not come back in another way.
+        """Report that a batch passed to ``Node.propose`` or ``Node.read`` has failed.
 
-        NotLeading: reads that were not run. NotApplied: certain. OutcomeUnknown: perhaps applied, perhaps later.
+        NotLeading: the reads were not run. NotApplied: the entry will never be applied. OutcomeUnknown: it may be.
         """
 
     def configuration_changed(self, configuration: Configuration) -> None:
-        """Learn who the members are from the entry on that was applied last, or from a snapshot; also at the start."""
+        """Report the configuration: at startup, after a membership change is applied, and after a snapshot."""
 
     def restore(self, snapshot: InstallSnapshot) -> None:
         """Replace the state by that of a received snapshot, whose file is durable.
@@ -53,7 +53,7 @@ class StateMachine(Protocol):
         """
 
     def on_leadership(self, leader: str | None, is_leader: bool, term: int) -> None:
-        """Learn who leads now, in which term; called when any of the three has changed."""
+        """Report the leader and the term, whenever one of the three values changes."""
 
 
 class LogStore(Protocol):
@@ -66,7 +66,7 @@ class LogStore(Protocol):
         """
 
     def restart(self, snapshot_index: int, snapshot_term: int) -> None:
-        """Let the log go on behind a snapshot that is durable, with the next append; entries before that are void."""
+        """Restart the log after a durable snapshot, with the next append. Earlier entries are discarded."""
 
     def entries(self, from_index: int, to_index: int) -> Iterator[Entry]:
         """Read entries [from_index, to_index] back, in order; fewer if the last are not written.
@@ -91,27 +91,27 @@ class Transport(Protocol):
         """Begin to stream the newest snapshot, of this index or later; call ``Node.snapshot_sent`` in the end."""
 
     def peers_changed(self, configuration: Configuration) -> None:
-        """Learn who the members are and where; connections to others end."""
+        """Adopt the members and their addresses, and close connections to other nodes."""
 
 
 class NoPeers:
-    """The transport of a node alone: there is nobody to send to."""
+    """The transport of a node without peers."""
 
     def send(self, peer: str, messages: list[Message]) -> None:
-        """Drop them."""
+        """Drop the messages."""
 
     def send_snapshot(self, peer: str, snapshot: InstallSnapshot) -> None:
-        """Drop it."""
+        """Drop the request."""
 
     def peers_changed(self, configuration: Configuration) -> None:
-        """Stay alone."""
+        """Ignore the configuration."""
 
 
 Fetched = Callable[["list[Entry] | StorageError"], None]
 
 
 class EntryReader(Protocol):
-    """Reads old entries from the log beside the node."""
+    """Reads old log entries without blocking the node."""
 
     def read(self, from_index: int, to_index: int, bytes_max: int, done: Fetched) -> None:
         """Read entries from ``from_index`` on, up to ``to_index`` or ``bytes_max`` bytes of payload, at least one.

@@ -1,10 +1,10 @@
-"""Applies the entries of earlier runs: those behind the snapshot, which are on disk only.
+"""Replays the entries of earlier runs: those after the snapshot, which are on disk only.
 
-Order: up to what was known to be committed at the start, in slices, before the node serves (``some``); what the leader
-commits of the rest, in parts that are read beside the node (``read_part``). A single voter commits all of it with its
-first election, so for it the first step reaches to the end.
+Entries known to be committed at startup are applied in slices before the node serves (``some``). The rest are read in
+the background as the leader commits them (``read_part``). A sole voter commits its whole log with its first election,
+so for it the first step covers everything.
 
-Guarantees: each entry is applied once, in order, when it is committed.
+Guarantees: each entry is applied once, in order, after it is committed.
 Leaves to the caller: not applying anything else before ``is_finished``.
 """
 
@@ -19,7 +19,7 @@ from replication.core.raft import Raft
 from replication.ports import EntryReader, LogStore
 
 PART_BYTES_MAX: Final = 1 << 20
-"""Applied in one turn of the event loop, of what the leader has committed of the rest: about 10 ms."""
+"""How much ``read_part`` applies in one event-loop turn: about 10 ms."""
 
 
 class Replay:
@@ -37,13 +37,13 @@ class Replay:
         self._last_index = self._log.last_index
         self._is_reading = False
         self.is_held = False
-        """Set while the machine goes on with an entry in later turns: no other one is applied."""
+        """Set while the state machine works on a long entry, during which no other is applied."""
         self.is_finished = self._log.applied == self._log.last_index
         """Whether no entry is left that is on disk only."""
 
     @property
     def remaining(self) -> int:
-        """Entries still to apply of those that have to be before the node serves."""
+        """The number of entries that must still be applied before the node serves."""
         if self.is_finished:
             return 0
         target = self._last_index if self._raft.is_sole_voter else self._known_committed
@@ -51,7 +51,7 @@ class Replay:
 
     @property
     def is_caught_up(self) -> bool:
-        """Whether nothing is committed now that is still on disk only; notices the end."""
+        """Whether all committed entries that are on disk only have been applied. Also updates ``is_finished``."""
         log = self._log
         if log.replay_end > log.applied:
             return False
@@ -59,7 +59,7 @@ class Replay:
         return True
 
     def abandon(self) -> None:
-        """Forget it: a snapshot has taken the place of the entries."""
+        """Abandon the replay, because a snapshot has replaced the entries."""
         self._entries = None
         self.is_finished = True
 
@@ -76,7 +76,7 @@ class Replay:
         self._entries = None
 
     def read_part(self, done: Callable[[StorageError | None], None]) -> None:
-        """Read the next committed entries beside the node and apply them; then call ``done``."""
+        """Read the next committed entries in the background, apply them, and call ``done``."""
         if not self._is_reading:
             self._is_reading = True
             self._reader.read(
@@ -89,7 +89,7 @@ class Replay:
             done(None if self.is_finished else found)
             return
         for entry in found:
-            # A snapshot may have gone over them meanwhile.
+            # A snapshot may have replaced them during the read.
             if not self.is_held and entry.index == self._log.applied + 1 and entry.index <= self._log.replay_end:
                 self._one(entry)
         done(None)

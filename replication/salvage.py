@@ -1,11 +1,11 @@
-"""What a damaged log still says: enough for a node to come back without breaking a promise that it made.
+"""Recovers from a damaged log what a node needs in order to rejoin without breaking its promises.
 
-A node whose log is damaged begins a new one in quarantine (thesis assumes that disks keep what they acknowledged; this
-one did not): it takes no part in elections until a leader has given it everything again. It must still not fall back
-behind the highest term that it ever answered in, so that is looked for in every frame that is whole.
+Raft assumes that a disk keeps what it has acknowledged. A node whose disk did not starts a new log in quarantine, and
+takes no part in elections until it has caught up. It must still not fall back behind the highest term in which it ever
+answered, so every intact frame is searched for that term.
 
-Guarantees: reads only; gives what can be read, and no error for what cannot.
-Leaves to the caller: asking the peers as well, since the newest hard state may be in what is lost; moving files away.
+Guarantees: read-only. It returns what can be read, and raises no error for the rest.
+Leaves to the caller: also asking the peers, since the newest hard state may be lost, and moving the files aside.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from replication.storage import (
 
 
 class Salvaged(NamedTuple):
-    """The most that any readable record says."""
+    """The highest values found in any readable record."""
 
     last_index: int
-    """Of the last entry of the highest term, or of a snapshot that the log went on behind."""
+    """The index of the last entry of the highest term, or of a snapshot after which the log was restarted."""
     last_term: int
     hard_state: HardState
-    """Never of a lower term than an entry; not quarantined unless it was."""
+    """Its term is at least that of every entry. It is quarantined only if the stored one was."""
     commit_index: int
 
 
 def salvage(directory: Path, disk: Disk) -> Salvaged:
-    """Read what is whole of the log in ``directory``, damaged or not. Raises DiskFailed if it cannot be listed."""
+    """Read the intact records of the log in ``directory``. Raises DiskFailed if it cannot be listed."""
     last_term, last_index, commit_index = 0, 0, 0
     hard_state = HardState(0, "")
     for record in surviving_records(directory, disk):
@@ -53,7 +53,7 @@ def salvage(directory: Path, disk: Disk) -> Salvaged:
             commit_index = max(commit_index, record.index)
         elif record.kind == HARD_STATE_RECORD:
             found = decode_hard_state(record)
-            # Of one term the later record stands: the vote is given after the term is known.
+            # Within one term the later record wins, since the vote is written after the term.
             if found.term >= hard_state.term:
                 hard_state = found
     if hard_state.term < last_term:

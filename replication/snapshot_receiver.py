@@ -1,15 +1,15 @@
-"""Snapshots from node to node: the receiver's side of TransferSnapshot.
+"""The receiving side of the TransferSnapshot RPC.
 
-Order: header → partial file `incoming/<index>-<term>.snap` → chunks, each checked and written at its offset → every
-byte of the file verified (SnapshotReader.verify) → fsync → rename into the directory of snapshots → fsync of both
-directories → the node is told → `installed`.
+Order: header → partial file `incoming/<index>-<term>.snap` → chunks, each checked and written at its offset → the whole
+file verified (SnapshotReader.verify) → fsync → rename into the snapshot directory → fsync of both directories → the
+node is notified → the sender gets `installed`.
 
-Guarantees: bytes go straight to disk, in one thread of their own; the event loop waits for none of it. A name among
-the snapshots appears only when its file is whole, verified and durable. One transfer at a time: a later one of the same
-or a later term takes the place of the one before. After a broken stream the sender goes on where the file ends; what
-nobody goes on with is dropped after five minutes. A failing disk fails the transfer, and never the node: nothing was
-promised yet.
-Leaves to the caller: what the snapshot means (`on_received`), and `remove_partial_snapshots` at the start.
+Guarantees: bytes go straight to disk in a dedicated thread, so the event loop never waits. A file appears in the
+snapshot directory only when it is complete, verified and durable. There is one transfer at a time: a new one of the
+same or a later term replaces the running one. After a broken stream the sender resumes at the end of the partial file,
+which is deleted after five minutes without progress. A disk error fails the transfer but not the node, since nothing
+was acknowledged yet.
+Leaves to the caller: loading the snapshot (`on_received`), and calling `remove_partial_snapshots` at startup.
 Reference: Raft thesis, section 5.3.
 """
 
@@ -35,9 +35,9 @@ from replication.core.messages import InstallSnapshot
 from replication.wire import NUMBER_MAX
 
 INCOMING: Final = "incoming"
-"""Subdirectory of the partial file: a snapshot is verified under its own name, and is none before."""
+"""The subdirectory for the partial file, so that it can be verified under its final name without being listed."""
 SYNC_EVERY_BYTES: Final = 4 * 1024 * 1024
-"""As the writer of snapshots does: one sync of a large file would hold up the log's fdatasync."""
+"""Sync in steps, as the snapshot writer does: one sync of a large file would delay the log's fdatasync."""
 CHUNK_BYTES_MAX: Final = 4 * 1024 * 1024
 ABANDONED_SECONDS: Final = 300.0
 
@@ -47,7 +47,7 @@ Write = Callable[[bytes], Awaitable[None]]
 
 
 class TransferRefused(Exception):  # noqa: N818 -- it says what happened
-    """The sender did what no sender does, or is not wanted; the text goes back to it."""
+    """The sender violated the protocol, or its snapshot is not wanted. The text is sent back to it."""
 
 
 def remove_partial_snapshots(directory: Path, disk: Disk) -> int:
@@ -76,7 +76,7 @@ class _Partial:
         self._synced = 0
 
     def create(self) -> None:
-        """Create the empty file, and remove others that nobody goes on with."""
+        """Create the empty file, and remove abandoned ones."""
         remove_partial_snapshots(self._directory, self._disk)
         self._handle = self._disk.open(self._path, "create")
 
@@ -97,7 +97,7 @@ class _Partial:
             self._synced = self.written
 
     def install(self) -> Configuration:
-        """Verify the file and give it its place; return its configuration. Raise StorageError, TransferRefused."""
+        """Verify the file and move it into place; return its configuration. Raise StorageError, TransferRefused."""
         assert self._handle is not None
         assert self.written == self.header.size_bytes
         with SnapshotReader.open(self._path, self._disk) as reader:
@@ -115,7 +115,7 @@ class _Partial:
         return configuration
 
     def discard(self) -> None:
-        """Give the file up; a disk that fails here changes nothing."""
+        """Delete the partial file, ignoring disk errors."""
         if not self.is_closed:
             self._close()
             with suppress(DiskFailed):
@@ -136,13 +136,13 @@ class SnapshotReceiver:
         self.received = 0
         self.bytes_received = 0
         self.for_repair: Callable[[str], SnapshotReceiver | None] = lambda _sender: None
-        """Returns who takes a snapshot that was sent for a repair; None if this node has not asked that sender."""
+        """Returns the receiver for a repair snapshot; None if this node has not requested one from that sender."""
         self._directory = directory
         self._disk = disk
         self._on_received = on_received
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="snapshot-receiver")
         self._turn = asyncio.Lock()
-        """One stream at a time chooses the file that it goes on with."""
+        """Lets only one stream at a time choose the partial file."""
         self._partial: _Partial | None = None
         self._receiving: asyncio.Task[Any] | None = None
         """The stream that the partial file belongs to now."""
@@ -152,9 +152,9 @@ class SnapshotReceiver:
         self._abandoned: asyncio.TimerHandle | None = None
 
     async def receive(self, header: raft_pb2.SnapshotHeader, read: Read, write: Write) -> None:
-        """Serve one stream, behind its header, whose greeting was accepted. Raise TransferRefused, StorageError.
+        """Serve one stream whose header and greeting were accepted. Raise TransferRefused, StorageError.
 
-        ``read`` gives raw requests, and anything else at the end; ``write`` takes raw responses.
+        ``read`` returns raw requests, and a value that is not bytes at the end. ``write`` takes raw responses.
         """
         receiver = self.for_repair(header.greeting.sender) if header.is_repair else self
         if receiver is None:
@@ -175,7 +175,7 @@ class SnapshotReceiver:
         except (TransferRefused, StorageError) as error:
             if partial is not None:
                 self._drop(partial)
-            with suppress(Exception):  # the sender may be gone; what is raised says why there is no snapshot
+            with suppress(Exception):  # the sender may be gone, and the original error matters more
                 await write(raft_pb2.TransferSnapshotResponse(refusal=str(error)).SerializeToString())
             raise
         finally:
@@ -192,7 +192,7 @@ class SnapshotReceiver:
         await asyncio.get_running_loop().run_in_executor(None, self._thread.shutdown)
 
     async def _partial_for(self, header: raft_pb2.SnapshotHeader) -> _Partial | None:
-        """Return the file to go on with, or a new one; None if the snapshot is here already."""
+        """Return the partial file to resume, or a new one; None if this snapshot is installed already."""
         if self._install is not None:
             with suppress(StorageError, TransferRefused):
                 await asyncio.shield(self._install)
@@ -202,10 +202,10 @@ class SnapshotReceiver:
         if partial is not None and header.term < partial.header.term:
             raise TransferRefused(f"a snapshot of term {partial.header.term} is being received")
         if self._receiving is not None:
-            # The sender has lost that stream before we did, or another leader sends.
+            # The sender noticed the broken stream before this node did, or a new leader is sending.
             self._receiving.cancel()
         if partial is not None and partial.header.transfer_id == header.transfer_id:
-            # A chunk of the stream before may be on its way to the disk: behind it, `written` is right.
+            # The previous stream may still be writing a chunk. Wait for it, so that `written` is final.
             await self._in_thread(_be_a_turn)
             partial.header = header
             return partial
@@ -232,7 +232,7 @@ class SnapshotReceiver:
             await self._in_thread(partial.write, _chunk(raw))
         if self._install is None:
             self._install = asyncio.get_running_loop().create_task(self._finish(partial))
-            # If the stream breaks meanwhile nobody else asks for the outcome.
+            # Retrieve the exception here, since no other code does if the stream breaks meanwhile.
             self._install.add_done_callback(lambda task: task.cancelled() or task.exception())
         await asyncio.shield(self._install)
         return True
@@ -256,7 +256,7 @@ class SnapshotReceiver:
             self._thread.submit(partial.discard)
 
     def _drop_if_abandoned(self, partial: _Partial, written_before: int) -> None:
-        """Give up a file to which nothing was added since the last look."""
+        """Delete a partial file that has not grown since the last check."""
         if self._partial is not partial:
             return
         if self._install is None and partial.written == written_before:
@@ -272,7 +272,7 @@ class SnapshotReceiver:
 
 
 def _be_a_turn() -> None:
-    """Do nothing, behind all that was asked of the thread before."""
+    """Do nothing. Awaiting this in the thread waits for all work queued before it."""
 
 
 def _chunk(raw: bytes) -> raft_pb2.SnapshotChunk:

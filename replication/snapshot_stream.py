@@ -1,16 +1,16 @@
-"""Snapshots from node to node: the sender's side of TransferSnapshot. The receiver's is replication/snapshot_receiver.
+"""The sending side of the TransferSnapshot RPC. The receiving side is replication/snapshot_receiver.
 
 Order: newest snapshot opened → stream opened → header → the receiver's offset → chunks from there → `installed`. A
-stream that breaks is opened again, and the receiver says how far it is.
+broken stream is reopened, and resumes at the offset that the receiver reports.
 
-Guarantees: the event loop reads no file. One chunk at a time is in memory. The file is held open from beginning to end,
-so purging it meanwhile takes its name and not its bytes. All transfers of a node together keep to one rate.
-A snapshot that a receiver refuses as damaged, or that cannot be read, is read again here: if it is this node's copy
-that is damaged, ``on_useless`` is told, and so it is when there is none that reaches far enough.
-Measured here: without a limit 220 MiB/s, both ends in one process, with its verification; no turn of the event loop
-above 3 ms. At the default limit of 100 MiB/s each end uses a quarter of a core.
-Leaves to the caller: whether the snapshot is still wanted (cancel `send`), asking again after a failure, and a sound
-snapshot in place of a useless one: the same peer will ask for it again.
+Guarantees: the event loop reads no file, and one chunk at a time is in memory. The file stays open throughout, so
+purging it does not affect the transfer. All transfers of a node share one rate limit. If the receiver rejects a
+snapshot, or it cannot be read, the local copy is verified. ``on_useless`` is called if that copy is damaged, or if no
+snapshot is recent enough.
+Without a limit, a transfer within one process reaches 220 MiB/s including verification, with no event-loop turn above 3
+ms. At the default limit of 100 MiB/s each end uses a quarter of a core.
+Leaves to the caller: cancelling `send` if the snapshot is no longer needed, retrying after a failure, and replacing a
+useless snapshot, since the same peer will ask again.
 Reference: Raft thesis, section 5.3.
 """
 
@@ -41,15 +41,15 @@ from replication.peer_secret import Proof
 
 TRANSFER_SNAPSHOT: Final = "/redan.raft.v1.RaftService/TransferSnapshot"
 CHUNK_BYTES: Final = 512 * 1024
-"""A thread's turn and a message cost some 0.2 ms together: 2 % of the time that a chunk has at 100 MiB/s is 5 ms."""
+"""At 100 MiB/s a chunk takes 5 ms, which makes the 0.2 ms for a thread switch and a message a small overhead."""
 BURST_SECONDS: Final = 0.05
 """A transfer may run ahead of its rate by so much."""
 FRUITLESS_ATTEMPTS_MAX: Final = 8
-"""Attempts in a row that carried no byte: with the pauses between them, some three seconds."""
+"""Consecutive attempts without progress before giving up: about three seconds with their pauses."""
 OPEN_ATTEMPTS_MAX: Final = 3
 """A snapshot can be purged between the listing and the opening; then a newer one is there."""
 STATUS_SECONDS: Final = 0.5
-"""A refusal is in the pipe before the write that it breaks, or not at all."""
+"""How long to wait for a refusal after a failed write. If there is one, it was sent before the write failed."""
 INSTALL_SECONDS: Final = 600.0
 """For reading 60 GB again at 100 MB/s: the receiver checks the whole file."""
 
@@ -61,11 +61,11 @@ class TransferFailed(Exception):  # noqa: N818 -- it says what happened
 
 
 class NoSnapshot(TransferFailed):
-    """None of the snapshots here reaches far enough."""
+    """No local snapshot is recent enough."""
 
 
 class RateLimit:
-    """Spreads bytes over time, those of all who share it."""
+    """A byte rate limit shared by several transfers."""
 
     def __init__(self, bytes_per_second: int) -> None:
         # 0 = no limit.
@@ -126,13 +126,13 @@ class _Transfer:
         self.header = header
         self.snapshot = snapshot
         self.reached = 0
-        """The furthest offset that was written to a stream: what goes no further is no progress."""
+        """The highest offset written to any stream. An attempt that does not raise it made no progress."""
         self.is_unreadable = False
         """A part of the file could not be read here."""
 
     @property
     def is_doubtful(self) -> bool:
-        """Whether the file may be damaged, if the transfer fails: it is checked as a whole behind its last byte."""
+        """Whether a failure may mean a damaged file. The receiver verifies it only after the last byte."""
         return self.is_unreadable or self.reached >= self.snapshot.size_bytes
 
 
@@ -149,8 +149,8 @@ class SnapshotSender:
         *,
         is_repair: bool = False,
     ) -> None:
-        # is_repair: its snapshots are for nodes that have asked for them, to replace a state that has diverged.
-        # on_useless: told which snapshot is damaged and how, or with None that there is none that could be sent.
+        # is_repair: the snapshots go to diverged nodes that requested them. on_useless: called with the path and fault
+        # of a damaged snapshot, or with None if there is none to send.
         self.rate = RateLimit(dialer.options.snapshot_bytes_per_second)
         self.bytes_sent = 0
         self._directory = directory
@@ -190,7 +190,7 @@ class SnapshotSender:
                     self._on_useless(snapshot.path, str(found))
             raise
         finally:
-            # Behind a read that a cancellation left in the thread.
+            # Close in the thread, after any read that is still running there after a cancellation.
             self._thread.submit(self._disk.close, snapshot.handle)
 
     def _close_late(self, opening: asyncio.Future[OpenSnapshot]) -> None:
@@ -237,7 +237,7 @@ class SnapshotSender:
             await call.write(transfer.header)
             response = await _response(call)
             await proof.check(call)
-        # An answer in the middle is a refusal; read beside the writing, or a failing write would hide it.
+        # A response before the end is a refusal. Read while writing, or a failing write would hide it.
         answer = asyncio.ensure_future(_response(call))
         try:
             await self._send_chunks(call, transfer, response.offset, answer)
@@ -262,7 +262,7 @@ class SnapshotSender:
             count = min(CHUNK_BYTES, snapshot.size_bytes - offset)
             await self.rate.take(count)
             chunk = await loop.run_in_executor(self._thread, self._chunk, transfer, offset, count)
-            # A receiver that takes nothing for so long has gone; the keep-alive of the connection says the same.
+            # A receiver that accepts nothing for this long is gone, as the connection's keepalive would also show.
             async with asyncio.timeout(4 * options.keepalive_seconds):
                 await call.write(chunk)
             offset += count
@@ -316,7 +316,7 @@ _FINAL: Final = (
     grpc.StatusCode.UNIMPLEMENTED,
     grpc.StatusCode.DATA_LOSS,
 )
-"""Trying the same again would get the same answer."""
+"""Status codes that a retry would not change."""
 
 
 async def _response(call: RawStream) -> raft_pb2.TransferSnapshotResponse:

@@ -5,16 +5,16 @@ Layout, integers little endian; the kind of the record, what its index is, and i
     1 entry       index of the entry            kind u8, term u64, stamp_ms u64, payload
     2 hard state  index of the last entry       term u64 with QUARANTINED_BIT, vote (UTF-8)
     3 commit      index known to be committed   empty
-    4 restart     last index of a snapshot      term u64 of the snapshot: the log goes on behind it, all before is void
+    4 restart     last index of a snapshot      term u64 of the snapshot: the log restarts after it
 
-An entry whose index is not after the last one replaces the tail from there. A commit mark is written only in a frame
-that is written anyway, behind the entries that it covers.
+An entry whose index is not after the last one replaces the tail from there. A commit record is added to a frame that
+is written anyway, after the entries that it covers.
 
-Guarantees: ``recover`` returns the last hard state, the end of the log and the term of every index in it; ``entries``
-gives back the entry of each index once, in order: of all that the log holds for an index, the one whose term is right.
-An entry that is known to have been written and is not found raises Damaged.
-Leaves to the caller: what is committed, and that a snapshot is durable before ``restart`` names it.
-Reference: Raft thesis, sections 3.5 (an index and a term name one entry) and 5.1 (the log behind a snapshot).
+Guarantees: ``recover`` returns the last hard state, the end of the log and the term of every index in it. ``entries``
+returns one entry per index, in order; if an index was written several times, it is the one with the current term for
+that index. An entry that is known to have been written but is not found raises Damaged.
+Leaves to the caller: deciding what is committed, and making a snapshot durable before ``restart`` names it.
+Reference: Raft thesis, sections 3.5 (an index and a term identify one entry) and 5.1 (the log after a snapshot).
 """
 
 from __future__ import annotations
@@ -35,37 +35,38 @@ COMMIT_RECORD = 3
 RESTART_RECORD = 4
 
 QUARANTINED_BIT = 1 << 63
-"""In the term of a hard state: a term never gets that far."""
+"""Set in the term field of a quarantined hard state. No real term gets that high."""
 
 _ENTRY = Struct("<BQQ")
 _TERM = Struct("<Q")
 
 
 class LogEntry(NamedTuple):
-    """A record of the log, decoded for people: ``redan log`` prints it."""
+    """A log record in readable form, as ``redan log`` prints it."""
 
     kind: str
-    index: int  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
+    index: int  # a log index; tuple.index is never needed
     term: int
     stamp_ms: int
     payload: bytes
 
 
 class LogEnd(NamedTuple):
-    """What the log holds behind its snapshot."""
+    """What recovery found in the log after the snapshot."""
 
     last_index: int
     last_term: int
     hard_state: HardState
     last_stamp_ms: int = 0
-    """The latest stamp that an entry was given."""
+    """The latest timestamp of any entry."""
     commit_index: int = 0
     """What is known to be committed: at least the snapshot."""
     term_runs: tuple[tuple[int, int], ...] = ()
-    """(first index, term) of each run of entries of one term, in order, from the oldest entry that is there on; where
-    the log begins behind the snapshot, the snapshot itself is the first."""
+    """(first index, term) of each run of entries of one term, in order, from the oldest stored entry on. If the log
+    starts right after the snapshot, the first run starts at the snapshot.
+    """
     configurations: tuple[Entry, ...] = ()
-    """The membership changes behind the snapshot, committed or not."""
+    """The membership changes after the snapshot, committed or not."""
 
 
 def encode_entry(entry: Entry) -> WalRecord:
@@ -93,7 +94,7 @@ def decode_hard_state(record: WalRecord) -> HardState:
 
 
 def decode_restart(record: WalRecord) -> tuple[int, int]:
-    """Return index and term of the snapshot behind which the log goes on, of a record of kind 4."""
+    """Return the snapshot's index and term from a restart record."""
     return record.index, _TERM.unpack_from(record.body)[0]
 
 
@@ -121,7 +122,7 @@ def decode_record(record: WalRecord) -> LogEntry:
 class TermRuns:
     """The term of every index of the log: (first index, term) of each run of entries of one term, in order.
 
-    Invariant: indexes and terms increase. Bound: one run an election whose leader appended something.
+    Invariant: indexes and terms increase. Bound: one run per leader that appended an entry.
     """
 
     __slots__ = ("runs",)
@@ -135,7 +136,7 @@ class TermRuns:
         return self.runs[-1][1] if self.runs else 0
 
     def note(self, index: int, term: int) -> None:
-        """Learn that the entry at ``index``, behind all others, is of ``term``."""
+        """Record the term of the entry at ``index``, which is now the last one."""
         if not self.runs or self.runs[-1][1] != term:
             self.runs.append((index, term))
 
@@ -161,7 +162,7 @@ class Storage:
         self.wal = wal
         self.last_index = 0
         self._terms = TermRuns()
-        """Of what was appended, durable or not."""
+        """The terms of all appended entries, durable or not."""
         self._last_term = 0
         self._marked = 0
         """The newest commit index that the log holds."""
@@ -213,16 +214,16 @@ class Storage:
         self.wal.append(records, token)
 
     def _note_terms(self, entries: list[Entry]) -> None:
-        """Learn the terms of entries that begin a new one, or take the place of others."""
+        """Update the term runs for entries that start a new term or replace others."""
         assert entries[0].index <= self.last_index + 1, "entries leave a hole in the log"
         self._terms.cut(entries[0].index)
         for entry in entries:
             self._terms.note(entry.index, entry.term)
 
     def restart(self, snapshot_index: int, snapshot_term: int) -> None:
-        """Go on behind a received snapshot: every entry is void. Written with the next append, in front of it.
+        """Discard all entries and continue after a received snapshot. The record is written with the next append.
 
-        The snapshot has to be durable: from that append on the log alone does not reach back.
+        The snapshot must be durable, because the log is useless without it from then on.
         """
         self._restart = WalRecord(RESTART_RECORD, snapshot_index, _TERM.pack(snapshot_term))
         self._terms.runs = [(snapshot_index, snapshot_term)]
@@ -241,7 +242,7 @@ class Storage:
             raise self._damaged(f"the entry {from_index} is not there: the log begins later")
         wanted = from_index
         for record in self.wal.records(from_index):
-            # An index may be there several times, replaced and even put back: index and term name one content.
+            # An index may occur several times if it was replaced, or even restored. Index and term identify the entry.
             if record.kind == ENTRY_RECORD and record.index == wanted:
                 entry = decode_entry(record)
                 if entry.term == terms.term_of(wanted):
@@ -262,7 +263,7 @@ class Storage:
 
 
 class _InconsistentError(Exception):
-    """The records, each of them sound, do not make one log."""
+    """The records are intact, but do not form a valid log."""
 
 
 def _gap(index: int, end: int) -> str:
@@ -270,15 +271,15 @@ def _gap(index: int, end: int) -> str:
 
 
 class _Scan:
-    """The reading of a whole log at a start: what each record, in the order written, makes of the log.
+    """Rebuilds the log at startup from its records, in the order in which they were written. The cases:
 
     A  the index follows the last one                                     it is appended
     B  the index is not after the last one                                it replaces the tail from there
-    C  the index leaves a hole that the snapshot covers                   the log goes on behind the hole
+    C  the index leaves a hole that the snapshot covers                   the log continues after the hole
     D  the index leaves another hole                                      inconsistent: entries are missing
-    E  a restart behind this snapshot or an older one                     what was read is void
-    F  a restart behind a newer snapshot                                  inconsistent: that snapshot is missing
-    G  at the end, the snapshot's index is there with another term        what is behind it is void: the snapshot was
+    E  a restart after this snapshot or an older one                      earlier entries are discarded
+    F  a restart after a newer snapshot                                   inconsistent: that snapshot is missing
+    G  at the end, the snapshot's index is there with another term        the entries are discarded: the snapshot was
                                                                           received, and a crash hit before the restart
     """
 
@@ -311,10 +312,12 @@ class _Scan:
 
     def _read_entry(self, entry: Entry) -> None:
         index, snapshot_index = entry.index, self._snapshot[0]
+        # Case B: a leader overwrote the tail, including any membership changes in it.
         if index <= self._last_index:
             self._terms.cut(index)
             while self._configurations and self._configurations[-1].index >= index:
                 self._configurations.pop()
+        # Cases C and D. The terms before a gap are dropped, since a run must have no holes.
         elif index > self._last_index + 1:
             if index > snapshot_index + 1:
                 raise _InconsistentError(_gap(index, max(self._last_index, snapshot_index)))
@@ -327,22 +330,25 @@ class _Scan:
             self._last_stamp_ms = max(self._last_stamp_ms, entry.stamp_ms)
 
     def end(self) -> LogEnd:
-        """Return what the log holds behind the snapshot."""
+        """Reconcile the records with the snapshot, and return what the log holds after it."""
         snapshot_index, snapshot_term = self._snapshot
         runs, last_index = self._terms, self._last_index
         term_there = runs.term_of(snapshot_index)
         if term_there is None and runs.runs and runs.runs[0][1] >= snapshot_term:
-            # Purged up to the snapshot, so its term is not told; but terms never step back.
+            # The log was purged up to the snapshot. Terms never decrease, so these entries can follow it.
             later = runs.runs[1:] if runs.runs[0][1] == snapshot_term else runs.runs
             runs.runs = [(snapshot_index, snapshot_term), *later]
         elif term_there != snapshot_term or last_index < snapshot_index:
+            # Case G, or the log ends before the snapshot. Only the snapshot counts.
             runs.runs = [(snapshot_index, snapshot_term)]
             last_index = snapshot_index
             self._configurations.clear()
+        # A commit record is written after the entries that it covers, so committed entries were lost.
         if self._committed > last_index:
             reason = f"entries up to {self._committed} were committed, but the log ends at {last_index}"
             raise _InconsistentError(reason)
         hard_state = self._hard_state
+        # The current term is never below that of the last entry, and an older term's vote does not carry over.
         if hard_state.term < runs.last_term:
             hard_state = hard_state._replace(term=runs.last_term, vote="")
         return LogEnd(

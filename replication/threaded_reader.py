@@ -1,11 +1,10 @@
-"""Reads old entries of the log in a thread, so that the event loop never waits for the disk.
+"""Reads old log entries in a thread, so that the event loop never waits for the disk.
 
-The thread gives the interpreter lock away every few entries. Measured beside a busy reader (2 virtual cores, entries of
-1 KiB): a timer of the event loop is late by 3.3 ms at the median without the pauses, by 0.1 ms with them, and reading
-makes 50 MB/s instead of 70.
+The thread releases the GIL every few entries. With 1 KiB entries on two cores, that cuts the median delay of an
+event-loop timer from 3.3 ms to 0.1 ms, and the read rate from 70 to 50 MB/s.
 
-Guarantees: ``read`` never waits; results come in the order of the calls, on the thread of the node.
-Leaves to the caller: how many reads it asks for at once; the node asks for one a peer and one for itself.
+Guarantees: ``read`` never blocks. Results arrive in the order of the calls, on the node's thread.
+Leaves to the caller: bounding concurrent reads. The node has at most one per peer and one for its own replay.
 """
 
 from __future__ import annotations
@@ -18,11 +17,11 @@ from replication.entry_reader import read_entries
 from replication.ports import Fetched, LogStore
 
 PAUSE_SECONDS = 0.0002
-"""Long enough for the event loop to get the interpreter lock, which a pause of 0 is not always."""
+"""Long enough for the event loop to get the GIL, which sleep(0) does not ensure."""
 
 
 class ThreadedReader:
-    """Reads one after the other in a thread of its own."""
+    """Runs reads one at a time in a dedicated thread."""
 
     def __init__(self, storage: LogStore, call: Callable[[Callable[[], None]], object]) -> None:
         # call: hands a function to the thread of the node, as ``loop.call_soon_threadsafe`` does.
@@ -35,7 +34,7 @@ class ThreadedReader:
         self._thread.submit(self._read, from_index, to_index, bytes_max, done)
 
     def close(self) -> None:
-        """Forget what is not begun, and wait for what is."""
+        """Cancel queued reads, and wait for the running one."""
         self._thread.shutdown(cancel_futures=True)
 
     def _read(self, from_index: int, to_index: int, bytes_max: int, done: Fetched) -> None:

@@ -1,6 +1,6 @@
-"""Who waits for what: batches that were proposed here, and reads that wait for a round or for entries to be applied.
+"""Tracks local proposals until their outcome is known, and reads until they are confirmed and may be served.
 
-Fate of a batch that was proposed as the entry (index, term)::
+The outcome of a batch that was proposed as the entry (index, term)::
 
     CURRENT ── this entry is applied here ──────────────────────────► comes back with ``apply``
        │ leadership is lost
@@ -8,13 +8,13 @@ Fate of a batch that was proposed as the entry (index, term)::
     DISPLACED ─ this entry is applied here ─────────────────────────► comes back with ``apply``
               ─ another entry at its index, or one of a later term
                 before it, is applied ──────────────────────────────► NotApplied: certain
-              ─ a snapshot goes over its index, or the time is up ──► OutcomeUnknown
+              ─ a snapshot covers its index, or it times out ───────► OutcomeUnknown
 
-A later term before it is proof because terms never step back along a log, and what is applied never changes.
+An earlier entry of a later term is proof, because terms never decrease along a log and applied entries never change.
 
-Guarantees: each batch is answered for once; in order of proposal where they meet the same fate.
-Leaves to the caller: the clock (ticks), and telling the state machine.
-Reference: Raft thesis, sections 3.6 and 6.3; hashicorp/raft's ErrLeadershipLost, of which this knows two kinds.
+Guarantees: each batch gets one outcome. Batches with the same outcome get it in proposal order.
+Leaves to the caller: the clock (ticks), and notifying the state machine.
+Reference: Raft thesis, sections 3.6 and 6.3; hashicorp/raft's ErrLeadershipLost, which is split in two here.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Proposal = tuple[int, int, int, object]
 
 
 class Refusal(NamedTuple):
-    """A batch that will not be applied here as itself, its payload bytes, and why."""
+    """A failed proposal: its batch, its payload size and the error."""
 
     batch: object
     size: int
@@ -38,15 +38,15 @@ class Refusal(NamedTuple):
 
 
 class Proposals:
-    """Batches proposed here whose fate is not known yet."""
+    """Local proposals whose outcome is still open."""
 
     __slots__ = ("_displaced", "current")
 
     def __init__(self) -> None:
         self.current: deque[Proposal] = deque()
-        """Of the present leadership, by index; the driver appends and takes from the front. Hot."""
+        """The proposals of the current leadership, by index. The driver appends and pops them directly. Hot path."""
         self._displaced: deque[tuple[int, Proposal]] = deque()
-        """(deadline in ticks, proposal) of earlier leaderships, in the order of proposing, so terms never step back."""
+        """(deadline in ticks, proposal) of earlier leaderships, in proposal order, so terms never decrease."""
 
     def __len__(self) -> int:
         return len(self.current) + len(self._displaced)
@@ -57,19 +57,19 @@ class Proposals:
         return bool(self._displaced)
 
     def displace(self, deadline_ticks: int) -> None:
-        """Let the present leadership end; what it proposed has until ``deadline_ticks`` to meet its fate."""
+        """End the current leadership. Its proposals time out at ``deadline_ticks`` unless they are settled."""
         self._displaced.extend([(deadline_ticks, proposal) for proposal in self.current])
         self.current.clear()
 
     def settle(self, entry: Entry) -> tuple[Proposal | None, list[Refusal]]:
-        """Return the displaced proposal that ``entry``, about to be applied, is; and those that it disproves.
+        """Return the displaced proposal that ``entry`` is, if any, and those that can no longer be committed.
 
-        Requires that every entry is shown, or a snapshot in its place.
+        Call this for every entry before it is applied, or ``passed_by_snapshot`` in its place.
         """
         displaced = self._displaced
         first_index, first_term = displaced[0][1][:2]
         if first_term == displaced[-1][1][1] == entry.term:
-            # All of one leadership, and it goes on: not one look at each of many for every entry.
+            # Fast path: all proposals are of this entry's term, so only the first one can match, and none has failed.
             return (displaced.popleft()[1] if first_index == entry.index else None), []
         own: Proposal | None = None
         refused: list[Refusal] = []
@@ -86,7 +86,7 @@ class Proposals:
         return own, refused
 
     def passed_by_snapshot(self, last_index: int, last_term: int) -> list[Refusal]:
-        """Return the proposals that a snapshot goes over, or disproves."""
+        """Return the proposals that a snapshot covers (outcome unknown) or rules out (not applied)."""
         refused: list[Refusal] = []
         kept: deque[tuple[int, Proposal]] = deque()
         for deadline, proposal in self._displaced:
@@ -102,7 +102,7 @@ class Proposals:
         return refused
 
     def expired(self, ticks: int) -> list[Refusal]:
-        """Return the proposals whose time is up; deadlines come in order."""
+        """Return the proposals that have timed out. Deadlines are in order."""
         refused: list[Refusal] = []
         while self._displaced and self._displaced[0][0] <= ticks:
             index, term, size, batch = self._displaced.popleft()[1]
@@ -111,24 +111,24 @@ class Proposals:
 
 
 class Reads:
-    """Reads in the order in which they were asked for; each is known to the core by its number."""
+    """Pending reads in request order. The core knows each by its context number."""
 
     __slots__ = ("_last_context", "_unconfirmed", "confirmed")
 
     def __init__(self) -> None:
         self._unconfirmed: dict[int, object] = {}
         self.confirmed: deque[tuple[int, object]] = deque()
-        """(index that has to be applied, batch). Indexes never step back: rounds are confirmed in order."""
+        """(index that must be applied, batch). Indexes never decrease, because rounds are confirmed in order."""
         self._last_context = 0
 
     def add(self, batch: object) -> int:
-        """Let a batch wait; return its number."""
+        """Register a batch of reads; return its context number."""
         self._last_context += 1
         self._unconfirmed[self._last_context] = batch
         return self._last_context
 
     def confirm(self, reads: list[ReadReady]) -> None:
-        """Learn from when on reads may be served, in order."""
+        """Record the read index of each confirmed read, in order."""
         for context, index in reads:
             self.confirmed.append((index, self._unconfirmed.pop(context)))
 
