@@ -1,17 +1,17 @@
-"""The files of a target: their names, their formats and their checksums.
+"""Reads and writes the files of a backup target: their names, formats and checksums.
 
-Layout; numbers are decimal, `crc` is the CRC-32C of the file in hexadecimal:
+Layout; numbers are decimal, and `crc` is the file's CRC-32C in hexadecimal:
 
-    archive.json                                  whose backups these are, and how far the log is archived
-    snapshots/<index>-<sha256>/<offset>-<crc>.part    the snapshot file of a node, in parts of PART_BYTES
-    snapshots/<index>-<sha256>/snapshot.json      describes it, and is written last
-    snapshots/<index>-<sha256>/unfinished.json    the same, while parts are written or removed
+    archive.json                                  the cluster id, and how far the log is archived
+    snapshots/<index>-<sha256>/<offset>-<crc>.part    a node's snapshot file, in parts of PART_BYTES
+    snapshots/<index>-<sha256>/snapshot.json      the snapshot's manifest, written last
+    snapshots/<index>-<sha256>/unfinished.json    the manifest while parts are being written or removed
     log/<first>-<last>-<last stamp_ms>-<crc>.zst  zstd of msgpack [cluster, [[term, index, kind, stamp_ms, payload], …]]
-    gaps/<first>-<last>                           entries that were never archived
+    gaps/<first>-<last>                           marks entries that were never archived
 
-Guarantees: nothing is given out before its checksum has matched. Only archive.json is ever replaced by other content,
-so runs need no lock, and a kill at any point damages nothing. Files with other names are left alone.
-Leaves to the caller: writing only committed entries of the catalog's cluster.
+Guarantees: no data is returned before its checksum is verified. Only archive.json is ever overwritten with different
+content, so concurrent runs need no lock, and killing a run damages nothing. Files with other names are ignored.
+Leaves to the caller: writing only committed entries, and only from the catalog's cluster.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ from replication.feature_level import NEWEST_LEVEL
 
 FORMAT: Final = 1
 PART_BYTES: Final = 8 << 20
-"""The part size of the AWS command line. It bounds memory, and what a killed run has to send again."""
+"""The AWS CLI's part size. It bounds memory use, and how much a killed run has to upload again."""
 READS_MAX: Final = 16
-"""Small files that are read at once: a day of --follow makes thousands, and S3 takes tens of ms for each."""
+"""Small files read concurrently: a day of --follow writes thousands, and S3 takes tens of ms for each."""
 HEAD: Final = "archive.json"
 FINISHED: Final = "snapshot.json"
 UNFINISHED: Final = "unfinished.json"
@@ -49,18 +49,18 @@ _GAP_FILE: Final = re.compile(r"gaps/(\d{16})-(\d{16})")
 
 
 class Manifest(msgspec.Struct, omit_defaults=True):
-    """What the JSON files hold beside their checksum."""
+    """The content of a JSON file of the target, apart from its checksum."""
 
     format: int
     feature_level: int
-    """Of the program that wrote it: an older one may not know the commands of the log."""
+    """The feature level of the version that wrote it. An older version may not know the log's commands."""
     cluster_id: str
     archived_index: int = 0
     snapshot: Snapshot | None = None
 
 
 class Archive:
-    """One target. Methods raise StoreError, and those that read raise DamageError."""
+    """The backups in one target. Methods raise StoreError, and those that read also raise DamageError."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -72,9 +72,9 @@ class Archive:
     # -- listing ------------------------------------------------------------------------------------------------------
 
     async def load(self) -> Catalog:
-        """List the target. Damage is noted in the catalog, so that what is whole stays usable."""
+        """List the target. Damage is recorded in the catalog instead of raised, so that intact files stay usable."""
         catalog = self.catalog = Catalog()
-        # The head comes first: a run that writes meanwhile promises only what the listing then shows.
+        # Read archive.json before listing, so that a concurrent run cannot make it refer to unlisted files.
         head = await self._manifest(HEAD)
         self._folders = {}
         for name, size_bytes in sorted((await self.store.sizes("snapshots")).items()):
@@ -107,7 +107,7 @@ class Archive:
                 self.catalog.snapshots.append(snapshot)
 
     async def _manifest(self, name: str) -> Manifest | None:
-        """Read a JSON file; None if it is absent, or was noted as damaged."""
+        """Read a manifest. Return None if it is missing, or damaged, which is recorded in the catalog."""
         catalog = self.catalog
         if (content := await self.store.get(name)) is None:
             return None
@@ -128,11 +128,11 @@ class Archive:
         return manifest
 
     async def has_newest_snapshot(self) -> bool:
-        """Tell whether the newest snapshot of the catalog is still there."""
+        """Return whether the catalog's newest snapshot still exists in the target."""
         return await self.store.get(f"{self.catalog.snapshots[-1].folder}/{FINISHED}") is not None
 
     def stored_bytes(self, snapshot: Snapshot) -> int:
-        """Return how much of a snapshot is there, from its beginning on."""
+        """Return the length of the contiguous prefix of a snapshot that is stored."""
         return sum(self._parts(snapshot).values())
 
     def _parts(self, snapshot: Snapshot) -> dict[str, int]:
@@ -148,7 +148,7 @@ class Archive:
     # -- reading ------------------------------------------------------------------------------------------------------
 
     async def read_snapshot(self, snapshot: Snapshot) -> AsyncIterator[bytes]:
-        """Yield the parts of a snapshot; behind the last one the SHA-256 that the node gave is checked."""
+        """Yield the parts of a snapshot, then verify the SHA-256 that the node reported."""
         digest = hashlib.sha256()
         for name in self._parts(snapshot):
             content = await self._checked(name)
@@ -160,7 +160,7 @@ class Archive:
     async def read_log(
         self, files: Sequence[LogFile], after_index: int = 0
     ) -> AsyncIterator[tuple[LogFile, list[Entry]]]:
-        """Yield each file with its entries behind an index; where files overlap, an entry comes once."""
+        """Yield each file with its entries after ``after_index``, skipping the duplicates of overlapping files."""
         start = 0
         while batch := list(files[start : start + READS_MAX]):
             while len(batch) > 1 and sum(file.size_bytes for file in batch) > PART_BYTES:
@@ -195,13 +195,13 @@ class Archive:
     # -- writing ------------------------------------------------------------------------------------------------------
 
     async def promise(self, index: int) -> None:
-        """Note how far the log is archived, so that the loss of its last files is noticed."""
+        """Record in archive.json how far the log is archived, so that a loss of the last files is detected."""
         if self.catalog.promised_index is None or index > self.catalog.promised_index:
             await self._put_manifest(HEAD, archived_index=index)
             self.catalog.promised_index = index
 
     async def write_snapshot(self, snapshot: Snapshot, offset: int, pieces: AsyncIterator[bytes]) -> None:
-        """Store the bytes of a snapshot from an offset on, which is 0 or what ``stored_bytes`` said."""
+        """Store a snapshot's bytes from ``offset``, which is 0 or the result of ``stored_bytes``."""
         folder = snapshot.folder
         await self._put_manifest(f"{folder}/{UNFINISHED}", snapshot=snapshot)
         buffer = bytearray()
@@ -230,7 +230,7 @@ class Archive:
         await self.promise(last.index)
 
     async def write_gap(self, gap: Gap) -> None:
-        """Note entries that no node could give."""
+        """Record a range of entries that no node could supply."""
         await self.store.put(gap.name, b"No node had these entries any more when the backup came for them.\n")
         insort(self.catalog.gaps, gap)
 
@@ -261,7 +261,7 @@ class Archive:
         return list(removed.values())
 
     async def drop_damaged_parts(self, snapshot: Snapshot) -> None:
-        """Check the parts of an unfinished snapshot, so that no run builds on a damaged one."""
+        """Delete the damaged parts of an unfinished snapshot, so that a resumed upload does not build on them."""
         for name in self._parts(snapshot):
             try:
                 await self._checked(name)
@@ -270,7 +270,7 @@ class Archive:
                 del self._folders[snapshot.folder][name]
 
     async def _remove(self, folder: str, snapshot: Snapshot | None) -> None:
-        """Remove a snapshot in such an order that a kill leaves an unfinished one, and no damaged one."""
+        """Remove a snapshot in an order such that an interruption leaves it unfinished rather than damaged."""
         if snapshot is not None:
             await self._put_manifest(f"{folder}/{UNFINISHED}", snapshot=snapshot)
         await self.store.delete([f"{folder}/{FINISHED}"])

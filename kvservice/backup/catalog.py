@@ -1,7 +1,7 @@
-"""What a target holds, and which moments can be restored from it. No file is touched here.
+"""The in-memory listing of a backup target, and the points in time that can be restored from it. Does no I/O.
 
-A *span* is a snapshot with the unbroken log behind it: every entry of a span can be restored. A *gap* is log that the
-nodes had dropped before a run came for it; the run has noted that. Log that is absent without such a note is damage.
+A *span* is a snapshot and the contiguous log after it; every entry in it can be restored. A *gap* is a range of entries
+that the nodes had purged before a backup could copy them, as recorded by that backup. Other missing log is damage.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from kvservice.backup.times import format_time
 
 
 class Moment(NamedTuple):
-    """An index of the log, or a time in ms."""
+    """A restore point: a log index, or a time in ms."""
 
     value: int
     is_time: bool = False
 
     def position(self, index: int, stamp_ms: int) -> int:
-        """Return where an entry stands, in the unit of this moment."""
+        """Return an entry's index or timestamp, whichever this restore point uses."""
         return stamp_ms if self.is_time else index
 
     def __str__(self) -> str:
@@ -29,7 +29,7 @@ class Moment(NamedTuple):
 
 
 class Snapshot(msgspec.Struct, frozen=True, order=True):
-    """The file of a snapshot, as SnapshotFile of backup.proto describes it."""
+    """The metadata of a snapshot file, as in SnapshotFile of backup.proto."""
 
     index: int
     term: int
@@ -40,7 +40,7 @@ class Snapshot(msgspec.Struct, frozen=True, order=True):
 
     @property
     def folder(self) -> str:
-        """Where its files are in the target."""
+        """The snapshot's folder in the target."""
         return f"snapshots/{self.index:016d}-{self.sha256[:16]}"
 
 
@@ -62,7 +62,7 @@ class Gap(NamedTuple):
 
     @property
     def name(self) -> str:
-        """The file that notes it."""
+        """The name of the file that records the gap."""
         return f"gaps/{self.first_index:016d}-{self.last_index:016d}"
 
     def __str__(self) -> str:
@@ -70,7 +70,7 @@ class Gap(NamedTuple):
 
 
 class Span(NamedTuple):
-    """A snapshot with the unbroken log behind it."""
+    """A snapshot and the contiguous log after it."""
 
     snapshot: Snapshot
     log: list[LogFile]
@@ -97,18 +97,18 @@ class Catalog:
     cluster_id: str = ""
     """Empty if nothing was written yet."""
     promised_index: int | None = None
-    """How far the last run said it had archived; None if that note is lost."""
+    """The archived index recorded in archive.json; None if that file is missing or damaged."""
     snapshots: list[Snapshot] = field(default_factory=list)
     unfinished: list[Snapshot] = field(default_factory=list)
     log: list[LogFile] = field(default_factory=list)
-    """Runs at the same time write files that overlap."""
+    """Files may overlap if backups ran concurrently."""
     gaps: list[Gap] = field(default_factory=list)
     damage: list[str] = field(default_factory=list)
     """What was found wrong while the target was listed."""
 
     @property
     def archived_index(self) -> int:
-        """The entry behind which archiving goes on. There has to be a snapshot."""
+        """The index after which archiving continues. Requires at least one snapshot."""
         return max(
             [self.snapshots[0].index, *(gap.last_index for gap in self.gaps), *(file.last_index for file in self.log)]
         )
@@ -130,11 +130,11 @@ class Catalog:
         return spans
 
     def problems(self) -> list[str]:
-        """Return the damage that shows without reading snapshots or log."""
+        """Return the damage that can be detected without reading the snapshots or the log."""
         problems = list(self.damage)
         if self.snapshots:
             index, end = self.snapshots[0].index, (self.promised_index or 0) + 1
-            # The empty range at the promised end shows whether the last files are missing.
+            # An empty range at the recorded end reveals missing last files.
             for first, last in sorted([*self.gaps, *(file[:2] for file in self.log), (end, end - 1)]):
                 if first > index + 1:
                     problems.append(f"the log files with {Gap(index + 1, first - 1)} are missing")

@@ -1,8 +1,8 @@
-"""Errors of backup and restore, sorted by what helps. Their texts are for people and have no secrets.
+"""Errors of backup and restore, classified by their remedy. Their messages are for users and contain no secrets.
 
 BackupError
 ├── UsageError         the arguments or the environment have to change
-├── DamageError        a file of the target is missing, or is not what was written
+├── DamageError        a file of the target is missing or corrupt
 ├── StoreError         the directory or the bucket failed; it may work later
 └── NodeError          the node failed; another node, or a later attempt, may work
     └── NotKeptError   this node no longer has the snapshot or the entry
@@ -18,7 +18,7 @@ class UsageError(BackupError):
 
 
 class DamageError(BackupError):
-    """A file of the target is missing, or is not what was written."""
+    """A file of the target is missing or corrupt."""
 
 
 class StoreError(BackupError):

@@ -1,4 +1,4 @@
-"""How backup, verify and restore tell a person what they do. The command line prints it (cli/backup_runs)."""
+"""The interface through which backup, verify and restore report to the user. cli/backup_runs implements it."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ Unit = Literal["bytes", "keys", "entries"]
 
 
 class Report(Protocol):
-    """Takes results, warnings and progress."""
+    """Receives results, warnings and progress."""
 
     def say(self, text: str) -> None:
-        """Tell a result."""
+        """Report a result."""
 
     def warn(self, text: str) -> None:
-        """Tell of something that did not go as asked."""
+        """Report a warning."""
 
     def progress(self, step: str, done: int, total: int | None, unit: Unit) -> None:
-        """Tell how far a step is; this may be called very often."""
+        """Report the progress of a step. May be called very often."""
 
 
 def size_text(size_bytes: float) -> str:
-    """Return a size for people."""
+    """Format a size for humans."""
     for unit, factor in (("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):
         if size_bytes >= factor:
             return f"{size_bytes / factor:.1f} {unit}"

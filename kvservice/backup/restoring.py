@@ -1,14 +1,14 @@
-"""`redan restore`: makes the data directory of a new cluster of one node from a snapshot and the log behind it.
+"""`redan restore`: builds the data directory of a new single-node cluster from a snapshot and the log after it.
 
-No key is loaded, so memory does not grow with the data. The node replays the log at its first start, as after any
+No key is loaded, so memory use does not grow with the data. The node replays the log at its first start, as after any
 restart. Three things differ from the old cluster:
 
-- The snapshot's header and the charter name only the new node, and the cluster has a new identity.
-- Entries that changed the members become empty entries.
-- One more entry, in a new term, forgets the old cluster's clients (commands/internal/backups).
+- The snapshot header and the cluster metadata list only the new node, and the cluster has a new id.
+- Membership changes in the log are replaced by no-op entries.
+- One extra entry, in a new term, clears the state of the old cluster's clients (commands/internal/backups).
 
-Guarantees: the directory holds exactly the moment that was asked for, or no node starts on it. An older snapshot and
-more log stand in for a damaged snapshot. The target is only read.
+Guarantees: either the directory holds exactly the requested restore point, or no node will start on it. If a snapshot
+is damaged, an older one is used with more log. The target is only read.
 Leaves to the caller: loading the archive's catalog.
 """
 
@@ -44,7 +44,7 @@ TOKEN: Final = 1
 
 
 class Restored(NamedTuple):
-    """The new cluster, and the last entry that it has of the old one."""
+    """The new cluster's id, and the last entry restored from the old cluster."""
 
     cluster_id: str
     last_index: int
@@ -52,13 +52,13 @@ class Restored(NamedTuple):
 
 
 async def restore(archive: Archive, moment: Moment | None, path: Path, name: str, report: Report) -> Restored:
-    """Fill a directory; without a moment, with the latest. Raises BackupError, StorageError, OSError."""
+    """Restore ``moment``, or else the latest point, into a directory. Raises BackupError, StorageError, OSError."""
     moment = moment or _latest(archive.catalog)
     spans = _spans_with(archive.catalog, moment)
     for problem in archive.catalog.problems():
         report.warn(f"{problem}; this restore does not need that")
     disk, salt = RealDisk(), os.urandom(SALT_BYTES)
-    # The leader writes its address down once there is a second member (cluster/addresses).
+    # The leader records its address once there is a second member (cluster/addresses).
     alone = membership.Configuration((name,), addresses={name: ""})
     with restoring(path, disk):
         for span in spans:
@@ -96,7 +96,7 @@ def _latest(catalog: Catalog) -> Moment:
 
 
 def _spans_with(catalog: Catalog, moment: Moment) -> list[Span]:
-    """Return the spans that hold a moment, the one with the least log first; raise if there is none."""
+    """Return the spans that contain a restore point, newest snapshot first. Raise if there is none."""
     earlier = [one for one in catalog.snapshots if moment.position(one.index, one.stamp_ms) <= moment.value]
     spans = [
         span
@@ -166,7 +166,7 @@ async def _write_log(archive: Archive, span: Span, moment: Moment, storage: Stor
 
 
 def _files_up_to(span: Span, moment: Moment) -> list[LogFile]:
-    """Return the files that may have entries up to a moment: damage in later ones does not matter."""
+    """Return the log files needed for a restore point, so that damage in later files does not matter."""
     files = []
     index, stamp_ms = span.snapshot.index, span.snapshot.stamp_ms
     for file in span.log:
@@ -184,5 +184,5 @@ async def _append(storage: Storage, hard_state: HardState | None, entries: list[
     try:
         await asyncio.shield(writing)
     finally:
-        # After Ctrl-C the log is closed and removed, which has to wait for the thread.
+        # After Ctrl-C the log is closed and removed, which must wait until the writer thread is done.
         await asyncio.wait([writing])

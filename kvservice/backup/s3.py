@@ -1,8 +1,8 @@
-"""The store of backups in a bucket of S3, or of a server that speaks its API, by obstore.
+"""The backup store for a bucket on S3 or an S3-compatible server, using obstore.
 
-Guarantees: every file is one plain PUT, so a killed run leaves no multipart upload to pay for. Errors have only the
-code and the message of the server: the rest of its answer may repeat the signed request, with a session token.
-Leaves to the caller: making the bucket.
+Guarantees: every file is a single PUT, so a killed run leaves no billable multipart upload. Errors contain only the
+server's code and message, because the rest of its response may echo the signed request with a session token.
+Leaves to the caller: creating the bucket.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from kvservice.backup.s3_settings import settings_of
 RETRIES_MAX: Final = 5
 """With obstore's backoff, a server that is down is reported within a few seconds."""
 SILENCE: Final = timedelta(minutes=2)
-"""For one request. A file of 8 MiB gets through at 70 KB/s."""
+"""The timeout of one request, enough for an 8 MiB file at 70 KB/s."""
 
 
 class BucketStore:
@@ -41,7 +41,7 @@ class BucketStore:
             )
 
     async def is_empty(self) -> bool:
-        """Tell whether it holds nothing but the empty objects that web consoles make for folders."""
+        """Return whether the prefix is empty, apart from the empty objects that web consoles create for folders."""
         with self._explaining():
             async for files in self._store.list():
                 if any(file["size"] for file in files):
@@ -49,7 +49,7 @@ class BucketStore:
         return True
 
     async def sizes(self, folder: str) -> dict[str, int]:
-        """Return the size of every file below a folder, by its whole name."""
+        """Return the size of every file below a folder, by full name."""
         with self._explaining():
             return {file["path"]: file["size"] async for files in self._store.list(folder) for file in files}
 
@@ -81,11 +81,11 @@ class BucketStore:
 
 
 def _cause_of(text: str) -> str:
-    """Return one line of an error of obstore, which has a summary and then a dump of its causes."""
+    """Reduce an obstore error, which is a summary followed by a dump of its causes, to one line."""
     summary, _, causes = text.partition("Debug source:")
     if said := re.findall(r"<(?:Code|Message)>([^<]*)<", summary):
         return ": ".join(said[:2])
-    # A query may hold the token of a web identity.
+    # Strip query strings, which may contain a web identity token.
     line = re.sub(r"\?\S*", "", re.split("[\n<]", summary)[0]).removeprefix("Generic S3 error: ")
     if "InvalidCertificate" in causes:
         return f"{line}: the server's certificate is not accepted; AWS_CA_BUNDLE names the authorities to trust"

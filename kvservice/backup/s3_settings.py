@@ -1,8 +1,8 @@
-"""What a target s3://BUCKET/PREFIX and the AWS_* variables say, checked before any request is made.
+"""Parses and validates an s3://BUCKET/PREFIX target and the AWS_* variables, before any request is made.
 
-Guarantees: without a configured source of credentials there are no settings. S3 libraries would ask the metadata
-address of a cloud then. Messages name variables, never their values.
-Leaves to the caller: the variables of roles and of encryption, which obstore reads by itself.
+Guarantees: it is an error if no source of credentials is configured, because the S3 library would then query the cloud
+metadata address. Messages name variables and never show their values.
+Leaves to the caller: the variables for roles and encryption, which obstore reads itself.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def settings_of(target: str, environment: Mapping[str, str]) -> S3Settings:
 
 
 def _credentials(given: Mapping[str, str]) -> dict[str, str]:
-    """Return the keys for obstore; none if it is to get them for a role."""
+    """Return the access keys for obstore, or nothing if obstore is to obtain them through a role."""
     if not any(map(given.get, KEY_VARIABLES[:2])):
         if not given.get("AWS_PROFILE") and any(all(map(given.get, names)) for names in ROLE_VARIABLES):
             return {}

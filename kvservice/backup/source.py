@@ -1,8 +1,8 @@
-"""The nodes that a backup reads from: finding them, and the calls of BackupService.
+"""The gRPC client of `redan backup`: finds the cluster's nodes and calls their BackupService.
 
-Guarantees: all nodes of a run belong to one cluster. Every piece is checked against the node's checksum. No call waits
-longer than the time limit for its next answer.
-Leaves to the caller: trying again after a NodeError.
+Guarantees: all nodes used in a run belong to one cluster. Every piece is verified against the node's checksum. No call
+waits longer than the timeout for its next response.
+Leaves to the caller: retrying after a NodeError.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from redan.cluster.v1 import cluster_pb2, cluster_pb2_grpc
 from replication.core.messages import Entry
 
 STATUS_SECONDS: Final = 5.0
-"""How long a node that is silent holds up the choice among the others."""
+"""How long an unresponsive node can delay the choice of a node."""
 _PASSING: Final = (
     "UNAVAILABLE",
     "DEADLINE_EXCEEDED",
@@ -58,7 +58,7 @@ class Source:
 
     @property
     def is_leader(self) -> bool:
-        """Whether it led at the last ``refresh``."""
+        """Whether the node was the leader at the last ``refresh``."""
         return self.status.role == cluster_pb2.ROLE_LEADER
 
     def __str__(self) -> str:
@@ -73,11 +73,11 @@ class Source:
             )
 
     async def begin(self) -> int:
-        """Wait until the node has every acknowledged write; return the index of an entry behind them."""
+        """Wait until the node has every acknowledged write; return the index of an entry after them."""
         return int((await self._call(self._backup.BeginBackup, backup_pb2.BeginBackupRequest())).index)
 
     async def record(self, target: str, snapshot: Snapshot, log_index: int) -> None:
-        """Tell the cluster of a backup."""
+        """Record a finished backup in the cluster."""
         request = backup_pb2.RecordBackupRequest(
             target=printable(target)[:1024],
             snapshot_index=snapshot.index,
@@ -87,7 +87,7 @@ class Source:
         await self._call(self._backup.RecordBackup, request)
 
     async def snapshot(self, resume: Snapshot | None, offset: int) -> AsyncGenerator[int | Snapshot | bytes, None]:
-        """Yield counts of saved keys, then the description of the file, then its bytes from the offset on."""
+        """Yield counts of saved keys as progress, then the snapshot's metadata, then its bytes from ``offset``."""
         request = backup_pb2.ReadSnapshotRequest(resume=msgspec.to_builtins(resume), offset=offset)
         async with aclosing(self._stream(self._backup.ReadSnapshot, request)) as responses:
             async for response in responses:
@@ -97,7 +97,7 @@ class Source:
                     yield self._checked(response.content, response.crc32c) or response.keys_saved
 
     async def log(self, first_index: int) -> AsyncGenerator[Entry, None]:
-        """Yield the committed entries that the node has now, from an index on."""
+        """Yield the committed entries that the node currently has, starting at ``first_index``."""
         request = backup_pb2.ReadLogRequest(first_index=first_index)
         index, pieces = first_index, []
         async with aclosing(self._stream(self._backup.ReadLog, request)) as responses:
@@ -152,7 +152,7 @@ class Source:
 
 
 class Sources:
-    """The nodes of one cluster: those at the endpoints, and the members that these name."""
+    """The nodes of one cluster: the given endpoints, and the members that they list."""
 
     def __init__(
         self,
@@ -167,7 +167,7 @@ class Sources:
         )
         self._known: dict[str, Source] = {}
         self._members: dict[str, str] = {}
-        """The address of each member, by name; it is remembered for when all endpoints are down."""
+        """Each member's address by name, kept for when all the endpoints are down."""
         self.cluster_id = ""
 
     async def find(self, *, with_members: bool) -> list[Source]:
@@ -205,7 +205,7 @@ class Sources:
         ]
 
     def forget_failures(self) -> None:
-        """Give every node a new chance."""
+        """Reset every node's failure count."""
         for source in self._known.values():
             source.failures = 0
 

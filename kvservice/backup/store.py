@@ -1,7 +1,7 @@
-"""Where the files of backups are kept: the interface, the store in a directory, and the choice by a target's text.
+"""The storage interface for backup files, its directory implementation, and the choice of store for a target.
 
-Guarantees: a file is there whole and durable, or not at all. Files in a directory can be read only by their owner.
-Leaves to the caller: names and checksums (backup/archive), and keeping files small enough for memory.
+Guarantees: a file is either complete and durable, or absent. Files in a directory are readable only by their owner.
+Leaves to the caller: names and checksums (backup/archive), and keeping files small enough to fit in memory.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ ABANDONED_SECONDS: Final = 3600
 
 
 class Store(Protocol):
-    """Files by names with slashes. Every method raises StoreError."""
+    """A store of files whose names may contain slashes. Every method raises StoreError."""
 
     target: str
-    """Where it is, for people; it has no secrets."""
+    """The store's location for messages, without secrets."""
 
     async def is_empty(self) -> bool:
-        """Tell whether it holds nothing."""
+        """Return whether the store is empty."""
 
     async def sizes(self, folder: str) -> dict[str, int]:
-        """Return the size of every file below a folder, by its whole name."""
+        """Return the size of every file below a folder, by full name."""
 
     async def get(self, name: str) -> bytes | None:
         """Return the content of a file; None if there is no such file."""
@@ -64,20 +64,20 @@ def open_store(target: str, environment: Mapping[str, str]) -> Store:
 
 
 class DirectoryStore:
-    """A Store in a directory, which is made with the first file."""
+    """A Store in a directory, which is created on the first write."""
 
     def __init__(self, root: Path) -> None:
         self.target = str(root)
         self._root = root
 
     async def is_empty(self) -> bool:
-        """Tell whether it holds nothing but hidden files, or what a new file system has."""
+        """Return whether the directory is empty, apart from hidden files and lost+found."""
         with self._explaining(), suppress(FileNotFoundError):
             return all(name == "lost+found" or name[0] == "." for name in await aiofiles.os.listdir(self._root))
         return True
 
     async def sizes(self, folder: str) -> dict[str, int]:
-        """Return the size of every file below a folder, by its whole name."""
+        """Return the size of every file below a folder, by full name."""
         with self._explaining():
             return await asyncio.to_thread(self._sizes, folder)
 

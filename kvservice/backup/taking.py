@@ -1,12 +1,12 @@
 """`redan backup`: copies a snapshot and the committed log from a running cluster into a target.
 
-Order: a node is chosen → the target is checked to be of this cluster → the node catches up → the log since the last run
-is copied, because a new snapshot lets the node drop log → the snapshot → the log behind it → the cluster is told →
-old backups are removed. With ``follow``, the log is then copied again and again.
+Order: choose a node → check that the target belongs to this cluster → wait for the node to catch up → copy the log
+since the last run (first, because a new snapshot lets the node purge it) → copy a snapshot → copy the log after it →
+record the backup in the cluster → remove old backups. With ``follow``, the log is then copied at intervals.
 
-Guarantees: a finished run holds every write that was acknowledged before it began, unless ``is_stale``. A run goes on
-from what the target holds, so one that was killed is resumed by the next. Log that no node has any more is noted as a
-gap, and a snapshot behind it is there before the note.
+Guarantees: a finished run contains every write acknowledged before it began, unless ``is_stale``. A run continues from
+what the target holds, so the next run resumes a killed one. Entries that no node has any more are recorded as a gap,
+but only after a later snapshot is stored.
 Leaves to the caller: closing the sources.
 """
 
@@ -29,16 +29,16 @@ from replication.core.messages import Entry
 RETRY_SECONDS: Final = 0.5
 """About one election."""
 FAILURES_MAX: Final = 3
-"""Of each node that answers, in a run that has to end: an attempt may cost the node a snapshot."""
+"""Failures per reachable node before a run without --follow gives up. Each attempt may cost the node a snapshot."""
 RECORD_SECONDS: Final = 60.0
-"""How often a run that follows tells the cluster of itself. The entry also moves the time of an idle log."""
+"""How often a --follow run records itself in the cluster. The entry also advances the time of an idle log."""
 ENTRY_BYTES: Final = 200
-"""What an entry takes in memory beside its payload."""
+"""The memory overhead of an entry, in addition to its payload."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What the command line asks for; its help describes each."""
+    """The command-line options; their help texts describe them."""
 
     from_follower: bool
     is_stale: bool
@@ -50,7 +50,7 @@ class Options:
 
 
 class Backup:
-    """One run."""
+    """One run of `redan backup`."""
 
     def __init__(self, sources: Sources, archive: Archive, options: Options, report: Report) -> None:
         self._sources = sources
@@ -58,19 +58,19 @@ class Backup:
         self._options = options
         self._report = report
         self._is_following = False
-        """Whether the first backup of a run with ``follow`` is done: from then on, outages are waited out."""
+        """Whether a --follow run has finished its first backup. From then on, it retries through outages."""
         self._snapshot_s: float | None = None
         """When this run last stored a snapshot."""
         self._stopping = asyncio.Event()
 
     def stop(self) -> bool:
-        """Let a run that follows copy the log once more and end; False if it does not follow, or was asked before."""
+        """Ask a --follow run to copy the log once more and end. Return False if it is not following or was asked."""
         is_heeded = self._is_following and not self._stopping.is_set()
         self._stopping.set()
         return is_heeded
 
     async def run(self) -> None:
-        """Make the backup, from other nodes if one fails. Raises BackupError."""
+        """Run the backup, switching to another node if one fails. Raises BackupError."""
         deadline_s, told = monotonic() + self._options.timeout_seconds, ""
         while True:
             source = None
@@ -86,6 +86,7 @@ class Backup:
                     source.failures += 1
                     deadline_s = monotonic() + self._options.timeout_seconds
                 is_spent = monotonic() > deadline_s if source is None else source.failures >= FAILURES_MAX
+                # Once following, only a stop request ends the retries. Before that, so do the limits or a store error.
                 if self._stopping.is_set() or (not self._is_following and (is_spent or isinstance(error, StoreError))):
                     raise
                 if str(error) != told:
@@ -95,7 +96,7 @@ class Backup:
 
     async def _choose(self) -> Source:
         options = self._options
-        # The addresses of members may be out of reach from here, so they are tried only when they are needed.
+        # The members' advertised addresses may be unreachable from here, so try them only if necessary.
         found: list[Source] = []
         with suppress(NodeError):
             found = await self._sources.find(with_members=False)
@@ -108,7 +109,7 @@ class Backup:
         return source
 
     def _rank(self, source: Source) -> tuple[bool, int, bool]:
-        """Return what speaks against a node, the gravest first."""
+        """Return a sort key that puts the most suitable node first."""
         is_unready = bool(source.status.not_ready) and not self._options.is_stale
         return is_unready, source.failures, self._options.from_follower and source.is_leader
 
@@ -150,7 +151,7 @@ class Backup:
             self._require_ready(source)
             if is_last:
                 await source.begin()
-            # A target that was emptied or unmounted would go on taking log that nobody can restore.
+            # If the target was emptied or unmounted, log written without a snapshot could never be restored.
             elif self._is_snapshot_due() or not await self._archive.has_newest_snapshot():
                 source = await self._choose()
                 await self._back_up(source)
@@ -183,13 +184,13 @@ class Backup:
         catalog.cluster_id = cluster_id
 
     async def _require_same_history(self, source: Source, begin_index: int | None) -> None:
-        """Refuse a cluster that was started from a copy of its old disks: it has the same identity and another log."""
+        """Refuse a cluster restarted from a copy of its old disks, which has the same id but a different log."""
         span = self._archive.catalog.spans()[-1]
         is_same = begin_index is None or begin_index > span.last_index
         with suppress(NotKeptError):
             async with aclosing(source.log(span.last_index)) as entries:
                 if entry := await anext(entries, None):
-                    # The time of a snapshot is the latest of all its entries.
+                    # Not ==, because a snapshot's timestamp is the maximum over all its entries.
                     is_same &= entry.stamp_ms <= span.last_stamp_ms
         if not is_same:
             raise UsageError(
@@ -206,7 +207,7 @@ class Backup:
         return time() > max(snapshots[-1].stamp_ms / 1000, self._snapshot_s or 0) + self._options.snapshot_every_seconds
 
     async def _copy_snapshot(self, source: Source) -> None:
-        """Finish the snapshot of a run that broke off, if a node still has it; else copy a new one."""
+        """Resume an interrupted snapshot if a node still has it; otherwise copy a new one."""
         catalog = self._archive.catalog
         if catalog.unfinished[-1:] > catalog.snapshots[-1:]:
             await self._archive.drop_damaged_parts(catalog.unfinished[-1])
@@ -241,9 +242,9 @@ class Backup:
     # -- the log ------------------------------------------------------------------------------------------------------
 
     async def _catch_up(self, source: Source) -> None:
-        """Archive the log up to its end; where it is gone, go on behind a snapshot."""
+        """Archive the log to its end. If entries are gone, record a gap and continue after a snapshot."""
         catalog = self._archive.catalog
-        # A resumed snapshot may be older than the nodes' log too. A new one is complete by itself.
+        # Two attempts: a resumed snapshot may itself be older than the nodes' logs, but a new one is not.
         for _ in range(2):
             if await self._copy_log(source):
                 break
@@ -258,7 +259,7 @@ class Backup:
         await self._archive.promise(catalog.archived_index)
 
     async def _copy_log(self, source: Source) -> bool:
-        """Archive the log up to the end that this node has; False if no node has the next entry."""
+        """Archive the log to this node's end, using other nodes for purged entries. False if none has them."""
         async for holder in self._each_node(source):
             with suppress(NotKeptError):
                 await self._copy_log_of(holder)

@@ -1,7 +1,7 @@
-"""Moments and durations as people type them, and moments as the backup commands print them.
+"""Parses times and durations from the command line, and formats times for the backup commands.
 
-Guarantees: what ``format_time`` writes is read back as the same millisecond. A time without a zone is local; where the
-change of summer time skips it or repeats it, it is refused.
+Guarantees: the output of ``format_time`` parses to the same millisecond. A time without a zone is local, and is refused
+if a daylight saving change skips or repeats it.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _UNITS: Final = {
 _SECONDS: Final = {name: seconds for names, seconds in _UNITS.items() for name in names.split()}
 _NUMBER: Final = r"\d{1,9}(?:\.\d+)?"
 _OTHER_FORMS: Final = ("%a %b %d %H:%M:%S %z %Y", "%a, %d %b %Y %H:%M:%S %z")
-"""As `date -u` and `date -R` print."""
+"""The output formats of `date -u` and `date -R`."""
 
 
 def format_time(stamp_ms: int) -> str:
-    """Return a moment in RFC 3339, in UTC."""
+    """Format a time as RFC 3339, in UTC."""
     return (_EPOCH + stamp_ms * _MILLISECOND).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
@@ -47,7 +47,7 @@ def parse_duration(text: str) -> float:
 
 
 def parse_time(text: str, now: datetime) -> int:
-    """Return a moment in milliseconds since 1970; ``now`` has a zone. Raises ValueError."""
+    """Parse a time into milliseconds since 1970. ``now`` must have a time zone. Raises ValueError."""
     try:
         moment = _moment(" ".join(bare(text).upper().split()), now)
         first, second = ((moment.replace(fold=fold).astimezone(UTC) - _EPOCH) // _MILLISECOND for fold in (0, 1))
@@ -73,5 +73,5 @@ def _moment(text: str, now: datetime) -> datetime:
     if found := re.fullmatch(r"(?:(TODAY|YESTERDAY) )?(\d\d:.*)", text):
         clock = datetime.fromisoformat(f"2000-01-01 {found[2]}").timetz()
         return datetime.combine(now.astimezone(clock.tzinfo).date() - timedelta(found[1] == "YESTERDAY"), clock)
-    # fromisoformat would read the offset behind a date as a time of day.
+    # fromisoformat would read an offset directly after a date as a time of day.
     return datetime.fromisoformat(re.sub(r"^(\d{4}-\d\d-\d\d)(?=[+-])", r"\1T00:00", text))

@@ -1,6 +1,6 @@
-"""`redan backups verify`: reads every file of a target and checks it.
+"""`redan backups verify`: reads and verifies every file of a target.
 
-Guarantees: it goes on behind damage, so that all of it is named. The target is only read.
+Guarantees: verification continues after a damaged file, so all damage is reported. The target is only read.
 Leaves to the caller: loading the archive's catalog.
 """
 
@@ -12,7 +12,7 @@ from kvservice.backup.report import Report
 
 
 async def verify(archive: Archive, report: Report) -> list[str]:
-    """Return all problems. Damaged files leave the catalog, which then tells what can still be restored."""
+    """Return all problems, and drop damaged files from the catalog, so that it shows what can still be restored."""
     catalog = archive.catalog
     problems = catalog.problems()
     done, total = 0, sum(one.size_bytes for one in catalog.snapshots) + sum(file.size_bytes for file in catalog.log)
