@@ -1,7 +1,7 @@
-"""A window on a file or a socket, for parsers that work on bytes in memory.
+"""A read buffer over a file or socket, for parsers that work on bytes in memory.
 
-Guarantees: memory is one read plus the record that is being parsed. Nothing is read before a parser needs it, so a
-silent socket never holds back a complete record.
+Guarantees: memory use is one read plus the record being parsed. Nothing is read before a parser needs it, so a complete
+record is never delayed by an idle socket.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class Buffer:
     """Bytes that were read, and the position of the first one that is not consumed."""
 
     def __init__(self, read: Callable[[int], bytes]) -> None:
-        # read: returns up to so many bytes, and none at the end.
+        # read(n) returns up to n bytes, and b"" at the end of the input.
         self.read = read
         self.content = b""
         self.at = 0
@@ -58,7 +58,7 @@ class Buffer:
                 return parsed
 
     def take(self, skip: Skip) -> bytes:
-        """Consume and return the bytes that a function skips. Raise BadPayload, TruncatedError."""
+        """Consume and return the bytes that ``skip`` steps over. Raise BadPayload, TruncatedError."""
         return self.parse(lambda content, at: (content[at : (end := skip(content, at))], end))
 
     def _fill(self, size: int) -> bool:

@@ -1,7 +1,7 @@
-"""The commands of an append-only file or a replication stream, which have the same format.
+"""Reads the commands of an append-only file or a replication stream, which have the same format.
 
-Format: RESP arrays of bulk strings. A file may have lines that begin with "#" between them.
-Guarantees: a transaction is yielded whole or not at all. Memory is that of the largest transaction.
+Format: RESP arrays of bulk strings. A file may have annotation lines that begin with "#" between them.
+Guarantees: a transaction is yielded whole or not at all. Memory use is that of the largest transaction.
 Leaves to the caller: adapting the commands to Redan (migration/rewriting).
 Reference: redis/src/aof.c, loadSingleAppendOnlyFile.
 """
@@ -21,14 +21,14 @@ DIGITS_MAX: Final = 9
 
 
 class Write(NamedTuple):
-    """A command, with its name in capitals."""
+    """A write command and its database. The command name is in upper case."""
 
     database: int
     args: list[bytes]
 
 
 class CommandReader:
-    """Remembers the selected database, which outlasts a connection to the source."""
+    """Reads commands and tracks the selected database, which persists across reconnects to the source."""
 
     def __init__(self) -> None:
         self.database = 0

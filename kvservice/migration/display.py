@@ -1,6 +1,7 @@
-"""What an import or export shows while it runs: bars on a terminal, and a line now and then elsewhere.
+"""Progress output of an import or export: progress bars on a terminal, otherwise a periodic status line.
 
-Guarantees: standard output gets only the list of what was not imported. Users' text does not act on the terminal.
+Guarantees: standard output gets only the list of items that were not imported. Control characters in user data are
+escaped.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class Display:
         self._has_status = False
 
     def say(self, text: str) -> None:
-        """Print a line that stays."""
+        """Print a permanent line."""
         self.clear()
         _write(printable(text) + "\n")
 
@@ -50,7 +51,7 @@ class Display:
         """List something that was not imported."""
         self.clear()
         place = "" if refusal.database is None else f"db{refusal.database} "
-        # A reader that leaves, such as `head`, must not end the import halfway.
+        # A closed pipe, as with `| head`, must not abort the import.
         with suppress(BrokenPipeError):
             print(f"{place}{shown(refusal.key)}: {printable(refusal.reason)}", flush=True)
 

@@ -1,4 +1,4 @@
-"""Why an import or an export cannot go on. The text of each error is for people."""
+"""The errors that end an import or export. Their messages are for users."""
 
 
 class MigrationError(Exception):

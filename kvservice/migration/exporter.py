@@ -1,8 +1,8 @@
-"""The steps of an export: ask a node for a new snapshot, and convert it to an RDB file while it arrives.
+"""`redan export`: asks a node for a new snapshot and converts it to an RDB file as it arrives.
 
-Guarantees: the file shows one moment, after every write that was acknowledged before the export began. It gets its name
-only when it is complete and synced. Only its owner may read it.
-Leaves to the caller: trying again if the node fails.
+Guarantees: the file is a point-in-time copy with every write acknowledged before the export began. It gets its final
+name only when it is complete and synced, and only its owner can read it.
+Leaves to the caller: retrying if the node fails.
 """
 
 from __future__ import annotations

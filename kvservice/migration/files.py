@@ -1,8 +1,8 @@
-"""The files of Redis as a source: an RDB file, an append-only file, or several that a manifest names.
+"""Reads Redis files for an import: an RDB file, an append-only file, or the files listed in an AOF manifest.
 
-A file is recognised by its content. An append-only file may begin with an RDB part.
-Guarantees: every reading sees the same bytes, even while Redis appends to a file or replaces it. An error names the
-file and the cause.
+A file's format is detected from its content. An append-only file may begin with an RDB preamble.
+Guarantees: every pass sees the same bytes, even while Redis appends to a file or replaces it. Errors name the file and
+the cause.
 Reference: redis/src/aof.c, aofLoadManifestFromFile.
 """
 
@@ -51,7 +51,7 @@ class Files:
             raise MigrationError(f"{path}: it is empty")
 
     def read(self, advance: Callable[[int], None]) -> Iterator[Part | list[Write]]:
-        """Yield all that the files hold, and tell ``advance`` how many bytes each read brings."""
+        """Yield the contents of all files, calling ``advance`` with the size of each read."""
         for file, size in self._files:
             try:
                 yield from _parts_of(file, size, advance)
@@ -90,7 +90,7 @@ def _manifest_in(folder: Path) -> Path:
 
 
 def _named_in(manifest: Path) -> list[Path]:
-    """Return the base file and then the increments. Files of the type "h" are history, which the base contains."""
+    """Return the base file, then the incremental files. History files (type "h") are contained in the base."""
     by_type: dict[str, list[Path]] = {"b": [], "i": [], "h": []}
     try:
         lines = read_written(manifest, MANIFEST_BYTES_MAX).splitlines()

@@ -1,9 +1,10 @@
-"""The steps of an import, from files or from a running server.
+"""`redan import`: the steps of an import from files or from a running server.
 
-Order: check the source → check or flush the cluster → load → release deadlines → sum up.
-Guarantees: the cluster is not changed before the files are read to their end, or the server has agreed to replicate.
-Commands are replayed only into a cluster that was empty, because one of them may be FLUSHALL. Held deadlines are
-released also when the import fails, as long as the cluster answers.
+Order: check the source → check or flush the cluster → load → release the held expiry times → print a summary. While
+commands are replayed, expiry times are held so that keys do not expire too early (commands/internal/importing).
+Guarantees: the cluster is not changed until the files have been read to their end, or the server has agreed to
+replicate. Commands are replayed only into an empty cluster, because one of them may be FLUSHALL. Held expiry times are
+released even if the import fails, provided the cluster responds.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from redan_client.errors import RedanError
 
 @dataclass(frozen=True, slots=True)
 class Importer:
-    """One import. Its methods return how many things were refused, and raise MigrationError or RedanError."""
+    """One import. Its methods return the number of refused items, and raise MigrationError or RedanError."""
 
     target: Target
     display: Display
@@ -50,7 +51,7 @@ class Importer:
         return loader.refused
 
     def from_server(self, source: Source, *, follows: bool) -> int:
-        """Copy a running server, and follow it until the switch if asked to."""
+        """Copy a running server and, with ``follows``, replicate it until the cutover."""
         self._check_cluster(replays=follows)
         with _naming(source), closing(Replica(source, self.display)) as replica:
             replica.begin()
@@ -66,7 +67,7 @@ class Importer:
         return loader.refused
 
     def _check_cluster(self, *, replays: bool) -> None:
-        # An empty batch shows a missing right or an old member before --flush removes anything.
+        # An empty batch reveals a missing permission or an outdated member before --flush removes anything.
         try:
             self.target.call("ImportKeys", pb.ImportKeysRequest())
         except RedanError as error:
@@ -114,7 +115,7 @@ class Importer:
 
 @contextmanager
 def _naming(source: Source) -> Iterator[None]:
-    """Put the address of the source before its errors."""
+    """Prefix errors with the source's address."""
     try:
         yield
     except MigrationError as error:
@@ -129,7 +130,7 @@ def _naming(source: Source) -> Iterator[None]:
 
 
 def _switch_on_signal(replica: Replica) -> None:
-    """Let the first SIGINT or SIGTERM ask for the switch, and the second give up."""
+    """Make the first SIGINT or SIGTERM request the cutover, and the second abort."""
 
     def switch(_number: int, _frame: object) -> None:
         if replica.is_switching:

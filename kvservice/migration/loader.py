@@ -1,8 +1,8 @@
-"""Sends what a source yields to the cluster, in batches, and counts what became of it.
+"""Sends imported data to the cluster in batches, and counts the results.
 
-Guarantees: each batch has a request id, so it runs once although it is sent again after a failover. Batches of keys run
-side by side. Pieces and commands run in order, and commands run after all keys before them.
-Leaves to the caller: ``flush`` after the last part, and ``release_deadlines`` if deadlines are held.
+Guarantees: each batch has a request id, so it is applied once even if it is retried after a failover. Batches of keys
+are sent concurrently. Pieces and commands run in order, and commands run after all keys that precede them.
+Leaves to the caller: calling ``flush`` after the last part, and ``release_deadlines`` if expiry times are held.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from redan.migration.v1 import migration_pb2 as pb
 from redan_client.errors import RedanError, RequestError
 
 IN_FLIGHT_MAX: Final = 3
-"""One batch is applied, one is written to disk, and one travels."""
+"""One batch is being applied, one is being written to disk, and one is on the network."""
 BATCH_COMMANDS: Final = 1000
-"""Some 20 ms of a node's time."""
+"""About 20 ms of a node's time."""
 
 
 class Loader:
-    """One import. Its methods raise RedanError when the cluster takes no more."""
+    """Loads the data of one import. Its methods raise RedanError if the cluster stops accepting data."""
 
     def __init__(
         self, target: Target, report: Callable[[Refusal], None], *, replaces: bool, holds_deadlines: bool
@@ -76,7 +76,7 @@ class Loader:
             self._replay(writes[first : first + BATCH_COMMANDS])
 
     def close(self) -> None:
-        """Wait for the batches that are under way, and send no more."""
+        """Wait for the batches in flight, and send no more."""
         self._threads.shutdown()
 
     def _refuse(self, refusal: Refusal | pb.Refusal) -> None:
@@ -105,7 +105,7 @@ class Loader:
             self._open[keys.database] = keys
 
     def _send_keys(self, keys: Keys) -> None:
-        # A long string travels alone: several in one entry of the log would delay the leader's heartbeats.
+        # Send a long string alone: several in one log entry would delay the leader's heartbeats.
         while len(self._in_flight) >= (1 if keys.expanded_bytes > BATCH_BYTES else IN_FLIGHT_MAX):
             self._await_keys()
         request = pb.ImportKeysRequest(
@@ -136,6 +136,7 @@ class Loader:
             self._refuse(Refusal(piece.database, piece.key, _reason_of(error)))
             self._skips_pieces = True
             if not piece.is_first:
+                # Do not leave a partly imported collection behind.
                 self._run([Write(piece.database, [b"UNLINK", piece.key])])
         self.keys += piece.is_last and not self._skips_pieces
 
@@ -165,7 +166,7 @@ class Loader:
             self._refuse(refusal)
 
     def _run(self, writes: list[Write]) -> list[pb.Refusal]:
-        """Run commands and return those that failed. A batch that is refused as a whole is halved."""
+        """Run commands and return those that failed. A batch refused as a whole is split in half and retried."""
         request = pb.ReplayRequest(request_id=uuid4().hex)
         for database, args in writes:
             request.commands.add(database=database, args=args)
@@ -183,7 +184,7 @@ class Loader:
 
 
 def _reason_of(error: RedanError) -> str:
-    """Return why the cluster refuses the content of a call. Raise an error that has any other cause."""
+    """Return the message of an error that is caused by the data sent. Re-raise any other error."""
     is_too_long = error.code == "RESOURCE_EXHAUSTED" and error.reason in ("", "MESSAGE_TOO_LONG")
     if not (is_too_long or (isinstance(error, RequestError) and error.code == "INVALID_ARGUMENT")):
         raise error
@@ -191,7 +192,7 @@ def _reason_of(error: RedanError) -> str:
 
 
 def release_deadlines(target: Target) -> None:
-    """Give every key with a held deadline its real one (commands/internal/importing). Raise RedanError."""
+    """Restore the real expiry time of every held key (commands/internal/importing). Raise RedanError."""
     for database, keys in enumerate(target.key_counts()):
         slot = 0
         while keys and slot < SLOTS:

@@ -1,8 +1,9 @@
-"""An RDB file as a series of parts, each small enough for one call to the cluster.
+"""Splits an RDB file into parts that are each small enough for one call to the cluster.
 
-Values are not decoded here. A piece of a large collection is a record of the same type with a smaller count.
-Guarantees: every key is yielded, as data or as a refusal. Damage raises MigrationError, at the latest after the last
-key. Memory does not depend on the size of the file or of a collection; the groups of a stream are read at once.
+Values are not decoded here. A piece of a large collection is a record of the same type with a smaller element count.
+Guarantees: every key is yielded, as data or as a refusal. Corruption raises MigrationError, at the latest after the
+last key. Memory use does not depend on the size of the file or of a collection, except that a stream's consumer groups
+are read in one piece.
 Reference: rdb/file; rdb.h of Redis 7.4 and of Valkey 9.
 """
 
@@ -20,11 +21,11 @@ from kvservice.rdb.file import Skip, counted, fixed, sequence, skip_length, skip
 from kvservice.rdb.strings import BadPayload, byte_at, encoded_length, length_at, string_at
 
 BATCH_BYTES: Final = 256 * 1024
-"""Counted without compression: so many compressed bytes can hold ten million elements of a list."""
+"""Measured uncompressed, because this many compressed bytes can hold ten million list elements."""
 BATCH_KEYS: Final = 4000
-"""A node stores so many strings in some 6 ms, and so many small hashes in some 10 ms."""
+"""A node stores this many strings in about 6 ms, or this many small hashes in about 10 ms."""
 PIECE_BYTES: Final = 128 * 1024
-"""A piece is smaller than a batch, because a large collection has more elements in as many bytes."""
+"""Smaller than a batch, because a large collection has more elements per byte."""
 
 HEADER_BYTES: Final = 9
 HEADER: Final = re.compile(rb"(REDIS|VALKEY)(\d+)")
@@ -63,7 +64,7 @@ class Refusal(NamedTuple):
     """Something that cannot be imported."""
 
     database: int | None
-    """None for what is not a key."""
+    """None if the item is not a key."""
     key: bytes
     reason: str
 
@@ -86,12 +87,12 @@ _MODULE_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz01
 
 
 def is_rdb(buffer: Buffer) -> bool:
-    """Tell whether an RDB file begins here."""
+    """Return whether an RDB file begins at the buffer's position."""
     return buffer.peek(HEADER_BYTES).startswith(tuple(VERSIONS_MAX))
 
 
 class RdbReader:
-    """Reads one RDB file, and leaves the buffer behind its last byte."""
+    """Reads one RDB file, and leaves the buffer just after its last byte."""
 
     def __init__(self, buffer: Buffer) -> None:
         self._buffer = buffer
@@ -99,7 +100,7 @@ class RdbReader:
         self._database = 0
         self._server = b""
         self.stream_database = 0
-        """The database in which the replication stream goes on. A source that is a replica itself sends no SELECT."""
+        """The database selected at the start of the replication stream. A source that is a replica sends no SELECT."""
 
     def parts(self) -> Iterator[Part]:
         """Yield what the file holds. Raise MigrationError."""
@@ -214,7 +215,7 @@ class RdbReader:
             if field not in _MODULE_FIELDS:
                 raise BadPayload
             self._take(_MODULE_FIELDS[field])
-        # Nine letters of six bits each stand before a version of ten bits.
+        # A module type id is nine 6-bit letters followed by a 10-bit version.
         return "".join(_MODULE_LETTERS[identifier >> shift & 63] for shift in range(58, 9, -6))
 
 

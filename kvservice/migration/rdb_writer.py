@@ -1,8 +1,8 @@
-"""The chunks of a snapshot (state_machine/snapshot) as an RDB file of version 10, which Redis 7.0 and later load.
+"""Converts snapshot chunks (state_machine/snapshot) to an RDB file of version 10, which Redis 7.0 and later load.
 
-A snapshot is ordered by slot, so the file may select a database many times. Redis accepts that.
-Guarantees: the file has the libraries, and the keys that were live at the snapshot's time. Memory is one chunk plus the
-largest collection, whose length has to be written before its elements.
+A snapshot is ordered by slot, so the file may select the same database many times, which Redis accepts.
+Guarantees: the file has the function libraries and the keys that were unexpired at the snapshot's time. Memory use is
+one chunk plus the largest collection, whose length must be written before its elements.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _LIMITS: Final = ClusterSettings().thresholds
 
 
 class RdbWriter:
-    """Makes the bytes of one file."""
+    """Produces the bytes of one RDB file."""
 
     def __init__(self, stamp_ms: int) -> None:
         self._pending: list[bytes] = []
@@ -35,7 +35,7 @@ class RdbWriter:
         self._checksum = 0
         self._database: int | None = None
         self._last: tuple[int, bytes, int | None, Any] | None = None
-        """Database, name, deadline and value of a key that is not written yet, because more pieces may follow."""
+        """(database, key, expiry time, value) of the last key, held back because more pieces of it may follow."""
         self.keys = self.libraries = 0
         self._write(b"REDIS%04d%c" % (VERSION_WRITTEN, rdb.AUXILIARY))
         self._write(encoded_strings([b"ctime", b"%d" % (stamp_ms // 1000)]))
@@ -82,7 +82,7 @@ class RdbWriter:
             return
         pieces = filter(None, body_pieces(value, _LIMITS))
         first = next(pieces)
-        # The name of the key stands between the type and the value.
+        # In an RDB record, the key goes between the type byte and the value.
         self._write(head + first[:1] + encoded_strings([key]) + first[1:])
         for piece in pieces:
             self._write(piece)

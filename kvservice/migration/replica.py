@@ -1,11 +1,11 @@
-"""Follows a running Redis as one of its replicas: its RDB file first, then every write until the switch.
+"""Replicates a running Redis by acting as its replica: first its RDB snapshot, then every write until the cutover.
 
-The switch: once it is asked for, the source's INFO is read every second. Nothing is left when two readings count the
-same number of changes and the cluster has the stream up to the offset of the first. Keys that expire are not counted
-as changes, so they do not delay the switch.
+Once the cutover (the "switch") is requested, the source's INFO is polled every second. It is complete when two polls
+show the same change count and the cluster has the stream up to the offset of the first. Expiring keys do not count as
+changes, so they do not delay it.
 
-Guarantees: the offset that the source is told is durable in the cluster, so WAIT on the source can be trusted. After a
-broken connection the stream continues behind the last whole transaction, or the import fails.
+Guarantees: the offset acknowledged to the source is durable in the cluster, so WAIT on the source can be trusted. After
+a broken connection, the stream resumes after the last complete transaction, or the import fails.
 Reference: redis/src/replication.c, syncWithMaster and slaveTryPartialResynchronization.
 """
 
@@ -31,7 +31,7 @@ POLL_SECONDS: Final = 0.2
 QUIET_SECONDS: Final = 1.0
 FULL_SYNC: Final = re.compile(r"FULLRESYNC (\w+) (\d+)")
 RDB_START: Final = re.compile(r"\$(?:(\d+)|EOF:(\w{40}))")
-"""A file comes with its length. A transfer without a file names the mark that will follow it."""
+"""The RDB transfer starts with its length or, if it is diskless, with the marker that will end it."""
 
 
 class Replica:
@@ -44,22 +44,22 @@ class Replica:
         self._commands = CommandReader()
         self._replication_id = ""
         self._offset = 0
-        """The end of the last whole transaction that the loader was given."""
+        """The replication offset after the last complete transaction that was given to the loader."""
         self._goal = inf
-        """The source's offset at the last reading of INFO."""
+        """The source's replication offset at the last INFO poll."""
         self._heard_s = self._looked_s = 0.0
         self._changes: tuple[str | None, ...] = ()
-        """The source's count of changes at the last reading during the switch."""
+        """The source's change count at the last INFO poll during the cutover."""
         self._has_caught_up = self._has_warned = self._is_done = False
         self.is_switching = False
-        """Set by the caller, also from a signal handler."""
+        """Set by the caller to request the cutover, possibly from a signal handler."""
 
     def close(self) -> None:
         """Close the connection."""
         self._link.close()
 
     def begin(self) -> None:
-        """Ask the source for all of its data."""
+        """Request a full synchronization from the source."""
         fields = self._source.info()
         if "redan_version" in fields:
             raise MigrationError("it is a node of Redan; copy its data with `redan export` or `redan backup`")
@@ -103,7 +103,7 @@ class Replica:
         self._commands.database = reader.stream_database
 
     def follow(self, loader: Loader) -> None:
-        """Replay the source's writes; return when the switch is asked for and nothing is left."""
+        """Replay the source's writes. Return when the cutover has been requested and no write is left."""
         while True:
             buffer = self._link.buffer
             buffer.read = lambda size: self._receive(loader, size)
@@ -118,7 +118,7 @@ class Replica:
             self._reconnect()
 
     def _receive(self, loader: Loader, size: int) -> bytes:
-        """Apply what has arrived, then wait for more. Return nothing after the switch or a broken connection."""
+        """Apply the commands read so far, then wait for more. Return b"" after the cutover or a disconnect."""
         loader.flush()
         while True:
             self._maybe_look(loader)
@@ -135,7 +135,7 @@ class Replica:
                 return received
 
     def _maybe_look(self, loader: Loader) -> None:
-        """Once a second, show how far the cluster is behind, and find out whether the switch is complete."""
+        """Once a second, show the replication lag and check whether the cutover is complete."""
         if monotonic() - self._looked_s < QUIET_SECONDS:
             return
         is_switching = self.is_switching
@@ -150,7 +150,7 @@ class Replica:
             return  # the source has restarted or failed over, which also ends the connection
         goal = int(fields["master_repl_offset"])
         self._display.status(f"following: {loader.commands:,} commands replayed, {goal - self._offset:,} bytes behind")
-        # The stream is never empty under load, so the cluster is compared with the reading of a second ago.
+        # Under load the lag is never zero, so compare with the source's offset at the previous poll.
         has_caught_up = self._offset >= min(goal, self._goal)
         self._goal = goal
         if has_caught_up and not self._has_caught_up:

@@ -1,9 +1,9 @@
-"""Commands as Redis logs and replicates them, rewritten for replay on Redan.
+"""Rewrites commands from a Redis AOF or replication stream for replay on Redan.
 
-Every deadline becomes absolute and held (commands/internal/importing). Redis passes a command on only if it changed
-something, so conditions on the old deadline or value are dropped. Redis 6 replicates relative times; they count from
-their arrival here, as on its own replicas.
-Guarantees: a malformed command stays as it is, so the cluster refuses it with its usual error.
+Every expiry time becomes absolute and held (commands/internal/importing). Redis propagates a command only if it changed
+something, so conditions on the old expiry time or value are dropped. Redis 6 replicates relative times, which count
+from their arrival here, as on its own replicas.
+Guarantees: a malformed command is left unchanged, so the cluster refuses it with its usual error.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ COMPARISONS: Final = frozenset({b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE"})
 
 
 def rewritten(args: list[bytes], now_ms: int) -> list[bytes]:
-    """Return the command to replay for one whose name is in capitals."""
+    """Return the command to replay. The command's name must be in upper case."""
     rewrite = _REWRITES.get(args[0])
     try:
         return args if rewrite is None else rewrite(args, now_ms)
@@ -76,7 +76,7 @@ def _function(args: list[bytes], _now_ms: int) -> list[bytes]:
 
 
 def _with_our_version(payload: bytes) -> bytes:
-    """Return a payload that is refused only for an unknown type, and not for the version of its server."""
+    """Replace a DUMP payload's footer, so that it is not refused merely for its RDB version."""
     return payload_of(payload[:-FOOTER_BYTES])
 
 

@@ -1,6 +1,6 @@
-"""A running Redis or Valkey: its URL, and a connection that asks it simple commands.
+"""A running Redis or Valkey server to import from: its URL, and a minimal client connection.
 
-Guarantees: no message shows the password. With rediss:// the certificate and the host name are verified.
+Guarantees: no message shows the password. With rediss://, the certificate and the host name are verified.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ class Source:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
     def info(self) -> dict[str, str]:
-        """Return the fields of INFO, which are all of one moment. Raise MigrationError, OSError."""
+        """Return the fields of one INFO reply. Raise MigrationError, OSError."""
         with closing(Link(self)) as link:
             return dict(line.split(":", 1) for line in link.ask("INFO").splitlines() if ":" in line)
 
 
 def source_of(url: str, password: str, cacert: Path | None, cert: Path | None, key: Path | None) -> Source:
-    """Return the server that a URL names. A password in the URL comes before ``password``. Raise ValueError."""
+    """Parse a source URL. A password in the URL takes precedence over ``password``. Raise ValueError."""
     wrong = ValueError("write the source as redis[s]://[USER[:PASSWORD]@]HOST[:PORT], with / ? # percent-encoded")
     try:
         parts = urlsplit(url)
@@ -84,7 +84,7 @@ def _context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SS
 
 
 class Link:
-    """A connection that is logged in. Its methods raise MigrationError and OSError."""
+    """An authenticated connection to the source. Its methods raise MigrationError and OSError."""
 
     def __init__(self, source: Source) -> None:
         self.socket = socket.create_connection((source.host, source.port), ANSWER_SECONDS)

@@ -1,7 +1,7 @@
-"""The cluster that an import writes to: the Python client, with the calls of MigrationService added.
+"""The cluster that an import writes to: the Python client, extended with the calls of MigrationService.
 
-Guarantees: calls find the leader and are repeated by the client's own rules. Several threads may call at once.
-Leaves to the caller: a request id on each write that must not run twice.
+Guarantees: calls find the leader and are retried by the client's usual rules. They are safe from several threads.
+Leaves to the caller: setting a request id on each write that must not be applied twice.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from redan_client.errors import RequestError, error_of_failure
 from redan_client.stubs import kv_pb2
 
 FIRST_ANSWER_SECONDS: Final = 5.0
-"""An endpoint that has never answered is probably mistyped, so it is not waited for as long as a failover."""
+"""An endpoint that has never responded is probably mistyped, so do not wait for it as long as for a failover."""
 
 
 class Target(Client):
