@@ -1,1 +1,1 @@
-"""The storage layer: a write-ahead log, snapshots and the data directory. It knows bytes only; import its modules."""
+"""The storage layer: write-ahead log, snapshots and data directory. It treats all content as opaque bytes."""

@@ -1,7 +1,7 @@
-"""Which twin serves: a module compiled by Cython, or the Python that does the same.
+"""Chooses between a module compiled with Cython and its Python fallback.
 
-Guarantees: both give the same answers and leave the same state; `REDAN_COMPILED=no` chooses Python also where both are.
-Leaves to the caller: keeping its twin in Python, and calling it where ``load`` returns None.
+Guarantees: both give the same results and leave the same state. `REDAN_COMPILED=no` forces the fallback.
+Leaves to the caller: providing the fallback, and using it when ``load`` returns None.
 """
 
 import os
@@ -17,7 +17,7 @@ _missing: Final[set[str]] = set()
 
 
 def implementation() -> str:
-    """Return what serves: "compiled", "partly compiled" or "python"."""
+    """Return which implementation is in use: "compiled", "partly compiled" or "python"."""
     if not _loaded:
         return "python"
     return "partly compiled" if _missing else "compiled"

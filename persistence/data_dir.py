@@ -1,26 +1,26 @@
-"""The data directory of a node: its layout, its lock, and the small file that says whose it is.
+"""The data directory of a node: its layout, its lock, and the META file that identifies it.
 
 Guarantees:
-- While a `DataDir` is open no other process has the directory open; the lock goes with the process, however it ends.
+- While a `DataDir` is open no other process has the directory open; the lock is released when the process dies.
 - META is written atomically and carries a checksum: it is as it was written, or `Damaged` is raised.
 - A directory of an unknown format version is refused before anything in it is changed. Foreign files are left alone.
 - `set_aside` deletes nothing: what is damaged is kept under another name.
 - No two starts on one directory get the same number from `count_start`, and a later one gets a greater.
-Leaves to the caller: what identity and charter mean and whether they fit, random bytes for the salt, and calling
-`mark_log_created` once the log has its first segment, so that a log that vanished later is told from a new one.
+Leaves to the caller: interpreting the identity and the cluster metadata, random bytes for the salt, and calling
+`mark_log_created` once the log has its first segment, so that a lost log can be distinguished from a new one.
 
 Layout:
 
-    META         JSON: format, identity (hex), salt (hex), log_created, charter (hex), incarnation,
-                 crc32c over the others as compact JSON
+    META         JSON: format, identity (hex), salt (hex), log_created, charter (the cluster metadata, hex),
+                 incarnation, crc32c over the others as compact JSON
     LOCK         flock; holds the pid of its holder as text
     wal/         persistence.segment
     snapshots/   persistence.snapshot_format
     damaged/     what `set_aside` has moved away
     RESTORING    there until a restore has finished (persistence.restoring)
 
-Format 1 has no charter; such a directory is read, and has format 2 once its META is written again. Early directories
-of format 2 have no incarnation, which then is 0.
+Format 1 has no cluster metadata. It is still read, and becomes format 2 when META is next written. Early directories
+of format 2 have no incarnation, which is read as 0.
 """
 
 import fcntl
@@ -49,18 +49,18 @@ LOCK = "LOCK"
 
 
 class Meta(NamedTuple):
-    """What META says."""
+    """The content of META."""
 
     identity: bytes
-    """Whose directory it is; given when it was created."""
+    """The name of the node that owns the directory, set at its creation."""
     salt: bytes
-    """Random bytes of this directory, which no other has."""
+    """Random bytes that are unique to this directory."""
     log_created: bool
     """Whether the log exists: from then on an empty `wal` is damage."""
     cluster_meta: bytes = b""
-    """What the node has to know before its log can be read; empty until it was written."""
+    """The encoded cluster metadata (kvservice/cluster/cluster_meta); empty until it is written."""
     incarnation: int = 0
-    """The number of the last start that was counted."""
+    """The number of the last start (`count_start`)."""
 
 
 class DataDir:
@@ -76,9 +76,9 @@ class DataDir:
     def open(
         cls, path: Path, disk: Disk, *, identity: bytes, make_salt: Callable[[], bytes], lock: bool = True
     ) -> Self:
-        """Open the directory, or create it with this identity; one that exists keeps the identity it has.
+        """Open the directory, or create it with this identity. An existing directory keeps its identity.
 
-        make_salt gives 8 random bytes. lock=False is for disks that are not the operating system's.
+        make_salt returns 8 random bytes. lock=False is for simulated disks.
         Raises `DataDirInUse`, `RestoreUnfinished`, `DataDirIncompatible`, `Damaged`, `DiskFailed`.
         """
         disk.make_dirs(path)
@@ -108,7 +108,7 @@ class DataDir:
 
     @property
     def identity(self) -> bytes:
-        """Whose directory it is."""
+        """The name of the node that owns the directory."""
         return self.meta.identity
 
     @property
@@ -132,23 +132,23 @@ class DataDir:
             self._write(self.meta._replace(log_created=True))
 
     def write_cluster_meta(self, cluster_meta: bytes, *, log_created: bool | None = None) -> None:
-        """Replace the charter, and say whether the log exists unless that stays. Raises `DiskFailed`."""
+        """Replace the cluster metadata, and ``log_created`` unless that is None. Raises `DiskFailed`."""
         created = self.meta.log_created if log_created is None else log_created
         self._write(self.meta._replace(cluster_meta=cluster_meta, log_created=created))
 
     def count_start(self, least: int) -> int:
-        """Return a number greater than that of any earlier start, at least ``least``; durable. Raises `DiskFailed`.
+        """Persist and return a number above that of any earlier start, and at least ``least``. Raises `DiskFailed`.
 
-        With a clock for ``least``, the numbers grow also over the loss of the directory, if the clock does.
+        If ``least`` is the wall clock, the numbers keep increasing even after the directory is lost.
         """
         incarnation = max(least, self.meta.incarnation + 1)
         self._write(self.meta._replace(incarnation=incarnation))
         return incarnation
 
     def set_aside(self, names: Sequence[str], label: str) -> list[Path]:
-        """Move files and directories of these relative paths into `damaged`, and make the directories anew.
+        """Move the files and directories at these relative paths into `damaged`, and recreate the directories.
 
-        Returns where they are now. `label` goes in front of each name. Raises `DiskFailed`.
+        Returns their new paths, in which `label` prefixes each name. Raises `DiskFailed`.
         """
         moved = set_aside(self.path, self._disk, names, label)
         for directory in (self.wal, self.snapshots):
@@ -161,7 +161,7 @@ class DataDir:
         self.meta = meta
 
     def close(self) -> None:
-        """Give the lock back. The LOCK file stays: removing it would let two processes lock two files."""
+        """Release the lock. The LOCK file stays: removing it would let two processes lock two different files."""
         if self._lock is not None:
             lock, self._lock = self._lock, None
             os.close(lock)
@@ -174,9 +174,9 @@ class DataDir:
 
 
 def set_aside(path: Path, disk: Disk, names: Sequence[str], label: str) -> list[Path]:
-    """Move files and directories of a data directory into its `damaged`; return where they are now.
+    """Move files and directories of a data directory into its `damaged`; return their new paths.
 
-    ``names`` are relative paths. What is not there is passed over. Raises `DiskFailed`.
+    ``names`` are relative paths, and missing ones are skipped. Raises `DiskFailed`.
     """
     target = path / DAMAGED
     disk.make_dirs(target)
@@ -219,7 +219,7 @@ def take_lock(path: Path) -> int:
 
 
 def _create(path: Path, disk: Disk, meta: Meta) -> None:
-    """Make the directories, then META last: a directory with META is complete, one without is begun again."""
+    """Create the directories, and META last: a directory with META is complete, and one without is created again."""
     if len(meta.salt) != SALT_BYTES:
         raise ValueError(f"the salt must have {SALT_BYTES} bytes")
     for directory in (path / "wal", path / "snapshots"):
@@ -255,7 +255,7 @@ def write_meta(path: Path, disk: Disk, meta: Meta) -> None:
 
 
 def read_meta(path: Path, disk: Disk) -> Meta | None:
-    """Return what META says, None when there is none. Takes no lock.
+    """Return the content of META, or None if there is no such file. Takes no lock.
 
     Raises `DataDirIncompatible`, `Damaged`, `DiskFailed`.
     """

@@ -25,7 +25,7 @@ OpenMode = Literal["read", "write", "create"]
 """read: must exist. write: must exist, read and write. create: read and write, emptied when it exists."""
 
 ZERO_SLICE_BYTES = 512 * 1024
-"""Zeros are written this many bytes at a time: about 1 ms each here, so a concurrent fdatasync waits no longer."""
+"""Zeros are written in slices of about 1 ms, so that a concurrent fdatasync waits no longer than that."""
 
 _ZEROS = bytes(ZERO_SLICE_BYTES)
 
@@ -66,7 +66,7 @@ class Disk(Protocol):
         ...
 
     def drop_cached(self, handle: int) -> None:
-        """Advise the system to forget what it holds of the file in memory; what is not durable stays. Never fails."""
+        """Advise the kernel to drop the file's clean pages from the page cache. Never fails."""
         ...
 
     def rename(self, source: Path, target: Path) -> None:
@@ -86,7 +86,7 @@ class Disk(Protocol):
         ...
 
     def choose_sync(self, directory: Path) -> str:
-        """Find out how `pwritev_durable` has to sync in a directory, and return the calls in words."""
+        """Determine how `pwritev_durable` must sync in a directory, and return the names of the system calls."""
         ...
 
     def fsync_dir(self, directory: Path) -> None:
@@ -140,26 +140,26 @@ _OPEN_FLAGS = {
 
 T = TypeVar("T")
 SPARE_FILES: Final = 8
-"""For a settings file, a snapshot and a segment of the log at one time, and their directories."""
+"""Enough for a settings file, a snapshot and a log segment at the same time, and their directories."""
 
 
 class RealDisk:
     """The operating system's disk. Safe to call from several threads; handles are file descriptors.
 
-    Connections may take all descriptors of a process. ``spare_files`` are kept for files that are opened then.
+    Connections may use up all descriptors of the process, so ``spare_files`` are held in reserve for files.
     """
 
     def __init__(self, spare_files: int = 0) -> None:
         self.has_dsync = False
-        """Whether a durable write is one call. Until `choose_sync` has found that out it is two, which always works."""
+        """Whether a durable write is one system call. Until `choose_sync` has run it is two, which always works."""
         self._names: dict[int, str] = {}
         self._directories: dict[Path, int] = {}
         """Descriptors that `fsync_dir` keeps, by path."""
         self._kept: list[int] = []
-        """These and the ones that they replaced, which another thread may still use. Bound: directories of a node."""
+        """Every directory descriptor, including replaced ones that a thread may still use. Bound: the directories."""
 
         self._spare: list[int] = []
-        """Descriptors that a file gets when no other is left."""
+        """Reserved descriptors, released when the process has no others left."""
         self._spare_max = spare_files
         self._refill_spare()
 
@@ -168,7 +168,7 @@ class RealDisk:
             os.close(handle)
 
     def _refill_spare(self) -> None:
-        with suppress(OSError):  # the next file that is closed leaves another chance
+        with suppress(OSError):  # the next close tries again
             while len(self._spare) < self._spare_max:
                 self._spare.append(os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC))
 
@@ -177,7 +177,7 @@ class RealDisk:
         return self._in_spare_place(lambda: os.open(path, flags, 0o600))
 
     def _in_spare_place(self, open_it: Callable[[], T]) -> T:
-        """Do what needs a descriptor, if need be in the place of a spare one. Raises OSError."""
+        """Call a function that needs a descriptor, releasing a spare one if necessary. Raises OSError."""
         while True:
             try:
                 return open_it()
@@ -246,7 +246,7 @@ class RealDisk:
             raise self._failed("pwrite", self.name_of(handle), error) from error
 
     def pwritev_durable(self, handle: int, buffers: Sequence[bytes], offset: int) -> None:
-        """Write and sync: in one call where that works, which gives the interpreter lock away once instead of twice."""
+        """Write and sync, in one system call where possible, which releases the GIL once instead of twice."""
         has_dsync = self.has_dsync
         try:
             written = os.pwritev(handle, buffers, offset, os.RWF_DSYNC if has_dsync else 0)
@@ -274,8 +274,8 @@ class RealDisk:
             raise self._failed("fsync", self.name_of(handle), error) from error
 
     def drop_cached(self, handle: int) -> None:
-        """Advise the system to forget what it holds of the file in memory; what is not durable stays. Never fails."""
-        # No reason to stop a log: the advice may be ignored as well.
+        """Advise the kernel to drop the file's clean pages from the page cache. Never fails."""
+        # This is only advice, so an error is no reason to stop the log.
         with suppress(OSError):
             os.posix_fadvise(handle, 0, 0, os.POSIX_FADV_DONTNEED)
 
@@ -285,7 +285,7 @@ class RealDisk:
             os.replace(source, target)
         except OSError as error:
             raise self._failed("rename", str(target), error) from error
-        # An error on an open file must name it as an operator finds it.
+        # Later errors on the open file must report its new name.
         for handle, name in list(self._names.items()):
             if name == str(source):
                 self._names[handle] = str(target)
@@ -312,7 +312,7 @@ class RealDisk:
             raise self._failed("mkdir", str(directory), error) from error
 
     def choose_sync(self, directory: Path) -> str:
-        """Find out whether `pwritev_durable` may be one call in a directory, and return its calls in words."""
+        """Determine whether `pwritev_durable` can be one system call in a directory; return the calls' names."""
         self.has_dsync = honours_dsync(directory)
         return "pwritev2 with RWF_DSYNC" if self.has_dsync else "pwritev and fdatasync"
 
@@ -328,7 +328,7 @@ class RealDisk:
             raise self._failed("fsync", str(directory), error) from error
 
     def _directory(self, path: Path) -> int:
-        """Return a descriptor of a directory that stays open, and is replaced when another directory has the name."""
+        """Return a cached descriptor of a directory, reopening it if the path now names another directory."""
         kept = self._directories.get(path)
         if kept is not None and os.path.samestat(os.fstat(kept), os.stat(path)):
             return kept
@@ -338,7 +338,7 @@ class RealDisk:
         return handle
 
     def name_of(self, handle: int) -> str:
-        """Return the file of a descriptor, as an operator finds it."""
+        """Return the current path of an open file, for error messages."""
         return self._names.get(handle, f"descriptor {handle}")
 
     @staticmethod

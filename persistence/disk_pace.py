@@ -1,36 +1,36 @@
-"""Whether the disk is so quick that the event loop may write a frame itself.
+"""Decides whether the disk is fast enough for the event loop to write a log frame itself.
 
-Giving a frame to a thread and hearing of its end wakes two threads, which costs more than a quick disk takes. But
-nobody is served while the loop waits for a slow one.
+Handing a frame to a thread and being notified of the result costs two wake-ups, which is more than a write to a fast
+disk. But no client is served while the loop waits for a slow one.
 
-Guarantees: a disk that stalls holds up the loop once. The thread then makes the writes until they were quick again for
-the longer, the longer the stall was.
-Leaves to the caller: noting every write, whoever made it.
+Guarantees: a stalling disk blocks the loop once. The thread then does the writes until enough of them were fast again;
+the longer the stall, the more that takes.
+Leaves to the caller: reporting every write, whichever thread made it.
 
-States: slow → quick, when quick writes have made up for slow ones; quick → slow, when slow ones add up.
+States: slow → fast, when fast writes have offset the slow ones; fast → slow, when slow ones add up.
 """
 
 from typing import Final
 
 QUICK_SECONDS: Final = 0.0005
-"""A write is quick that takes less with its sync. Good disks take a third of it."""
+"""A write and its sync count as fast below this. Good disks take a third of it."""
 MADE_UP_SECONDS: Final = 0.002
-"""So much of slow writes a quick one makes up for: on a busy machine some are slow, though the disk is quick."""
+"""Each fast write offsets this much of slow ones. On a busy machine some writes are slow even on a fast disk."""
 SLOW_SECONDS_MAX: Final = 0.01
-"""When slow writes took so long together, the disk is slow."""
+"""The disk counts as slow once slow writes add up to this."""
 SLOW_SECONDS_KEPT: Final = 2.0
-"""More is forgotten: a thousand quick writes make up for any stall."""
+"""The cap on the total, so that a thousand fast writes offset any stall."""
 
 
 class DiskPace:
-    """How quick the writes of a log were.
+    """Tracks how fast the log's recent writes were.
 
-    slow_seconds: what slow writes took together, less what quick ones have made up for.
+    slow_seconds: the total duration of slow writes, less what fast ones have offset.
     """
 
     def __init__(self) -> None:
         self.slow_seconds = 2 * SLOW_SECONDS_MAX
-        """At first the disk has to show what it is."""
+        """Starts above the limit, so the disk counts as slow until it has proved fast."""
 
     @property
     def is_quick(self) -> bool:
@@ -38,7 +38,7 @@ class DiskPace:
         return self.slow_seconds < SLOW_SECONDS_MAX
 
     def note(self, seconds: float) -> None:
-        """Take account of a write; hot."""
+        """Record the duration of a write. Hot path."""
         if seconds >= QUICK_SECONDS:
             self.slow_seconds = min(self.slow_seconds + seconds, SLOW_SECONDS_KEPT)
         elif self.slow_seconds:

@@ -1,10 +1,10 @@
-"""Whether one call of the system may both write and sync (RWF_DSYNC), or whether it takes pwrite and fdatasync.
+"""Detects whether one system call can write and sync (RWF_DSYNC), or whether pwrite and fdatasync are needed.
 
-Some systems refuse the flag (gVisor), and some file systems take it and sync nothing: FUSE with direct I/O hands the
-write to its server and is done. A node must not stop for the one, nor acknowledge for the other.
+Some systems reject the flag (gVisor), which must not stop a node. Some file systems accept it but do not sync (FUSE
+with direct I/O), and a node must not acknowledge such a write.
 
-Guarantees: the answer is yes only where the file system is known to honour the flag and a write with it has succeeded.
-Leaves to the caller: asking once, before the first write that counts, and not on an event loop.
+Guarantees: the flag is used only if the file system is known to honour it and a trial write has succeeded.
+Leaves to the caller: checking once, before the first real write, and not on an event loop.
 Reference: pwritev2(2); statfs(2) for the magic numbers.
 """
 
@@ -21,17 +21,17 @@ HONOURED_BY: Final = {
     0xF2F52010: "f2fs",
     0x01021994: "tmpfs",
 }
-"""These end a write with the flag as they end an fdatasync. An overlay is not here: what is below it may be any."""
+"""On these, a write with the flag is as durable as fdatasync. Overlayfs is absent, since anything may lie below it."""
 
 TRIAL_NAME: Final = "dsync.trial"
-"""A crash may leave it behind: the log passes over names that are not its own, and the next start removes it."""
+"""A crash may leave this file behind. The log ignores it, and the next start removes it."""
 
 _STATFS_BYTES: Final = 256
 """struct statfs has 120 bytes on 64-bit Linux."""
 
 
 def magic_of(directory: Path) -> int:
-    """Return the number that statfs(2) gives for the kind of a file system; 0 where it cannot be had."""
+    """Return the file system type from statfs(2); 0 if the call fails."""
     fields = ctypes.create_string_buffer(_STATFS_BYTES)
     if ctypes.CDLL(None).statfs(os.fsencode(directory), fields):
         return 0
@@ -39,7 +39,7 @@ def magic_of(directory: Path) -> int:
 
 
 def honours_dsync(directory: Path) -> bool:
-    """Try whether a write into this directory may carry RWF_DSYNC. Never raises: the log itself meets a broken disk."""
+    """Test whether writes in this directory may use RWF_DSYNC. Never raises: the log reports a broken disk itself."""
     if magic_of(directory) not in HONOURED_BY:
         return False
     trial = directory / TRIAL_NAME
@@ -50,7 +50,7 @@ def honours_dsync(directory: Path) -> bool:
     try:
         return os.pwritev(handle, (b"?",), 0, os.RWF_DSYNC) == 1
     except OSError:
-        # Refused, or the disk is full: two calls do the same.
+        # The flag was rejected, or the disk is full. Two calls work just as well.
         return False
     finally:
         os.close(handle)

@@ -2,13 +2,13 @@
 
     StorageError
     ├── DiskFailed            a call of the operating system failed: stop at once, acknowledge nothing more
-    ├── Damaged               bytes on disk are not what was written: use what is whole or stop, never skip
+    ├── Damaged               bytes on disk are not what was written: use an intact copy or stop, never skip
     ├── DataDirInUse          another process holds the directory: do not start
-    ├── RestoreUnfinished     a restore into the directory broke off: do not start
+    ├── RestoreUnfinished     a restore into the directory was interrupted: do not start
     └── DataDirIncompatible   the directory was written in a format this version cannot read: do not start
 
 Guarantees: each message names the file, and says what an operator can do next.
-Leaves to the caller: exit codes, log lines and the choice of what is whole.
+Leaves to the caller: exit codes, log lines and choosing an intact copy.
 """
 
 # ruff: noqa: N818 -- the names say what happened; the base class says that they are errors.
@@ -54,7 +54,7 @@ class Damaged(StorageError):
 
 
 class DataDirInUse(StorageError):
-    """Another process holds the lock of the data directory. The pid is as it wrote it, perhaps empty."""
+    """Another process holds the lock of the data directory. The pid is read from the lock file, and may be empty."""
 
     def __init__(self, directory: str, pid: str) -> None:
         self.directory = directory
@@ -68,7 +68,7 @@ class DataDirInUse(StorageError):
 
 
 class RestoreUnfinished(StorageError):
-    """A restore into the data directory broke off, so it holds only a part of the backup."""
+    """A restore into the data directory was interrupted, so it holds only part of the backup."""
 
 
 class DataDirIncompatible(StorageError):

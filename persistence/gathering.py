@@ -1,7 +1,7 @@
-"""What becomes one frame: the appends that wait, their records encoded one after the other.
+"""Collects queued appends into one frame, and encodes their records.
 
-Guarantees: an append is never divided; a frame takes appends until it has FRAME_SPLIT_BYTES.
-Leaves to the caller: joining the parts, at once or where it holds nobody up, and the rest of the batch.
+Guarantees: an append is never split across frames. A frame takes appends until it has FRAME_SPLIT_BYTES.
+Leaves to the caller: joining the parts, off the event loop if they are large, and the rest of the batch.
 """
 
 from collections.abc import Sequence
@@ -18,14 +18,14 @@ from persistence.record import (
 )
 
 FRAME_SPLIT_BYTES: Final = 4 * 1024 * 1024
-"""A frame takes appends until it has this much, a few ms of writing: a large batch does not hold back the rest."""
+"""A few ms of writing, so that one frame of a large batch does not delay the rest for long."""
 
 Append = tuple[Sequence[WalRecord], int]
 """Records that belong together, and the token that reports them done."""
 
 
 class Gathered(NamedTuple):
-    """So many appends of a batch: their records in parts, how many records, how large in bytes.
+    """The content of one frame: the number of appends, the encoded parts, the number of records, and the size.
 
     last_index: of the last entry once this is written. others: the records of other kinds, in order.
     """

@@ -1,16 +1,16 @@
-"""Group commit on an event loop: what is appended while a frame is written becomes the next one.
+"""Group commit on an event loop: everything appended while one frame is being written goes into the next.
 
-The loop's thread makes the frame and reports it. The thread `wal-writer` writes it, and does whatever else waits for
-the disk or takes long: switches of segments, large frames, marks. While the disk is quick (persistence/disk_pace) and
-`may_wait` allows it, the loop writes the frame itself, which saves waking a thread and being woken by it.
+The event loop builds each frame and reports its completion. The `wal-writer` thread writes it, and does all other slow
+work: segment switches, large frames and sync marks. While the disk is fast (persistence/disk_pace) and `may_wait`
+allows it, the loop writes the frame itself, which saves two thread wake-ups.
 
 Guarantees:
-- One frame or job is under way at any moment, in the order of the appends; their tokens are reported on the loop.
-- Nothing blocks the loop but such a write. Nothing is begun or reported once `is_stopped` is set.
-- Some time after the last frame, or each interval with fsync `interval`, a mark syncs and covers what was written.
-Leaves to the caller: starting and appending on the loop's thread, and setting `is_stopped` when `on_failed` was told.
+- One frame or job is in progress at a time, in append order. Tokens are reported on the loop.
+- Only such a direct write blocks the loop. Nothing is started or reported once `is_stopped` is set.
+- Shortly after the last frame, or once per interval with fsync `interval`, a sync mark covers what was written.
+Leaves to the caller: starting and appending on the loop's thread, and setting `is_stopped` when `on_failed` is called.
 
-States: idle → due (the frame is made at the end of the loop's turn) → under way → under way … → idle.
+States: idle → due (the frame is built at the end of the loop's turn) → in progress → in progress … → idle.
 """
 
 from collections.abc import Callable
@@ -28,24 +28,24 @@ from persistence.segment_preparer import SegmentPreparer
 from persistence.write_slot import write_slot_for
 
 LOOP_LOOK_SECONDS: Final = 0.5
-"""So often a closing log looks whether the loop that it waits for has ended."""
+"""How often a closing log checks whether the event loop that it waits for has stopped."""
 
 
 class Timer(Protocol):
     """A call that is due later."""
 
     def cancel(self) -> None:
-        """Forget it."""
+        """Cancel the call."""
 
 
 class Loop(Protocol):
-    """What the log needs of an event loop: those of asyncio have it."""
+    """The part of an asyncio event loop that the log needs."""
 
     def add_reader(self, fd: int, callback: Callable[[], object], /) -> object:
         """Call back whenever a descriptor can be read."""
 
     def remove_reader(self, fd: int, /) -> object:
-        """Call back no more."""
+        """Stop watching a descriptor."""
 
     def call_soon(self, callback: Callable[[], object], /) -> object:
         """Call back in the next turn."""
@@ -57,11 +57,11 @@ class Loop(Protocol):
         """Call back after so many seconds."""
 
     def is_running(self) -> bool:
-        """Tell whether calls come back."""
+        """Return whether the loop is running."""
 
 
 class GroupCommit:
-    """The appends of one started log on their way to the disk."""
+    """Batches the appends of a started log into frames, and gets them written."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class GroupCommit:
         self._queued: list[Append] = []
         self._is_idle = True
         self._token: int | None = None
-        """Of what is under way; None for a mark."""
+        """The token of the write in progress; None for a sync mark."""
         self._is_frame = False
         """Whether a frame is under way, and not a job."""
         options = writer.options
@@ -100,9 +100,9 @@ class GroupCommit:
         """How many frames there were when the timer was set."""
         self._is_mark_due = False
         self._has_left = Event()
-        """Whether the log is closing, and the loop has nothing to do with it any more."""
+        """Set once the log is closing and has detached from the event loop."""
         self._rest: list[Append] = []
-        """What was queued then."""
+        """The appends that were still queued at that point."""
         self._slot = write_slot_for(disk)
         loop.add_reader(self._slot.fileno(), self._ended)
         self._thread = Thread(target=self._serve, name="wal-writer", daemon=True)
@@ -116,7 +116,7 @@ class GroupCommit:
             self._loop.call_soon(self._begin)
 
     def _begin(self) -> None:
-        """Write the next frame, or give the thread what is to be done next. Hot."""
+        """Start the next write, on the loop or in the thread. Hot path."""
         if self.is_stopped or self._has_left.is_set():
             return
         written: int | None = None
@@ -131,6 +131,7 @@ class GroupCommit:
                 self._token = batch[-1][1]
                 frame = writer.frame_of(batch)
                 self._is_frame = frame is not None
+                # The batch is empty, is large or needs a segment switch, so the thread handles all of it.
                 if frame is None:
                     self._slot.call(partial(writer.write, batch))
                 elif self._writes_here:
@@ -154,7 +155,7 @@ class GroupCommit:
         return self._pace.is_quick and self._may_wait()
 
     def _ended(self) -> None:
-        """Learn that the thread has done what it was given: give it the next, and then report. Hot."""
+        """Handle the end of the thread's write: start the next one, then report this one. Hot path."""
         try:
             if not self._has_ended():
                 return
@@ -162,10 +163,10 @@ class GroupCommit:
             self._fail(error)
             return
         token = self._token
-        # Before the next begins: it may need the segment, and this one thread at a time may ask for it.
+        # Before the next write starts: it may need the segment, and only one thread at a time may request one.
         self._look_ahead()
         if self._writes_here:
-            # Nobody is to wait for the next write who has only waited for this one.
+            # The next write will block the loop, so let the clients of this one be answered first.
             self._loop.call_soon(self._begin)
         else:
             self._begin()
@@ -173,14 +174,14 @@ class GroupCommit:
             self._report(token)
 
     def _look_ahead(self) -> None:
-        """Have the next segment prepared in time, and what was written last covered by a mark."""
+        """Request the next segment in time, and schedule a sync mark."""
         if not self._preparer.busy and (wanted := self._writer.next_segment()):
             self._preparer.submit(self._writer.drop_cached)
             self._preparer.request(*wanted)
         self._watch()
 
     def _has_ended(self) -> bool:
-        """Account for what was under way, if it has ended. Raises what went wrong."""
+        """Account for the write in progress if it has ended, and return whether it has. Raises its error."""
         seconds = self._slot.take()
         if seconds is None:
             return False
@@ -189,12 +190,11 @@ class GroupCommit:
         return True
 
     def _account(self, seconds: float) -> None:
-        """Take account of a frame that is written."""
         self._writer.frame_written(seconds)
         self._pace.note(seconds)
 
     def _fail(self, error: Exception) -> None:
-        """Every error ends here: a log that dies unheard would be a node that hangs."""
+        """Report any error: if the log died silently, the node would hang."""
         self._on_failed(self._failure(error))
 
     def _failure(self, error: Exception) -> DiskFailed:
@@ -216,7 +216,7 @@ class GroupCommit:
     # -- marks --------------------------------------------------------------------------------------------------------
 
     def _watch(self) -> None:
-        """See to it that what was written last is covered by a mark in time."""
+        """Schedule a sync mark if the last frame is not covered by one."""
         if self._timer is None and self._mark_seconds is not None and self._writer.wants_mark:
             self._frames_before = self._writer.stats.frames
             self._timer = self._loop.call_later(self._mark_seconds, self._mark_is_due)
@@ -224,7 +224,7 @@ class GroupCommit:
     def _mark_is_due(self) -> None:
         self._timer = None
         if self._waits_for_quiet and (not self._is_idle or self._writer.stats.frames != self._frames_before):
-            # One timer for many frames: something came since it was set.
+            # The log was not idle since the timer was set. Set it again, which is cheaper than a timer per frame.
             self._watch()
             return
         self._is_mark_due = True
@@ -248,7 +248,7 @@ class GroupCommit:
             self._slot.close()
 
     def _leave_loop(self) -> None:
-        """Have the loop touch nothing any more: from its own thread, as long as it runs."""
+        """Detach from the event loop, on the loop's own thread if it is still running."""
         if get_ident() == self._loop_thread or not self._loop.is_running():
             self._leave()
             return
@@ -265,7 +265,7 @@ class GroupCommit:
             self._loop.remove_reader(self._slot.fileno())
         if self._timer is not None:
             self._timer.cancel()
-        # What is appended from now on is lost, as it would be a moment later.
+        # Later appends are lost, as they would be after the close.
         self._rest, self._queued = self._queued, []
         self._has_left.set()
 

@@ -1,10 +1,10 @@
-"""Read the log: for replay, for a follower that is behind, and offline for `redan log` and `redan verify`.
+"""Reads the log: for replay, for a lagging follower, and offline for `redan log` and `redan verify`.
 
 Guarantees:
-- Records come in the order they were written, each checked: checksum, chain within and across segments. What is wrong
-  raises `Damaged` at that place; nothing after it is given out.
-- Memory is bounded by one window of 1 MiB, or one frame where that is larger.
-- Nothing here writes, cuts or takes a lock, so it works beside a node that serves.
+- Records come in the order they were written. Checksums and their chain are verified, within and across segments. A
+  fault raises `Damaged` at its position, and nothing after it is returned.
+- Memory is bounded by one window of 1 MiB, or one frame if that is larger.
+- Nothing here writes, truncates or locks, so it works while a node is running.
 Leaves to the caller: resolving entries that replace others (an index that is not after the last one), and not purging
 what it is still reading.
 """
@@ -66,10 +66,10 @@ def read_segments(
     start: FramePlace | None = None,
     places: FrameIndex | None = None,
 ) -> Iterator[FrameRecords]:
-    """Yield the records of consecutive segments, those first that the first of them carries over from before it.
+    """Yield the records of consecutive segments, starting with those carried in the first segment's header.
 
-    end: where the last segment ends, in bytes, when this process writes it. start: a place in the first segment where
-    to begin. places: an index that learns where frames stand. Raises `Damaged`, `DiskFailed`.
+    end: the end offset of the last segment, if this process is writing it. start: where to begin in the first segment.
+    places: an index to fill with frame positions. Raises `Damaged`, `DiskFailed`.
     """
     previous_crc: int | None = None
     last_index = 0
@@ -91,7 +91,7 @@ def read_segments(
                         places.note(FramePlace(segment.sequence, frame.offset, previous_crc, last_index))
                     last_index = _last_index_in(records, last_index)
                 previous_crc = frame.crc
-                # The log's own records stand alone in their frames.
+                # Skip control records, which are alone in their frames.
                 if records and records[0].kind < CONTROL_KIND_MIN:
                     yield segment.path, frame.offset, records
         finally:
@@ -121,7 +121,7 @@ def read_log(directory: Path, disk: Disk) -> Iterator[LogRecord]:
 
 
 def _all_segments(directory: Path, disk: Disk) -> list[SegmentFile]:
-    """List the segments, with the prepared one at the end where a crash hit the switch to it (case F)."""
+    """List the segments, including the prepared one if a crash interrupted the switch to it (case F)."""
     segments, prepared = checked_segments(directory, disk)
     if not segments or is_unborn(disk, segments):
         return []
@@ -139,7 +139,7 @@ def _all_segments(directory: Path, disk: Disk) -> list[SegmentFile]:
         return segments
     follower = prepared_path(directory, last.sequence + 1)
     if follower not in prepared:
-        # Beside a live node the switch may have been finished since the names were read.
+        # A running node may have finished the switch since the directory was listed.
         segments, _ = list_segments(directory, disk)
         if segments[-1].sequence > last.sequence:
             return segments
@@ -148,7 +148,7 @@ def _all_segments(directory: Path, disk: Disk) -> list[SegmentFile]:
 
 
 def verify_log(directory: Path, disk: Disk) -> list[SegmentFinding]:
-    """Check every byte of every segment, going on after damage; one finding a segment. Raises `DiskFailed`."""
+    """Check every byte of every segment, continuing after damage; return one finding each. Raises `DiskFailed`."""
     segments, _ = list_segments(directory, disk)
     if is_unborn(disk, segments):
         return [SegmentFinding(segments[0].path, "torn", 0, 0, 0, 0, 0, None)]
@@ -194,7 +194,7 @@ def _verify_follower(
 
 
 class _Examination:
-    """The reading of one segment for `verify_log`, and what it has shown so far. crc is None until the end is sound."""
+    """Verifies one segment for `verify_log`. crc stays None unless the segment ends correctly."""
 
     def __init__(self, disk: Disk, segment: SegmentFile) -> None:
         self.crc: int | None = None
@@ -262,10 +262,10 @@ class _Examination:
 
 
 def surviving_records(directory: Path, disk: Disk) -> Iterator[WalRecord]:
-    """Yield the records of every frame that is whole, in the order of the segments, whatever is between them.
+    """Yield the records of every intact frame in segment order, skipping any damage in between.
 
-    For a log that is damaged, to learn what it said; it is no log any more. A file that cannot be read gives nothing
-    from that place on. Raises `DiskFailed` when the directory cannot be listed.
+    This salvages information from a damaged log; the result is not a valid log. A read error skips the rest of that
+    file. Raises `DiskFailed` if the directory cannot be listed.
     """
     segments, prepared = list_segments(directory, disk)
     files = [*segments, *(SegmentFile(path, int(path.stem, 16), 0) for path in prepared)]
@@ -290,7 +290,7 @@ def _surviving_in(disk: Disk, file: SegmentFile, salt: bytes | None) -> Iterator
     if header is None:
         if salt is None:
             return
-        # Frames name their segment and log in their checksum, so they can be known without the header.
+        # A frame's checksum depends only on the salt and the segment number, so no header is needed to check it.
         header = SegmentHeader(salt, file.sequence, 0, 0, 0, (), 0, HEADER_BYTES)
     yield from header.carried
     handle = disk.open(file.path, "read")

@@ -2,16 +2,16 @@
 
 Guarantees:
 - `write` returns after all its records are durable (`fsync = always`) or written (`interval`, `os`), in order.
-- Each call's records of one append are in one frame, so they survive a crash together or not at all.
+- The records of one append are in one frame, so they survive a crash together or not at all.
 - At every moment of a switch a crash leaves a log that recovery reads to the last durable frame.
 Leaves to the caller: one thread at a time, and stopping after the first `DiskFailed`.
 
 Order of a switch, each step durable before the next:
 1. the header of the next segment, with the checksum of the frame that step 2 writes, in the prepared file;
 2. a frame that says "continued", the last of the old segment;
-3. the prepared file gets its name.
-A crash after 2 finds the prepared file and finishes with 3 (case F in `persistence.recovery`); so a last segment that
-someone removed is told from a switch that was interrupted.
+3. the prepared file is renamed.
+A crash after 2 finds the prepared file and finishes with 3 (case F in `persistence.recovery`). So a deleted last
+segment can be distinguished from an interrupted switch.
 
 Sizes: the first segment has 1 MiB, each next one twice as much, up to segment_bytes, so that a small log starts in a
 few ms and a large one switches rarely. A frame that does not fit gets a segment of its own size.
@@ -75,9 +75,9 @@ PAGE_BYTES = 4096
 SEGMENT_BYTES_MIN = 64 * 1024
 FIRST_SEGMENT_BYTES = 1024 * 1024
 FRAME_AT_ONCE_BYTES_MAX = 1024 * 1024
-"""Larger frames are not made on an event loop: copy and checksum of this much take 0.2 ms here."""
+"""Larger frames are not built on the event loop: copying and checksumming this much takes 0.2 ms."""
 CONTROL_ROOM_BYTES = 3 * CONTROL_FRAME_BYTES
-"""Kept free behind the last frame of records: for the mark of an idle log, a seal, and the frame of a switch."""
+"""Space reserved after the last data frame, for a sync mark, a seal and the frame of a segment switch."""
 
 
 class WalOptions(NamedTuple):
@@ -92,7 +92,7 @@ class WalOptions(NamedTuple):
 class WalReport(NamedTuple):
     """What was found when the log was opened. case: see `persistence.recovery`. last_index: of the last entry.
 
-    sync_calls: how a frame becomes durable, in words.
+    sync_calls: the names of the system calls that make a frame durable.
     """
 
     case: str
@@ -133,7 +133,7 @@ class LogWriter:
         self.newest: dict[int, WalRecord] = {}
         self.take_prepared: Callable[[int, int], PreparedSegment] = self._prepare_now
         self.replace_full: Callable[[int, int], object] = lambda handle, _sequence: disk.close(handle)
-        """Closes the file of a full segment, and may use its descriptor for the segment of that sequence."""
+        """Closes a full segment's file, and may reuse its descriptor for the segment with the given sequence."""
         self._disk = disk
         self._salt = salt
         self._always = options.fsync == "always"
@@ -144,7 +144,7 @@ class LogWriter:
         self._capacity = 0
         self._last_kind: int | None = None
         self._under_way: tuple[Gathered, int] | None = None
-        """The frame that was made last and is not written, and its checksum."""
+        """The frame that is built but not yet written, and its checksum."""
         self._dropped = 0
         """Sequence of the last segment that ``drop_cached`` has dropped."""
 
@@ -168,6 +168,7 @@ class LogWriter:
             case, torn = "H", TornTail(segments[0].path, 0, 0)
         else:
             case, torn = writer._continue()
+        # Prepared files are leftovers, except for the one that case F has just renamed into place.
         for path in prepared:
             if case != "F" or path != prepared_path(directory, writer.segments[-1].sequence):
                 disk.unlink(path)
@@ -195,18 +196,18 @@ class LogWriter:
         self._disk.fsync_dir(self.directory.parent)
 
     def _continue(self) -> tuple[str, TornTail | None]:
-        """Read the end of the log, repair it, and go on there. Returns the case and what was cut."""
+        """Read the end of the log, repair it, and resume writing there. Returns the case and the torn tail, if any."""
         disk = self._disk
         segments, header, tail, left = read_end(self.directory, disk, self._salt)
         if left is not None:
-            # The order of a switch: the old segment's end is durable before the new one has its name.
+            # Case F. Keep the order of a switch: the old segment's end is durable before the new one is renamed.
             handle = disk.open(segments[-2].path, "write")
             rewrite_tail(disk, handle, left)
             disk.close(handle)
             path = segment_path(self.directory, header.sequence, header.first_index)
             disk.rename(segments[-1].path, path)
             segments[-1] = segments[-1]._replace(path=path)
-        # Also when nothing was renamed now: a name given just before a crash may be in the page cache only.
+        # Sync even if nothing was renamed now: a rename just before the crash may be in the page cache only.
         disk.fsync_dir(self.directory)
         for segment in segments[:-1]:
             handle = disk.open(segment.path, "read")
@@ -242,10 +243,9 @@ class LogWriter:
                 self.frame_written(perf_counter() - started)
 
     def frame_of(self, batch: Sequence[Append]) -> FrameWrite | None:
-        """Make the one frame of a batch, for somebody else to write, who then calls `frame_written`. Hot.
+        """Build a batch's frame without writing it. The caller writes it, then calls `frame_written`. Hot path.
 
-        Waits for nothing; None where that cannot be, and `write` is needed: the batch is empty or large, or it needs
-        the next segment.
+        Never blocks. Returns None if `write` is needed: the batch is empty or large, or needs the next segment.
         """
         gathered = gather(batch, 0, self.last_index)
         size = gathered.size
@@ -269,7 +269,7 @@ class LogWriter:
         return FrameWrite(self._handle, header, payload, offset, self._always)
 
     def frame_written(self, seconds: float) -> None:
-        """Go on behind the frame that was made last: it is written, and durable if it has to be. Hot."""
+        """Advance past the frame that was built last, now that it is written (and synced, if required). Hot path."""
         assert self._under_way is not None, "no frame was made"
         (_, _, count, size, last_index, others), self._crc = self._under_way
         self._under_way = None
@@ -282,7 +282,7 @@ class LogWriter:
         stats.frames += 1
         stats.records += count
         stats.appended_bytes += total
-        # Only now: the header of a next segment must not tell of records that a crash may still take.
+        # Only after the write: the next segment's header must not refer to records that a crash may still lose.
         self.last_index = last_index
         for record in others:
             self.newest[record.kind] = record
@@ -302,12 +302,12 @@ class LogWriter:
         return self._last_kind == KIND_ENTRY
 
     def mark(self) -> None:
-        """Cover the last frame: after this, damage to it is told from a tear. For a log that fell idle."""
+        """Write a sync mark on an idle log, so that damage to the last frame is not mistaken for a torn write."""
         if self.wants_mark:
             self._write_control(KIND_SYNC_MARK)
 
     def seal(self) -> None:
-        """End the log cleanly: sync, and say so in a last frame. Writing may go on after a seal."""
+        """Sync, and write a frame that records a clean shutdown. Writing may continue after a seal."""
         if self._last_kind != KIND_SEAL:
             self._write_control(KIND_SEAL)
         self.sync()
@@ -336,10 +336,10 @@ class LogWriter:
         return FRAME_HEADER.pack(self._key.marker, len(payload), self._crc, crc, self.synced), payload, crc
 
     def next_segment(self) -> tuple[int, int] | None:
-        """Return sequence and capacity of the segment to prepare, None while the active one is not a quarter full.
+        """Return sequence and capacity of the segment to prepare; None until the active one is a quarter full.
 
-        From a quarter on, preparing has to be a third faster than appending, and a log that hardly grows does not cost
-        the zeros of a segment that it will not use.
+        Starting at a quarter, preparing only has to be a third faster than appending, and a log that hardly grows does
+        not write the zeros of a segment that it will never use.
         """
         if self.offset * 4 < self._capacity:
             return None
@@ -352,7 +352,7 @@ class LogWriter:
         return prepare_segment(self.directory, self._disk, sequence, capacity)
 
     def _switch(self, frame_bytes: int) -> None:
-        """Continue in a new segment that has room for a frame. The order of the steps is in the module's contract."""
+        """Switch to a new segment that has room for a frame. The order of the steps is in the module header."""
         self.sync()
         sequence = self.segments[-1].sequence + 1
         prepared = self.take_prepared(sequence, self._next_capacity())
@@ -398,15 +398,15 @@ class LogWriter:
         self.stats.bytes_on_disk = sum(self.sizes.values())
 
     def drop_cached(self) -> None:
-        """Let the system forget what it holds in memory of the segments that were closed since the last call.
+        """Drop the segments that were closed since the last call from the page cache.
 
-        Call before a segment is prepared: its zeros then take this memory and no new, and a log that is only written
-        has no more of it than two or three segments. A later reader, a peer far behind or a start, reads the disk.
+        Call this before a segment is prepared, so that its zeros reuse that memory. A log that is only written then
+        occupies two or three segments of cache. A later reader (a lagging peer, or a restart) reads from disk.
         """
         with self.files_lock:
             closed = [segment for segment in self.segments[:-1] if segment.sequence > self._dropped]
         for segment in closed:
-            # Advice that cannot be given is no reason to stop; whoever needs the file will say that it is not there.
+            # This is only advice. If the file is missing, the next reader reports that.
             with suppress(DiskFailed):
                 handle = self._disk.open(segment.path, "read")
                 self._disk.drop_cached(handle)

@@ -38,7 +38,7 @@ CONTROL_FRAME_BYTES = FRAME_HEADER_BYTES + 16
 PAYLOAD_BYTES_MAX = (1 << 32) - FRAME_ALIGNMENT
 
 KIND_ENTRY = 1
-"""The one kind of the caller whose index the log follows, to name segments and to know which ones to purge."""
+"""The only caller-defined kind whose index the log tracks, in order to name and purge segments."""
 CONTROL_KIND_MIN = 0xF0
 """Kinds from here on belong to the log itself."""
 KIND_SYNC_MARK = 0xF0
@@ -57,7 +57,7 @@ class WalRecord(NamedTuple):
     """One record: a kind of the caller (1..239), the log index it belongs to, and its bytes."""
 
     kind: int
-    index: int  # type: ignore[assignment]  # tuple.index is never wanted here; the log's word is
+    index: int  # a log index; tuple.index is never needed
     body: bytes
 
 
@@ -109,7 +109,7 @@ def encode_records(records: Iterable[WalRecord]) -> bytes:
 
 
 def frame_at(key: FrameKey, content: bytes, position: int, offset: int) -> Frame | None:
-    """Return the frame that stands at a position of content, or None when none stands there whole.
+    """Return the intact frame at a position of content, or None.
 
     Position is where to look in content, offset is where that is in the segment.
     """
@@ -139,7 +139,7 @@ def decode_records(payload: bytes) -> list[WalRecord]:
         position = start + length
         if position > end:
             raise ValueError("a record is longer than its frame")
-        # WalRecord(…) would call this in a function of its own: a third of what a record costs.
+        # WalRecord(…) would add a Python call, which is a third of the cost of decoding a record.
         records.append(new(WalRecord, (kind, index, payload[start:position])))
     if position != end and payload[position:].strip(b"\0"):
         raise ValueError("bytes follow the last record of a frame")

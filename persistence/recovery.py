@@ -1,22 +1,22 @@
-"""What the end of the log means after a crash, and the repair of the one thing that may be repaired: a torn tail.
+"""Crash recovery: classifies the end of the log, and repairs a torn tail, the only fault that may be repaired.
 
-A power failure may leave any subset of the sectors that were not synced. Damage may change any byte. Both look like a
-checksum that does not match, and taking one for the other loses acknowledged writes or stops a healthy node. What
-tells them apart is that each frame says up to where the log was durable when it was written (`synced`).
+A power failure may keep any subset of the unsynced sectors. Damage may change any byte. Both appear as a checksum
+mismatch, and confusing them either loses acknowledged writes or stops a healthy node. They can be told apart because
+each frame records the offset up to which the log was durable when the frame was written (`synced`).
 
 Guarantees:
-- Bytes that were known durable are never cut: every such place raises `Damaged` with file, offset and what to do.
-- A cut is durable before the log is written again, and running recovery again after a crash in it gives the same log.
-- After a log was opened, all that was found in it is durable. The tail is written anew for that: after a failed fsync
-  the page cache can hold bytes that the disk does not have, and reading alone would not notice.
-Leaves to the caller: whether the first segment reaches back to its snapshot, logging the report, and checking the
-segments before the last, which `chain_frames` does while they are read for replay.
+- Bytes that were known to be durable are never cut. A fault in them raises `Damaged` with file, offset and remedy.
+- A cut is durable before the log is written again. If recovery itself crashes, running it again gives the same log.
+- Once a log is open, everything found in it is durable. The tail is rewritten for that: after a failed fsync the page
+  cache can hold bytes that the disk does not have, and reading alone would not notice.
+Leaves to the caller: checking that the first segment reaches back to its snapshot, logging the report, and checking
+the segments before the last, which `chain_frames` does while they are read for replay.
 
 Order: names → frames of the last segment → tail decision → end of an interrupted switch → cut → leftovers.
 
-Decision. X is the first offset of a segment where no whole frame continues the chain; "rest" is from X to the end of
-the file. A file that is shorter than its capacity is a tail cut off by someone else: the same rules hold for what is
-there, and it is filled up with zeros again.
+Decision. X is the first offset of a segment where no intact frame continues the chain; "rest" is from X to the end of
+the file. A file that is shorter than its capacity was truncated externally. The same rules apply to what remains, and
+it is extended with zeros again.
 
 The last segment:
 
@@ -32,17 +32,17 @@ The last segment:
 
 The segments before it, and all together:
 
-    I  a header does not check, or has another salt or number than its name             Damaged
-    J  a number is missing or twice, first indexes step back                            Damaged
+    I  a header fails its checksum, or has the wrong salt or number                     Damaged
+    J  a number is missing or twice, first indexes decrease                             Damaged
     K  X is reached and the frame before it does not say that a segment follows         Damaged
     L  the next header continues another frame than the last one                        Damaged: stale or swapped
     M  no segment, though the log was created before                                    Damaged: the log is missing
     N  no segment, and none is expected                                                 a new log
 
-With `fsync = always` every frame says that all before it is durable. So only the very last frame can be torn, any
-other frame that does not check is case D; the last is covered as soon as another, or the mark of an idle log, follows.
+With `fsync = always` every frame records that all before it is durable. So only the very last frame can be torn, and
+any other bad frame is case D. The last frame is covered as soon as another frame or a sync mark follows it.
 
-Reference: the lettered cases follow the manner of TigerBeetle's journal recovery, for a log of prepared segments.
+Reference: the lettered cases are modelled on TigerBeetle's journal recovery, for a log of preallocated segments.
 """
 
 from collections.abc import Iterator
@@ -70,7 +70,7 @@ REWRITE_SLICE_BYTES = 1024 * 1024
 
 
 class TornTail(NamedTuple):
-    """What was cut: from offset on, up to the last byte that was not zero. Bytes."""
+    """The range that is cut off: from offset up to the last nonzero byte."""
 
     file: Path
     offset: int
@@ -78,9 +78,9 @@ class TornTail(NamedTuple):
 
 
 class Tail(NamedTuple):
-    """The end of the last segment as found: the letter of the case, where frames end, what they chain to.
+    """The end of the last segment as found: the case letter, the offset where frames end, and their last checksum.
 
-    newest: the newest record of each of the caller's kinds but entries, those that the header carries included.
+    newest: the newest record of each caller-defined kind except entries, including those carried in the header.
     """
 
     case: str
@@ -162,11 +162,13 @@ def chain_frames(
     for frame in reader:
         kind = frame.payload[0] if frame.payload else None
         yield frame
+    # This process wrote the segment, so it knows the exact end, and a torn tail is impossible.
     if end is not None:
         if reader.offset != end:
             raise Damaged(str(segment.path), reader.offset, f"no whole frame stands here, the log was written to {end}")
     elif last:
         yield from _frames_written_meanwhile(disk, segment, handle, header, reader)
+    # Case K: only the last segment can be torn, because a switch syncs the old one first.
     elif kind != KIND_CONTINUED:
         raise Damaged(
             str(segment.path), reader.offset, "no whole frame continues the log here, and a later segment exists"
@@ -176,7 +178,7 @@ def chain_frames(
 def _frames_written_meanwhile(
     disk: Disk, segment: SegmentFile, handle: int, header: SegmentHeader, reader: FrameReader
 ) -> Iterator[Frame]:
-    """Judge the end of the last segment. A live node may write while `redan log` reads, so look again before damage."""
+    """Check the end of the last segment. A running node may still be writing, so reread before reporting damage."""
     while True:
         stopped_at = reader.offset
         try:
@@ -191,11 +193,14 @@ def _frames_written_meanwhile(
 def judge_rest(disk: Disk, handle: int, path: Path, header: SegmentHeader, reader: FrameReader) -> TornTail | None:
     """Decide about the bytes after the last frame of the last segment: None (A, B), torn (C), `Damaged` (D, E)."""
     offset = reader.offset
+    # Case E: a torn write cannot produce an intact frame, so this one is stale or misplaced.
     if reader.broken_chain:
         raise Damaged(str(path), offset, "a whole frame stands here that does not continue the one before it")
     end = last_nonzero(disk, handle, offset)
     if end is None:
         return None
+    # Case D: a later frame that recorded this offset as durable proves damage. Later frames that did not are only the
+    # surviving sectors of unsynced writes, and are cut with the rest (case C).
     for frame in find_frames(disk, handle, header, offset):
         if frame.synced > offset:
             raise Damaged(
@@ -220,6 +225,7 @@ def read_tail(disk: Disk, handle: int, path: Path, header: SegmentHeader) -> Tai
                 last_index = record.index
             elif last_kind < CONTROL_KIND_MIN:
                 newest[last_kind] = record
+    # Case G, unless `read_end` finds the prepared segment and makes it case F.
     if last_kind == KIND_CONTINUED:
         return Tail("G", reader.offset, reader.crc, reader.synced, last_kind, last_index, newest, None)
     torn = judge_rest(disk, handle, path, header, reader)
@@ -268,7 +274,7 @@ def _read_closed(disk: Disk, segment: SegmentFile, salt: bytes | None) -> tuple[
 
 
 def is_unborn(disk: Disk, segments: list[SegmentFile]) -> bool:
-    """Say whether the only segment is the first ever and ends inside its header (H)."""
+    """Return whether the only segment is the first one and ends inside its header (H)."""
     if len(segments) != 1 or segments[0].sequence != 1:
         return False
     handle = disk.open(segments[0].path, "read")
@@ -279,7 +285,7 @@ def is_unborn(disk: Disk, segments: list[SegmentFile]) -> bool:
 
 
 def repair_tail(disk: Disk, handle: int, header: SegmentHeader, tail: Tail) -> None:
-    """Cut a torn tail, fill the file up to its capacity, and make the rest durable by writing it anew."""
+    """Zero a torn tail, extend the file to its capacity, and make the remaining frames durable."""
     if tail.torn:
         write_zeros(disk, handle, tail.offset, tail.offset + tail.torn.length)
     size = disk.size(handle)
@@ -289,7 +295,7 @@ def repair_tail(disk: Disk, handle: int, header: SegmentHeader, tail: Tail) -> N
 
 
 def rewrite_tail(disk: Disk, handle: int, tail: Tail) -> None:
-    """Write the frames that no later frame says to be durable once more, and sync."""
+    """Rewrite and sync the frames that no later frame records as durable. The module header says why."""
     for offset in range(tail.synced, tail.offset, REWRITE_SLICE_BYTES):
         count = min(REWRITE_SLICE_BYTES, tail.offset - offset)
         disk.pwritev(handle, (disk.pread(handle, count, offset),), offset)

@@ -26,7 +26,7 @@ class NotEmpty(StorageError):  # noqa: N818 - named as the rest of the tree
 
 
 def occupants(path: Path, disk: Disk) -> list[str]:
-    """Return the names in a directory that keep a restore out. Raises `DiskFailed`."""
+    """Return the names in a directory that prevent a restore. Raises `DiskFailed`."""
     names = set(disk.listdir(path)) - {LOCK, "lost+found"} if path.is_dir() else set()
     return sorted(names - {RESTORING, *_FOLDERS, *_FILES} if RESTORING in names else names)
 

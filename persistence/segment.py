@@ -2,8 +2,8 @@
 
 Guarantees:
 - `read_header` returns only a header whose checksum, number and name agree, else it raises `Damaged`.
-- `FrameReader` yields frames that are whole and follow each other without a gap, and stops at the first offset where
-  none does; it holds one window of the file, or one frame where that is larger, and never the segment.
+- `FrameReader` yields intact frames that follow each other without a gap, and stops at the first offset where
+  there is none; it holds one window of the file, or one frame where that is larger, and never the segment.
 Leaves to the caller: what it means that a chain stops (`persistence.recovery`), and writing.
 
 Layout: a file `<sequence:016x>-<first_index:016x>.wal`, or `<sequence:016x>.next` while it is being prepared:
@@ -17,9 +17,9 @@ Layout: a file `<sequence:016x>-<first_index:016x>.wal`, or `<sequence:016x>.nex
 - crc: CRC-32C of the header before it and of carried. It starts the chain of the frames.
 - previous_crc: crc of the last frame of the segment before; 0 in the first one. So the segments are one chain as well.
 - first_index: one more than the index of the last entry when the segment was made. No live entry of an earlier segment
-  has this index or a higher one, so earlier segments go when a snapshot reaches it.
-- carried: what must outlive the purge of earlier segments stands at the head of each. It is in the header, not in a
-  frame, because the header is durable before the file gets its name: it can be damaged, but not torn.
+  has this index or a higher one, so earlier segments can be purged once a snapshot reaches it.
+- carried: records that must survive the purge of earlier segments. They are in the header, not in a
+  frame, because the header is durable before the file is renamed: it can be damaged, but not torn.
 """
 
 from collections.abc import Iterable, Iterator
@@ -49,7 +49,7 @@ from persistence.record import (
 FORMAT_VERSION = 1
 HEADER_BYTES = 64
 READ_WINDOW_BYTES = 1024 * 1024
-"""Large enough that reading is not a matter of system calls, small enough to be nothing next to the keyspace."""
+"""Large enough to make system calls negligible, and small compared with the keyspace."""
 
 _MAGIC = b"REDANWAL"
 _ZEROS = bytes(READ_WINDOW_BYTES)
@@ -60,7 +60,7 @@ _PREPARED_SUFFIX = ".next"
 
 
 class SegmentFile(NamedTuple):
-    """A segment as its name tells it."""
+    """A segment file, with the numbers in its name."""
 
     path: Path
     sequence: int
@@ -140,8 +140,8 @@ def read_header(disk: Disk, handle: int, path: Path) -> SegmentHeader:
     )
     if magic != _MAGIC:
         raise Damaged(str(path), 0, "this is not a log segment: the magic number is wrong")
-    # Read the version before the checksum: another version may place it elsewhere. One flipped bit in it would send
-    # an operator looking for another program, so a header that is otherwise ours says damage.
+    # Another format version may place the checksum elsewhere. But a flipped bit in the version would send the operator
+    # looking for another program, so report an unknown version only if the checksum matches.
     rest = disk.pread(handle, carried_length, HEADER_BYTES) if carried_length <= disk.size(handle) else b""
     crc_holds = value(content[: _HEADER.size] + rest) == header_crc(content)
     if version != FORMAT_VERSION and crc_holds:
@@ -165,10 +165,10 @@ def read_header(disk: Disk, handle: int, path: Path) -> SegmentHeader:
 
 
 class FrameReader:
-    """Iterate over the chained frames of one segment, once, from its first frame on.
+    """Iterate over the chained frames of one segment, from its first frame on.
 
-    After the iteration: `offset` is where no next frame stands, `crc` the value it would have to continue, `synced` the
-    highest mark seen, `broken_chain` whether a whole frame stands there that continues something else.
+    Afterwards `offset` is where the chain ends, `crc` the last checksum and `synced` the highest durable offset that a
+    frame recorded. `broken_chain` is set if an intact frame at `offset` continues a different predecessor.
     """
 
     def __init__(self, disk: Disk, handle: int, header: SegmentHeader, end: int | None = None) -> None:
@@ -202,7 +202,7 @@ class FrameReader:
             else:
                 end = start
             if end > len(window):
-                # A length that leads out of the file is no length: never allocate by it.
+                # A length that exceeds the file is corrupt, and must not size an allocation.
                 if end - position > self._end - offset:
                     return
                 count = min(max(end - position, READ_WINDOW_BYTES), self._end - offset)
@@ -227,7 +227,7 @@ class FrameReader:
 
 
 def find_frames(disk: Disk, handle: int, header: SegmentHeader, start: int) -> Iterator[Frame]:
-    """Yield every frame that checks by itself at or after start, chained or not. For recovery and `verify`."""
+    """Yield every frame with a valid checksum at or after start, chained or not. For recovery and `verify`."""
     key = header.key
     marker = _CRC.pack(key.marker)
     end = disk.size(handle)

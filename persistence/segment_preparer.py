@@ -1,11 +1,11 @@
-"""The thread that keeps slow work on files away from the writer: the coming segment, and all about old ones.
+"""The background thread for the log's slow file work: preparing the next segment, and disposing of old ones.
 
 Guarantees:
-- At most one segment is prepared at a time; `take` returns the one that was requested, or raises the error that its
-  preparation met. An error of any job stops the thread and is reported once.
-- The file of the coming segment is opened long before it is needed: at the start, and later in the place of the
-  descriptor that a full segment gives back. So the log goes on in a process whose open files have run out.
-Leaves to the caller: calling `request` and `take` never at the same time.
+- At most one segment is prepared at a time. `take` returns the requested one, or raises the error of its preparation.
+  An error in any job stops the thread and is reported once.
+- The next segment's file is opened long before it is needed: at startup, and later right after a full segment's
+  descriptor is closed. So the log keeps working in a process that has run out of file descriptors.
+Leaves to the caller: never calling `request` and `take` at the same time.
 """
 
 from collections.abc import Callable
@@ -22,8 +22,9 @@ from persistence.errors import DiskFailed
 from persistence.segment import prepared_path
 
 FREE_DESCRIPTOR_SECONDS_MAX: Final = 10.0
-"""So long a segment waits for a descriptor, should others have taken the one that was given back: clients come and go.
-After that a cluster is better off with another leader."""
+"""How long to wait for a free descriptor if a client connection took the released one. After that the log fails, and
+the cluster is better off with another leader.
+"""
 FREE_DESCRIPTOR_POLL_SECONDS: Final = 0.02
 
 
@@ -38,9 +39,9 @@ class PreparedSegment(NamedTuple):
 def prepare_segment(
     directory: Path, disk: Disk, sequence: int, capacity: int, handle: int | None = None
 ) -> PreparedSegment:
-    """Create the file of a coming segment, filled with zeros and durable, also its name.
+    """Create the file of the next segment, fill it with zeros, and sync it and its directory.
 
-    handle: of the file, if it was created before.
+    handle: the file's handle, if it is open already.
     """
     path = prepared_path(directory, sequence)
     if handle is None:
@@ -82,7 +83,7 @@ class SegmentPreparer:
         self.busy = True
         self._ready.clear()
         if self._failure is not None:
-            # The thread is gone and nobody else would end the wait of `take`.
+            # The thread has ended, so nothing else would wake `take`.
             self._ready.set()
         self.submit(lambda: self._prepare(sequence, capacity))
 
@@ -100,7 +101,7 @@ class SegmentPreparer:
         return prepared
 
     def replace(self, handle: int, sequence: int) -> None:
-        """Close the file of a full segment, and open that of a coming one in its place."""
+        """Close a full segment's file, and use the freed descriptor to open that of a future segment."""
 
         def replace() -> None:
             self._disk.close(handle)
@@ -109,7 +110,7 @@ class SegmentPreparer:
         self.submit(replace)
 
     def stop(self) -> None:
-        """Finish the jobs submitted so far, stop the thread and remove a segment that nobody took."""
+        """Finish the submitted jobs, stop the thread, and remove any unused prepared segment."""
         self._jobs.put(None)
         self._thread.join()
         left = []

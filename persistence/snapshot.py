@@ -1,9 +1,9 @@
 """Snapshots: a file of the whole state at one log index, written in the background, read chunk by chunk.
 
 Guarantees:
-- A file with the name of a snapshot is whole and durable, or it was damaged later: it is written under a temporary
+- A file named like a snapshot is complete and durable, unless it was damaged later: it is written under a temporary
   name, synced, renamed, and the directory synced. A crash leaves the temporary file, which `remove_temporaries` drops.
-- Reading verifies every byte and raises `Damaged` at the place, before it gives out the chunk that is wrong.
+- Reading verifies every byte and raises `Damaged` with the offset, before it returns the bad chunk.
 - `put` never waits; what is queued is bounded by QUEUE_BYTES_MAX.
 Leaves to the caller: what chunks contain, keeping the log back to the older of the two snapshots that are kept
 (purge the log before `older.last_index + 1`), and not starting a second writer for the same index.
@@ -68,7 +68,7 @@ __all__ = [
 ]
 
 QUEUE_BYTES_MAX = 16 * 1024 * 1024
-"""Raw bytes that may wait for the thread: at the 300 MB/s that zstd and the disk make, 50 ms of work."""
+"""Uncompressed bytes that may be queued for the thread: 50 ms of work at the 300 MB/s of zstd and the disk."""
 SYNC_EVERY_BYTES = 4 * 1024 * 1024
 """Sync this often while writing: one sync of a large file would hold up the log's fdatasync for as long as it takes."""
 ZSTD_LEVEL = 1
@@ -171,7 +171,7 @@ class SnapshotWriter:
                 self._on_finished(self.path)
 
     def _fail(self, error: DiskFailed) -> None:
-        # The log still holds everything. The temporary file stays for the caller to remove, or for the next start.
+        # The log still holds everything. The caller, or the next start, removes the temporary file.
         self._failed = True
         self._on_failed(error)
 
@@ -339,11 +339,11 @@ class SnapshotChoice(NamedTuple):
 
 
 def newest_valid(directory: Path, disk: Disk, *, log_first_index: int) -> SnapshotChoice:
-    """Choose the newest snapshot that is whole, every byte checked, and from which the log goes on.
+    """Choose the newest snapshot that passes verification and from which the log continues.
 
-    log_first_index: the first index that the log still holds. A damaged snapshot is passed over only when the log
-    reaches back to an older one, or to the beginning: else entries would be missing. The caller reports what it was.
-    Raises `Damaged` when no way to the present state is left, `DataDirIncompatible`, `DiskFailed`.
+    log_first_index: the first index that the log still holds. A damaged snapshot is skipped only if the log reaches
+    back to an older one or to the beginning; otherwise entries would be missing. The caller reports the skipped ones.
+    Raises `Damaged` if the current state cannot be rebuilt, `DataDirIncompatible`, `DiskFailed`.
     """
     damaged: list[Damaged] = []
     for snapshot in list_snapshots(directory, disk):

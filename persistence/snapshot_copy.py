@@ -1,8 +1,8 @@
-"""A snapshot that arrives as a stream of bytes: its chunks, and a copy with other members. No file is touched here.
+"""Parses a snapshot from a byte stream, and copies it with a different configuration. No file is touched here.
 
-Guarantees: a chunk is given out, or gets a new checksum, only after its old one has matched. At most one chunk is held
-back. Nothing is unpacked.
-Leaves to the caller: asking ``is_finished`` behind the last byte.
+Guarantees: a chunk is returned, or gets a new checksum, only after its old checksum has matched. At most one chunk is
+buffered. Nothing is decompressed.
+Leaves to the caller: checking ``is_finished`` after the last byte.
 """
 
 from persistence.snapshot_format import (

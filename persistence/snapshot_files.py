@@ -1,7 +1,7 @@
-"""The names of snapshots in their directory: list them, drop what was not finished, keep the newest.
+"""The snapshot files of a directory: lists them, removes unfinished ones, and keeps the newest.
 
-Guarantees: only names that snapshots have are touched; the newest snapshots are never removed.
-Leaves to the caller: whether the content of a file is whole (`persistence.snapshot`).
+Guarantees: only files named like snapshots are touched, and the newest snapshots are never removed.
+Leaves to the caller: verifying their content (`persistence.snapshot`).
 """
 
 from pathlib import Path
@@ -14,7 +14,7 @@ _SUFFIX = ".snap"
 
 
 class SnapshotFile(NamedTuple):
-    """A snapshot as its name tells it."""
+    """A snapshot file, with the numbers in its name."""
 
     path: Path
     last_index: int

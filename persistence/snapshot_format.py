@@ -1,7 +1,7 @@
 """The bytes of a snapshot file: header, chunks, footer. No file is touched here.
 
 Guarantees: every byte of a file is covered by a checksum, and the checksums form a chain from the header to the footer:
-a chunk that is missing, twice, swapped or of another snapshot does not check.
+a chunk that is missing, duplicated, swapped or from another snapshot fails its checksum.
 Leaves to the caller: what chunks contain.
 
 Layout, little endian, file `<last_index:016x>-<last_term:016x>.snap`:
@@ -23,9 +23,9 @@ from typing import NamedTuple
 from google_crc32c import extend, value
 
 FORMAT_VERSION = 4
-"""Version 2 carries the members in the header, and in its chunks what kvservice/state_machine/snapshot says.
-Version 3 may have there what only members of feature level 2 know, and so on: a program that does not
-know it refuses the file by this."""
+"""Version 2 has the configuration in the header; kvservice/state_machine/snapshot describes its chunks. Version 3 may
+hold data of feature level 2, and so on, so that an older program refuses the file by its version.
+"""
 FORMAT_VERSION_OLDEST = 1
 FORMAT_VERSION_LEVEL_1 = 2
 """Written as long as the cluster has members of feature level 1 (replication/feature_level)."""
@@ -48,14 +48,14 @@ _ZERO = b"\0\0\0"
 
 
 class SnapshotMeta(NamedTuple):
-    """What a snapshot is of: the last entry in it, the stamp of the state in ms, the configuration as opaque bytes."""
+    """A snapshot's metadata: its last entry, the state's timestamp in ms, and the configuration as opaque bytes."""
 
     last_index: int
     last_term: int
     stamp_ms: int
     configuration: bytes
     format_version: int = FORMAT_VERSION
-    """The earliest that has everything in it."""
+    """The oldest format version that can represent the content."""
 
 
 class SnapshotFooter(NamedTuple):

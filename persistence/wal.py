@@ -1,23 +1,22 @@
-"""The write-ahead log of a node: appends go in from the event loop, what is durable is reported back to it.
+"""A node's write-ahead log. The event loop appends records, and is notified when they are durable.
 
 Guarantees:
-- `append` never waits. What is appended while a frame is written becomes one frame, with one write and one sync, and
-  the token of the last append is reported: reporting a token reports all earlier ones (persistence/group_commit).
-- fsync `always`: reported means durable. `interval`: reported means written, durable after the interval at most. `os`:
-  reported means written, durable when the system pleases, when a segment is full and after `close`.
-- After the first failed call `on_failed` is called once, nothing is reported any more, and `append` raises.
-- The newest record of each kind other than entries outlives `purge`: it is repeated at the head of each segment.
-Leaves to the caller: bounding what it has in flight (the queue here is as long as the caller lets it grow), replaying
-before the first append, and rejecting a log that does not reach back to its snapshot. Replaced entries: see
-`persistence.log_reading`.
+- `append` never blocks. Everything appended while one frame is being written becomes the next frame, with one write and
+  one sync. Only the last token is reported, and it implies all earlier ones (persistence/group_commit).
+- With fsync `always`, reported means durable. With `interval` it means written, and durable within the interval. With
+  `os` it means written, and durable when the kernel flushes it, when a segment is full, or after `close`.
+- After the first disk error `on_failed` is called once, nothing more is reported, and `append` raises.
+- The newest record of each kind other than entries survives `purge`, because every segment's header repeats it.
+Leaves to the caller: bounding the appends in flight (the queue here is unbounded), replaying before the first append,
+and rejecting a log that does not reach back to its snapshot. For replaced entries see `persistence.log_reading`.
 
-States: opened → started → closed, or → failed → closed. Opened but not started, `write_queued` does in the caller's
-thread what is otherwise done by the loop and the thread of the log: that is how a simulation drives the same code.
+States: opened → started → closed, or → failed → closed. On a log that is opened but not started, `write_queued` does
+the work of the event loop and the writer thread synchronously. That is how the simulator drives the same code.
 
-Threads: `wal-writer` writes one frame at a time, without the interpreter lock where the compiled module is there
-(persistence/write_slot). `wal-next` fills the coming segment with zeros, lets full ones leave the page cache and
-removes old ones. The writer waits for it only when three quarters of a segment fill up in less time than zeros for the
-next one take (16 MiB: 0.02 s here, on idle cores).
+Threads: `wal-writer` writes one frame at a time, without the GIL if the compiled module is available
+(persistence/write_slot). `wal-next` fills the next segment with zeros, drops full ones from the page cache and removes
+old ones. The writer waits for it only if three quarters of a segment fill up faster than the next one is zeroed (about
+0.02 s for 16 MiB).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -69,7 +68,7 @@ class Wal:
         self._disk = disk
         self._salt = salt
         self._queued: list[Append] = []
-        """Of a log that was not started."""
+        """The queue of a log that is not started."""
         self._refusal: StorageError | ValueError | None = None
         self._failure: DiskFailed | None = None
         self._failure_lock = Lock()
@@ -93,9 +92,9 @@ class Wal:
     def start(
         self, on_durable: OnDurable, on_failed: OnFailed, loop: Loop, may_wait: Callable[[], bool] = lambda: False
     ) -> None:
-        """Start the threads; on the thread of the loop, where on_durable(token) and on_failed(error) are called.
+        """Start the threads. Call on the loop's thread, where on_durable(token) and on_failed(error) are called too.
 
-        may_wait: whether the loop may write by itself while the disk is quick; asked before each write.
+        may_wait: called before each write; returns whether the loop may do the write itself while the disk is fast.
         """
         assert self._commits is None, "the log is started once"
 
@@ -138,14 +137,14 @@ class Wal:
         return batch[-1][1]
 
     def mark_idle(self) -> None:
-        """Do in this thread what is done when nothing was queued for a while. For a log that was not started."""
+        """Write the sync mark of an idle log synchronously. For a log that was not started."""
         assert self._commits is None, "the thread of the log does this"
         self._writer.mark()
 
     def records(self, from_index: int = 0) -> Iterator[WalRecord]:
-        """Yield what was written up to now, from somewhere before from_index on: earlier records come first.
+        """Yield the records written so far, starting at or before from_index.
 
-        First come the records that the segment there carries over from earlier ones. Raises `Damaged`, `DiskFailed`.
+        The records carried in the first segment's header come first. Raises `Damaged`, `DiskFailed`.
         """
         writer = self._writer
         with writer.files_lock:
@@ -157,7 +156,7 @@ class Wal:
             ]
             end = writer.offset
         start = place if place is not None and place.sequence == segments[0].sequence else None
-        # The first reading of the log of earlier runs learns where its frames stand, before any is written.
+        # A full read before the first write also builds the frame index for the segments of earlier runs.
         places = writer.places if from_index == 0 and not writer.stats.frames else None
         frames = read_segments(self._disk, segments, salt=self._salt, end=end, start=start, places=places)
         return chain.from_iterable(records for _, _, records in frames)
@@ -174,7 +173,7 @@ class Wal:
         return self._writer.last_index
 
     def bytes_from(self, index: int) -> int:
-        """Return how many bytes were written from the segment on that holds an index: what a reader from it reads."""
+        """Return the size of the log from the start of the segment that holds ``index``."""
         writer = self._writer
         with writer.files_lock:
             segments = segments_from(writer.segments, index)
@@ -213,7 +212,7 @@ class Wal:
             raise
         finally:
             self._refusal = self._refusal or ValueError("the log is closed")
-            # The log is sealed or has failed already: there is nothing that an error here could still mean.
+            # The log is sealed or has failed already, so an error here changes nothing.
             with suppress(DiskFailed):
                 self._writer.close()
 

@@ -1,7 +1,7 @@
 """Counters of the log, for metrics.
 
-Guarantees: plain numbers, written by one thread, to be read from any without a lock; each alone is right, two of them
-may be of different moments.
+Guarantees: plain numbers that one thread writes and any thread may read without a lock. Each is consistent by itself,
+but two may be from different moments.
 Leaves to the caller: turning the buckets into a cumulative histogram.
 """
 
@@ -10,7 +10,7 @@ from collections import deque
 DURATION_BUCKETS = 26
 """Durations of syncs are counted by powers of two: bucket b holds those below 2**b us, the last all above 33 s."""
 UNSEEN_SYNCS_MAX = 4096
-"""Syncs kept for a reader that comes ten times a second: a disk that takes 25 us for each makes as many."""
+"""Sync durations kept for a reader that polls ten times a second: enough for a disk that syncs in 25 us."""
 
 
 class WalStats:
@@ -27,7 +27,7 @@ class WalStats:
         self.segments = 0
         self.bytes_on_disk = 0
         self.base_bytes = 0
-        """What was on disk when the log was opened, or was last cut behind a snapshot."""
+        """The size on disk when the log was opened, or last purged."""
         self.last_error = ""
 
     def count_sync(self, seconds: float) -> None:

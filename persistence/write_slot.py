@@ -1,10 +1,10 @@
-"""Where the thread that writes the log gets its work: one frame or one job at a time, reported through an eventfd.
+"""Hands work to the log's writer thread: one frame or job at a time, with completion signalled through an eventfd.
 
-This is the twin in Python of persistence/durable.pyx. The compiled one makes its writes without the interpreter lock;
-it knows only the operating system's disk, so any other disk has this one.
+This is the Python fallback of persistence/durable.pyx. The compiled version writes without the GIL, but supports only
+the real disk, so any other `Disk` uses this one.
 
-Guarantees: what was given in was done when ``take`` returns, in full, or ``take`` raises; buffers are kept until then.
-Leaves to the caller: a thread that calls ``serve``, and giving in nothing while ``take`` still owes the result before.
+Guarantees: when ``take`` returns a result the work is complete; otherwise it raises. Buffers are kept until then.
+Leaves to the caller: a thread that calls ``serve``, and submitting nothing until the previous result is taken.
 
 Order: ``write`` or ``call`` → the descriptor is readable → ``take`` → the next. ``stop`` ends the thread after that.
 """
@@ -58,15 +58,15 @@ class WriteSlot:
         return perf_counter() - started
 
     def call(self, job: Job) -> None:
-        """Have ``serve`` return a job, which its caller does and then says so with ``finish``."""
+        """Submit a job. ``serve`` returns it to the thread, which runs it and then calls ``finish``."""
         self._orders.put(job)
 
     def stop(self) -> None:
-        """Have ``serve`` return None, after what was given in before."""
+        """Make ``serve`` return None, after the work submitted before."""
         self._orders.put(None)
 
     def take(self) -> float | None:
-        """Return how many seconds the disk took for what has ended, None if nothing has. Raises what went wrong."""
+        """Return the seconds that the finished write took; None if nothing has finished. Raises the work's error."""
         try:
             os.eventfd_read(self._event)
         except BlockingIOError:
@@ -93,14 +93,14 @@ class WriteSlot:
         os.eventfd_write(self._event, 1)
 
     def close(self) -> None:
-        """Give the descriptor back. The thread has to have ended."""
+        """Close the eventfd. The thread must have ended."""
         os.close(self._event)
 
 
 def write_slot_for(disk: Disk) -> Any:
-    """Return the compiled slot, or its twin where that is missing or the disk is another than the system's."""
+    """Return the compiled slot, or the Python fallback if that is unavailable or the disk is not the real one."""
     compiled = load("persistence.durable")
-    # A subclass changes what a write does, so only the class itself will do.
+    # A subclass may override the writes, which the compiled slot would bypass.
     if compiled is not None and type(disk) is RealDisk:
         return compiled.WriteSlot(disk)
     return WriteSlot(disk)

@@ -1,21 +1,20 @@
-"""Consensus messages as protobuf: one ExchangeRequest for all that is said to a peer in one turn.
+"""Encodes Raft messages as protobuf: one ExchangeRequest for all messages to a peer in one event-loop turn.
 
-Guarantees: what `encode_request` makes of valid messages `decode_request` gives back, equal. Any other bytes are
-refused with WireError, which says what is wrong; bytes never reach an assert of the core: indexes and terms fit 63
-bits, terms of entries never fall and never pass that of their message, every kind is known, and payloads are exactly as
-long as the entries say.
-Leaves to the caller: who sent it and whether they may; the size of a request (`size_bytes`); InstallSnapshot, which is
-no message here but a stream of its own (replication/snapshot_stream).
+Guarantees: valid messages survive `encode_request` and `decode_request` unchanged. Any other bytes raise a WireError
+that names the problem, so bad input never reaches an assert of the core: indexes and terms fit in 63 bits, entry terms
+never decrease or exceed the message's term, every kind is known, and payloads have exactly their stated length.
+Leaves to the caller: authenticating the sender, bounding the size of a request (`size_bytes`), and InstallSnapshot,
+which has its own stream (replication/snapshot_stream).
 
-Layout: redan.raft.v1.ExchangeRequest. The field ``payloads`` is written first, by hand, in front of what protobuf makes
-of the rest, and read by its place: so an entry's bytes are copied once by the sender (into the request) and once by the
-receiver (out of it). Protobuf alone copies twice on each side. Written anywhere else it is read as well.
+Layout: redan.raft.v1.ExchangeRequest. The ``payloads`` field is encoded by hand in front of the other fields, and
+sliced out by position. So an entry's bytes are copied once on each side, where protobuf alone would copy them twice.
+The decoder also accepts the field at any other position.
 
-Measured here (one core, Python 3.11): a heartbeat takes 2 us to write and 4 us to read, an append with one entry of
-1 KiB 7 us each, and 1.5 us more for every further entry; an entry of 1 MiB takes 42 us each way, which is its copy.
-Through the whole stream, both ends in one process (replication/peer_link): 240,000 heartbeats a second, 73,000 appends
-of 1 KiB, 27,000 of 16 KiB (430 MiB/s), 690 of 1 MiB (690 MiB/s); a message alone is there after 0.21 ms.
-Reference: Raft thesis, figure 3.1; Protocol Buffers, encoding: fields may stand in any order.
+Cost on one core with Python 3.11: a heartbeat takes 2 us to encode and 4 us to decode. An append with one 1 KiB entry
+takes 7 us each way, plus 1.5 us per further entry, and a 1 MiB entry takes 42 us, the time of its copy. A whole stream
+within one process (replication/peer_link) carries 240,000 heartbeats a second, or 73,000 appends of 1 KiB, 27,000 of 16
+KiB (430 MiB/s) or 690 of 1 MiB. A single message arrives after 0.21 ms.
+Reference: Raft thesis, figure 3.1; Protocol Buffers, encoding: fields may come in any order.
 """
 
 from __future__ import annotations
@@ -44,15 +43,15 @@ PAYLOADS_TAG: Final = raft_pb2.ExchangeRequest.PAYLOADS_FIELD_NUMBER << 3 | 2
 NUMBER_MAX: Final = 2**63 - 1
 """Largest index, term or stamp: arithmetic on one stays within what the log's records can hold."""
 MESSAGE_BYTES: Final = 64
-"""What a message takes at most without its entries: five numbers of ten bytes, tags and lengths."""
+"""The maximum size of a message without its entries: five ten-byte numbers, with tags and lengths."""
 ENTRY_BYTES: Final = 40
-"""What an entry takes at most without its payload."""
+"""The maximum size of an entry without its payload."""
 KIND_COUNT: Final = 3
 _VARINT_BYTES_MAX: Final = 10
 
 
 class WireError(ValueError):
-    """These bytes are no request of a peer."""
+    """The bytes are not a valid ExchangeRequest."""
 
 
 class StateDigest(NamedTuple):
@@ -61,13 +60,13 @@ class StateDigest(NamedTuple):
     covered_index: int
     digest: int
     report: bytes = b""
-    """What the node reports of its health. It travels with the digest, so that it costs no message of its own."""
+    """The node's health report. It travels with the digest, so it needs no message of its own."""
     containment: bytes = b""
-    """Whether it has stopped serving because its state differs; empty from a version that never does."""
+    """The node's containment status (kvservice/cluster/containment); empty from an earlier version."""
 
 
 class Batch(NamedTuple):
-    """What one request says."""
+    """The content of one request."""
 
     messages: list[Message]
     digest: StateDigest | None
@@ -113,7 +112,7 @@ def encode_request(messages: Sequence[Message], digest: StateDigest | None = Non
 
 def _encode_append(message: AppendEntries, encoded: raft_pb2.Message) -> None:
     body = encoded.append_entries
-    # Also a message of zeros only says what it is.
+    # Select the oneof even if all fields are zero.
     body.SetInParent()
     body.previous_index = message.previous_index
     body.previous_term = message.previous_term
@@ -200,7 +199,7 @@ def _varint(number: int) -> bytes:
 
 
 def decode_request(content: bytes) -> Batch:
-    """Return what a request says. Raise WireError for anything that `encode_request` would not have made."""
+    """Decode a request. Raise WireError for anything that `encode_request` would not have produced."""
     source, position, end = content, 0, 0
     if content[:1] == _PAYLOADS_START:
         position, end = _payloads_place(content)
@@ -269,7 +268,7 @@ def _checked(what: str, number: int) -> int:
 
 
 def _decode_append(encoded: raft_pb2.Message, source: bytes, position: int, end: int) -> tuple[AppendEntries, int]:
-    """Return the message, and where in the payloads the next one's begin."""
+    """Return the message, and the position in the payloads at which the next message's entries begin."""
     body = encoded.append_entries
     index = previous_index = _checked("index", body.previous_index)
     previous_term = term = _checked("term", body.previous_term)
