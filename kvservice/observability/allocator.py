@@ -1,7 +1,7 @@
-"""The C library's allocator, told to give freed memory back to the system.
+"""Configures the C allocator to return freed memory to the system.
 
-By itself glibc raises the length from which an allocation has pages of its own with each long one that is freed, up to
-32 MiB. From then on values of some MB lie among others, and what is freed between them stays with the process.
+By default glibc raises its mmap threshold each time a large block is freed, up to 32 MiB. Values of a few MB are then
+allocated on the heap, and the gaps that they leave are never returned.
 
 Guarantees: harmless where the C library has no such settings (musl, macOS).
 Reference: mallopt(3), malloc_trim(3).
@@ -13,9 +13,9 @@ import ctypes
 from typing import Final
 
 OWN_PAGES_BYTES: Final = 512 * 1024
-"""From here on an allocation has pages of its own: twice what is read of a socket at a time, which shall not."""
+"""The mmap threshold: twice the size of one socket read, so that read buffers stay on the heap."""
 KEPT_BYTES: Final = 16 * 1024 * 1024
-"""Free memory at the end of the heap that is kept for what comes next."""
+"""The trim threshold: free memory at the top of the heap that is kept for reuse."""
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
 

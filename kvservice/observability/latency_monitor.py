@@ -1,4 +1,4 @@
-"""The latency monitor: for each kind of event, the times it took when it took too long.
+"""The latency monitor: records, for each type of event, the durations that reached the threshold.
 
 Events: ``command`` and ``fast-command`` (one command's run), ``aof-fsync-always`` (a sync of the log), ``snapshot``
     (one slice of a running snapshot), ``expire-cycle``, ``eviction-cycle``, ``event-loop`` (lateness of a timer).
@@ -21,7 +21,7 @@ EVENTS_MAX: Final = 64
 
 
 class LatencySample(NamedTuple):
-    """The worst of one second."""
+    """The longest duration within one second."""
 
     unix_s: int
     milliseconds: int
@@ -46,7 +46,7 @@ class LatencyMonitor:
 
     @property
     def threshold_ms(self) -> int:
-        """Least time that is kept; 0 means that nothing is."""
+        """The shortest duration that is recorded; 0 disables the monitor."""
         return self._config.latency_monitor_threshold
 
     def note(self, event: str, milliseconds: float) -> None:

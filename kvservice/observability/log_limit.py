@@ -1,8 +1,8 @@
-"""How often one thing may be logged: clients can cause some lines as fast as they send.
+"""Rate-limits log lines, since clients can trigger some events as fast as they can send.
 
-Guarantees: of each kind LINES_MAX lines pass in a window of time; the rest are counted, and the count is told when the
-    window is over, also if nothing of the kind comes any more.
-Leaves to the caller: what a kind is, and writing the count.
+Guarantees: LINES_MAX lines of each kind pass per window. The rest are counted, and the count is reported when the
+window ends, even if no further line of that kind comes.
+Leaves to the caller: defining the kinds, and logging the count.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from time import monotonic
 from typing import Final
 
 LINES_MAX: Final = 100
-"""More than a cluster of 64 nodes says of its members when it starts, and 20 KiB a minute of the usual lines."""
+"""More than a cluster of 64 nodes logs about its members at startup, and about 20 KiB a minute."""
 WINDOW_SECONDS: Final = 60.0
 
 Kind = tuple[str, str]
@@ -30,7 +30,7 @@ class _Window:
 
 
 class LogLimit:
-    """The windows of all kinds, of which there are as many as pairs of components and events."""
+    """One rate-limit window per pair of component and event."""
 
     def __init__(self, tell: Callable[[Kind, int], None]) -> None:
         self._tell = tell
@@ -38,7 +38,7 @@ class LogLimit:
         self._lock = threading.RLock()  # a finalizer may log in the middle of it
 
     def admits(self, kind: Kind) -> bool:
-        """Tell whether a line may be written; count it if not."""
+        """Return whether a line may be written, and count it if not."""
         with self._lock:
             now_s = monotonic()
             window = self._windows.get(kind)
@@ -54,12 +54,12 @@ class LogLimit:
             if window.left_out == 1:
                 timer = threading.Timer(window.began_s + WINDOW_SECONDS - now_s, self._end, (kind, window))
                 timer.daemon = True
-                with suppress(RuntimeError):  # no thread is to be had: the next line of the kind tells the count
+                with suppress(RuntimeError):  # no thread is available; the next line of this kind reports the count
                     timer.start()
             return False
 
     def end_all(self) -> None:
-        """Tell every count now and begin anew."""
+        """Report all counts now, and reset the windows."""
         for kind, window in list(self._windows.items()):
             self._end(kind, window)
 

@@ -1,9 +1,9 @@
-"""The stream that a node's log goes to: a write to it never waits.
+"""A non-blocking stream for the node's log.
 
-Guarantees: whoever writes goes on at once, also when nobody reads the log, its disk is full or its reader has gone.
-    A thread passes the text on, in its order. Lines that find no room, or that the system refuses, are dropped and
-    counted, and the log says how many as soon as it flows again. The process ends even if the rest cannot be written.
-Leaves to the caller: what native code writes to the descriptor itself (grpc/grpc_poller keeps gRPC's core quiet).
+Guarantees: a write returns at once, even if the reader is slow or gone, or the disk is full. A thread writes the text
+out in order. Lines that do not fit the queue, or whose write fails, are dropped and counted, and the count is logged
+once output flows again. The process exits even if the rest cannot be written.
+Leaves to the caller: native code that writes to the descriptor directly (grpc/grpc_poller keeps gRPC's core quiet).
 """
 
 from __future__ import annotations
@@ -20,31 +20,30 @@ from typing import Final, TextIO, cast
 from kvservice.observability.logs import Event, Log, tell_left_out
 
 WAITING_CHARACTERS_MAX: Final = 1024 * 1024
-"""What the reader may be behind: some 5,000 lines, which is far more than a start logs."""
+"""The queue limit: about 5,000 lines, far more than a startup logs."""
 FINISH_SECONDS: Final = 1.0
-"""What the reader has at the end of the process to take the rest."""
+"""How long the process waits at exit for the queue to be written."""
 STANDARD_ERROR: Final = 2
 
 log = Log("log")
 
 
 class LogStream(io.TextIOBase):
-    """Text for a file descriptor."""
+    """A text stream that a background thread writes to a file descriptor."""
 
     def __init__(self, descriptor: int) -> None:
         super().__init__()
         self.lines_dropped = 0
-        """Lines that never came out."""
         self._descriptor = descriptor
-        # It may be written to from a signal handler or a finalizer, which no lock of ours would survive.
+        # SimpleQueue is reentrant, which matters because a signal handler or a finalizer may log.
         self._texts: SimpleQueue[str | threading.Event] = SimpleQueue()
         self._taken_characters = 0
-        """Only writers change it, as only the thread changes the next: their difference is what waits."""
+        """Only writers change this, and only the thread changes the next. The difference is the queued text."""
         self._passed_characters = 0
         threading.Thread(target=self._pass_on, name="log", daemon=True).start()
 
     def write(self, text: str) -> int:
-        """Take text to be written, or drop it where too much waits."""
+        """Queue text, or drop it if the queue is full."""
         waiting = self._taken_characters - self._passed_characters
         if waiting + len(text) > WAITING_CHARACTERS_MAX:
             self.lines_dropped += text.count("\n")
@@ -54,11 +53,11 @@ class LogStream(io.TextIOBase):
         return len(text)
 
     def isatty(self) -> bool:
-        """Tell whether somebody looks."""
+        """Return whether the descriptor is a terminal."""
         return os.isatty(self._descriptor)
 
     def finish(self, seconds: float = FINISH_SECONDS) -> bool:
-        """Wait until what was taken before has been written, so long at most; tell whether it was."""
+        """Wait up to ``seconds`` for the queued text to be written; return whether it was."""
         passed = threading.Event()
         self._texts.put(passed)
         return passed.wait(seconds)
@@ -83,7 +82,7 @@ class LogStream(io.TextIOBase):
         while rest:
             try:
                 rest = rest[os.write(self._descriptor, rest) :]
-            except BlockingIOError:  # another process that has the same terminal or pipe wanted it so
+            except BlockingIOError:  # another process made the shared terminal or pipe non-blocking
                 writable = select.poll()
                 writable.register(self._descriptor, select.POLLOUT)
                 writable.poll()
@@ -93,7 +92,7 @@ class LogStream(io.TextIOBase):
 
 
 def free_standard_error() -> None:
-    """Let nothing in this process wait for the reader of its standard error: neither the log nor a traceback."""
+    """Make standard error non-blocking for the whole process, including tracebacks."""
     stream = LogStream(STANDARD_ERROR)
     sys.stderr = cast(TextIO, stream)
     atexit.register(stream.finish)

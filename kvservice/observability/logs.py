@@ -1,13 +1,12 @@
-"""The node's log: what happened, by name, with its fields, as text on a terminal and JSON elsewhere.
+"""Structured logging: named events with fields, as text on a terminal and as JSON elsewhere.
 
-Guarantees: an event's name is a constant of `Event`; every line carries time, level, event, node and component. A line
-    below the level costs one comparison, and the level can change while the node runs. Neither values nor secrets
-    appear: bytes are shown as their length, fields named like a secret are hidden, a field is cut at a bound. What
-    libraries log through the standard module comes out in the same form. A full or closed stream stops nothing. What a
-    component says very often is cut to so many lines a minute, and the rest is counted (log_limit).
-Leaves to the caller: a stream that does not wait for its reader (log_stream); choosing the level of an event (error =
-    an operator must act; warning = may have to; info = a change of state that happens seldom; debug = the rest), and
-    never logging once per command above debug.
+Guarantees: every event name is a member of `Event`, and every line has time, level, event, node and component. A line
+below the level costs one comparison, and the level can change at run time. Values and secrets never appear: bytes are
+shown as their length, fields named like a secret are hidden, and long fields are truncated. Messages from the standard
+`logging` module get the same format. A full or closed stream stops nothing. Frequent events are rate-limited and
+counted (log_limit).
+Leaves to the caller: a non-blocking stream (log_stream); choosing the level (error: an operator must act; warning: may
+have to; info: an infrequent change of state; debug: the rest); and never logging per command above debug.
 """
 
 import logging
@@ -39,7 +38,7 @@ class Event(StrEnum):
     meaning: str
 
     def __new__(cls, name: str, meaning: str) -> Self:
-        """Make a member that is its name."""
+        """Create a member whose value is the event's name."""
         event = str.__new__(cls, name)
         event._value_ = name
         event.meaning = meaning
@@ -222,7 +221,7 @@ class Event(StrEnum):
 
 
 class Log:
-    """What one component logs with; cheap to make, meant to be kept."""
+    """The logger of one component. Create it once per module."""
 
     __slots__ = ("_component",)
 
@@ -230,7 +229,7 @@ class Log:
         self._component = component
 
     def debug(self, event: Event, **fields: object) -> None:
-        """Log what only somebody who hunts a defect wants to see."""
+        """Log a detail that matters only for debugging."""
         if _state.threshold <= logging.DEBUG:
             _state.emit("debug", self._component, event, fields)
 
@@ -276,18 +275,18 @@ def configure(*, node: str, level: str, form: str, stream: TextIO | None = None)
 def set_level(level: str) -> None:
     """Change the least level that is logged, at once and for libraries too; raise KeyError for an unknown name."""
     _state.threshold = LEVELS[level]
-    # Libraries say at info what we say ourselves (uvicorn's "started", grpc's channels), so theirs starts one higher.
+    # At info, libraries repeat what Redan logs itself (uvicorn's "started"), so they start at warning.
     logging.getLogger().setLevel(logging.DEBUG if level == "debug" else max(LEVELS[level], logging.WARNING))
 
 
 def tell_left_out() -> None:
-    """Log now how many lines were left out because they came too often."""
+    """Log the counts of rate-limited lines now."""
     _state.limit.end_all()
 
 
 @contextmanager
 def diverted(receive: Callable[[str, dict[str, object]], None]) -> Iterator[None]:
-    """Give every event and its fields to a function instead of writing it; the simulator judges them."""
+    """Pass every event and its fields to a function instead of writing it. The simulator checks them."""
     before, _state.divert = _state.divert, receive
     try:
         yield
@@ -296,7 +295,7 @@ def diverted(receive: Callable[[str, dict[str, object]], None]) -> Iterator[None
 
 
 class _LogState:
-    """Where lines go; one for the process, because the standard `logging` is one for the process."""
+    """The log's destination and level. There is one per process, as with the standard `logging`."""
 
     def __init__(self) -> None:
         self.threshold = logging.WARNING
@@ -309,7 +308,7 @@ class _LogState:
         )
 
     def emit(self, level: str, component: str, event: str, fields: dict[str, object]) -> None:
-        """Write one line, unless it comes too often; a stream that takes nothing is no reason to fail."""
+        """Write one line, unless it is rate-limited. Errors of the stream are ignored."""
         if self.divert is not None:
             self.divert(event, fields)
             return
@@ -331,7 +330,7 @@ def _tell_left_out(kind: Kind, count: int) -> None:
 
 
 def _guard_fields(_logger: object, _method: str, fields: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """Keep values and secrets out, lines bounded, and what every line has in front."""
+    """Hide values and secrets, truncate long fields, and put the standard fields first."""
     fields = {**{name: fields[name] for name in _HEAD if name in fields}, **fields}
     for name, field in fields.items():
         if name == "exc_info":
@@ -349,19 +348,19 @@ def _guard_fields(_logger: object, _method: str, fields: MutableMapping[str, Any
 
 
 def _escape_fields(_logger: object, _method: str, fields: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
-    """Let no field act on the terminal; JSON does that by itself."""
+    """Escape terminal control characters. The JSON renderer does that itself."""
     return {name: printable(field) if isinstance(field, str) else field for name, field in fields.items()}
 
 
 def _plain_traceback(out: TextIO, exc_info: structlog.typing.ExcInfo) -> None:
-    """Write a traceback whose lines do not act on the terminal either."""
+    """Write a traceback with terminal control characters escaped."""
     text = StringIO()
     structlog.dev.plain_traceback(text, exc_info)
     out.write("\n".join(map(printable, text.getvalue().split("\n"))))
 
 
 class _LibraryHandler(logging.Handler):
-    """Passes what libraries log to our form."""
+    """Logs the records of libraries in Redan's format."""
 
     def emit(self, record: logging.LogRecord) -> None:
         level = next((name for name, number in reversed(LEVELS.items()) if record.levelno >= number), "debug")

@@ -1,10 +1,9 @@
-"""How late the event loop is: the time by which a timer fires after it was due.
+"""Measures event-loop lag: how long after its due time a timer fires.
 
-Guarantees: one sample every INTERVAL_SECONDS while it runs; a stall shows as one sample of about its length, because
-    the next timer is set only when the last has fired. A stall of STALL_SECONDS or more is logged.
-Leaves to the caller: `start` and `stop` on the loop's thread, and `note` where another timer of the loop comes as often
-    (process/housekeeping): one is enough. The clock of uvloop's timers has steps of 1 ms, so
-    lateness below that says nothing.
+Guarantees: one sample every INTERVAL_SECONDS while it runs. A stall shows as one sample of about its length, because
+the next timer is set only after the last has fired. A stall of STALL_SECONDS or more is logged.
+Leaves to the caller: calling `start` and `stop` on the loop's thread, or `note` from another timer of the same
+frequency (process/housekeeping). uvloop's timers have a resolution of 1 ms, so a smaller lag means nothing.
 """
 
 import asyncio
@@ -15,7 +14,7 @@ from kvservice.observability.latency_buckets import bucket_of, new_histogram
 from kvservice.observability.logs import Event, Log
 
 INTERVAL_SECONDS: Final = 0.1
-STALL_SECONDS: Final = 0.5  # no slice of work is meant to take more than 1 ms: this is a defect or a starved machine
+STALL_SECONDS: Final = 0.5  # slices of work take about 1 ms, so this means a bug or a starved machine
 
 _log = Log("loop_lag")
 
@@ -54,7 +53,7 @@ class LoopLag:
         return longest
 
     def note(self, late_seconds: float) -> None:
-        """Take how late a timer of this loop came, whoever has set it."""
+        """Record how late a timer of this loop fired."""
         self.histogram[bucket_of(int(late_seconds * 1e6))] += 1
         self.total_seconds += late_seconds
         self._longest_seconds = max(self._longest_seconds, late_seconds)

@@ -1,10 +1,10 @@
-"""How often the event loop turned, and how long it worked: libuv's own counts, so that a turn pays nothing for them.
+"""Reads the event loop's iteration count and busy time from libuv's own counters, at no cost per iteration.
 
-libuv counts its turns and, when asked to, the time it sleeps in its poll; what is left of the time that went by is
-work. uvloop has no names for that and is asked through the symbols of libuv that its module exports.
+libuv counts its iterations and, on request, the time that it sleeps in poll. The remaining time is work. uvloop has no
+API for these counters, so they are read through the libuv symbols that its module exports.
 
-Guarantees: 0 and 0 where there is no libuv (asyncio's own loop, or a uvloop built otherwise): nothing is invented.
-Leaves to the caller: making it on the loop's thread, and reading it there only.
+Guarantees: both values are 0 where libuv is unavailable (asyncio's own loop, or a different uvloop build).
+Leaves to the caller: creating and reading it on the loop's thread only.
 Reference: libuv, "Metrics operations".
 """
 

@@ -45,7 +45,7 @@ class SlowLog:
         return len(self._entries)
 
     def note(self, args: Args, microseconds: int, session: Session | None) -> None:
-        """Keep a command if it ran for ``slowlog_log_slower_than`` or more, unless the node itself asked for it."""
+        """Record a command that ran for ``slowlog_log_slower_than`` or more, unless the node itself issued it."""
         threshold_us = self._config.slowlog_log_slower_than
         if threshold_us < 0 or microseconds < threshold_us or (session is not None and not session.address):
             return
@@ -61,7 +61,7 @@ class SlowLog:
         return list(self._entries) if count < 0 else list(islice(self._entries, count))
 
     def clear(self) -> None:
-        """Forget all entries; numbers go on, as in Redis."""
+        """Delete all entries. As in Redis, the ids keep counting."""
         self._entries.clear()
 
 
@@ -91,7 +91,7 @@ def redacted(args: Args) -> Args:
 
 
 def trimmed(args: Args) -> Args:
-    """Return a command cut to the size of an entry, with the number of what is left out."""
+    """Truncate a command's arguments for an entry, noting how much was left out."""
     kept = args if len(args) <= ARGUMENTS_MAX else args[: ARGUMENTS_MAX - 1]
     cut = [
         arg

@@ -1,8 +1,8 @@
-"""What a node counts: plain attributes that the service bumps, and that INFO, LATENCY and /metrics read.
+"""A node's counters: plain attributes that the command path increments, and that INFO, LATENCY and /metrics read.
 
-Guarantees: local to the node, never part of the replicated state. A group of commands costs one call each of
-    ``executed`` and ``answered``, however many commands are in it.
-Leaves to the caller: calling ``sample`` ten times a second; adding to the attributes from the event loop's thread only.
+Guarantees: they are local to the node, and never part of the replicated state. A batch of commands costs one call each
+of ``executed`` and ``answered``, whatever its size.
+Leaves to the caller: calling ``sample`` ten times a second, and changing the attributes only on the event loop.
 Reference: Redis INFO (stats, commandstats, errorstats, latencystats), `trackInstantaneousMetric` in `server.c`.
 """
 
@@ -30,18 +30,18 @@ DEFAULT_PERCENTILES: Final = (50.0, 99.0, 99.9)
 
 
 class PeerTraffic(NamedTuple):
-    """What goes between this node and others to replicate: entries, votes, snapshots."""
+    """Replication traffic between this node and its peers: entries, votes and snapshots."""
 
     received_bytes: int = 0
     sent_bytes: int = 0
     snapshots_sent: int = 0
-    """Those that a peer has taken whole."""
+    """Snapshots that a peer has received completely."""
     streams: int = 0
-    """Open now, of both directions."""
+    """Open streams, in both directions."""
     queued_bytes: int = 0
     """Messages that wait to be sent now."""
     received_messages: int = 0
-    """Of consensus, in both directions; never set back."""
+    """Raft messages. CONFIG RESETSTAT resets neither this count nor the next."""
     sent_messages: int = 0
 
 
@@ -52,7 +52,6 @@ def resident_bytes() -> int:
 
 
 def _nothing() -> tuple[int, int]:
-    """Stand in for who counts what this node does not have."""
     return 0, 0
 
 
@@ -75,11 +74,11 @@ class CommandStats:
         self.forwarded = 0
         """The part of ``calls`` that the leader ran for this node. The leader counts these too."""
         self.forwarded_buckets = new_histogram()
-        """Their part of ``buckets``."""
+        """The part of ``buckets`` for forwarded calls."""
 
 
 class Rate:
-    """A count's growth in units a second, as the mean of the last samples."""
+    """A counter's increase per second, averaged over the last samples."""
 
     __slots__ = ("_at_s", "_samples", "_total", "_turn")
 
@@ -92,7 +91,7 @@ class Rate:
     def sample(self, now_s: float, total: int) -> None:
         """Take the count at a time on the loop's clock."""
         if self._at_s is not None and now_s > self._at_s:
-            # A count that was reset is smaller than before: nothing is known of that interval.
+            # After CONFIG RESETSTAT the counter is smaller than before, and the interval counts as 0.
             grown = max(0, total - self._total)
             self._samples[self._turn] = grown / (now_s - self._at_s)
             self._turn = (self._turn + 1) % RATE_SAMPLES
@@ -118,9 +117,9 @@ class Stats:
         """Memory of the process before it has data."""
         self.peak_memory_bytes = 0
         self.is_expiring_actively = True
-        """False while DEBUG SET-ACTIVE-EXPIRE 0 holds: then keys vanish when read, and are not removed before."""
+        """False after DEBUG SET-ACTIVE-EXPIRE 0: expired keys are then invisible, but not removed in the background."""
         self.is_cron_paused = False
-        """True while DEBUG PAUSE-CRON 1 holds: nothing happens by itself ten times a second."""
+        """True after DEBUG PAUSE-CRON 1, which suspends the periodic work (process/housekeeping)."""
         self.keys_loaded = 0
         """Keys of the snapshot that the node started with."""
         self.loop_counts: Callable[[], tuple[int, int]] = _nothing
@@ -136,7 +135,7 @@ class Stats:
         self.connections_received = 0
         self.rejected_connections = 0
         self.subscribers_closed = 0
-        """Those that left too much unread."""
+        """Subscribers that were disconnected for exceeding their output buffer limit."""
         self.net_input_bytes = 0
         self.net_output_bytes = 0
         self.reads = 0
@@ -147,14 +146,14 @@ class Stats:
         self.expire_nanoseconds = 0
         """Time spent on the removal of expired keys."""
         self.expire_cuts = 0
-        """How often the removal gave way to others before all due keys were gone."""
+        """How often active expiry ran out of its time budget before all expired keys were removed."""
         self.evicted_keys = 0
         self.over_limit_ms = 0
-        """Time that memory was above maxmemory, in spans that have ended."""
+        """Total time above maxmemory, excluding the current period."""
         self.over_limit_now_ms = 0
-        """The span that has not ended; 0 below the limit."""
+        """The length of the current period above maxmemory; 0 below the limit."""
         self.commands_processed = 0
-        # The event loop and the peers count by themselves, from the start on: what they have now is taken off later.
+        # The counters of the event loop and the peers cannot be reset, so remember their values to subtract later.
         self._loop_before = self.loop_counts()
         self._peers_before = self.peer_traffic()
         self.turns_rate = Rate()
@@ -177,7 +176,7 @@ class Stats:
 
     @property
     def peers(self) -> PeerTraffic:
-        """What went between this node and others since the last reset, and what waits now."""
+        """Replication traffic since the last reset, and the current queues."""
         now, before = self.peer_traffic(), self._peers_before
         return now._replace(
             received_bytes=now.received_bytes - before.received_bytes,
@@ -187,7 +186,7 @@ class Stats:
 
     @property
     def microseconds_a_turn(self) -> float:
-        """How long the event loop worked in one turn lately."""
+        """The recent average work per event-loop turn."""
         turns = self.turns_rate.per_second
         return self.work_rate.per_second / turns / 1000 if turns else 0.0
 
@@ -199,7 +198,7 @@ class Stats:
         return stats
 
     def told(self) -> list[tuple[CommandSpec, CommandStats]]:
-        """Return what is shown by command: rows without a summary stand for no command that a client can name."""
+        """Return the stats per command, omitting specs without a summary, which are internal commands."""
         return [(spec, stats) for spec, stats in self.commands.items() if spec.summary]
 
     def executed(self, spec: CommandSpec, count: int, nanoseconds: int) -> None:
@@ -239,7 +238,7 @@ class Stats:
             stats.forwarded_buckets[bucket] += count
 
     def ran_together(self, spec: CommandSpec, count: int, spent_ns: int, waits: list[tuple[int, int]]) -> None:
-        """Do what ``ran`` does for several callers; ``waits`` has, for each, its commands and their latency in us."""
+        """Like ``ran``, for several clients. ``waits`` has each client's command count and latency in us."""
         stats = self.of(spec)
         stats.calls += count
         stats.nanoseconds += spent_ns
@@ -250,7 +249,7 @@ class Stats:
                 buckets[bucket_of(latency_us)] += of_caller
 
     def ran_inside(self, called: list[tuple[CommandSpec, int]], spent_ns: int, latency_us: int) -> None:
-        """Count commands that ran inside one, each as an equal part of its time; ``called`` is empty afterwards."""
+        """Count the commands that ran inside another one, splitting its time equally. Empties ``called``."""
         total = sum([count for _row, count in called])
         for spec, count in called:
             self.ran(spec, count, spent_ns * count // total, latency_us)

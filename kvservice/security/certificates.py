@@ -1,6 +1,6 @@
-"""The certificates that the settings name, for the plane between nodes and for clients.
+"""Validates the TLS certificates that the settings name, for peers and for clients.
 
-Guarantees: a file that cannot be used is a setting that is refused, under the name by which it was given.
+Guarantees: an unusable file is reported as an invalid setting, under the name by which the setting was given.
 Leaves to the caller: files that are replaced while the node runs (replication/peer_channel, security/client_tls).
 """
 
@@ -41,7 +41,7 @@ def check_certificates(loaded: Loaded) -> None:
 
 
 def _client_tls(config: Config) -> PeerTls | None:
-    """Return the files for TLS of clients; where there is no authority, the certificate stands for it."""
+    """Return the files for client TLS. Without a CA file, the certificate takes its place."""
     if config.tls_cert is None or config.tls_key is None:
         return None
     return PeerTls(config.tls_cert, config.tls_key, config.tls_ca or config.tls_cert)

@@ -1,11 +1,11 @@
-"""TLS for clients: the node's certificate, and whom it asks for one.
+"""TLS for client connections: the node's certificate, and client certificate verification.
 
-Files that are replaced count for new connections a second later, on every port. Files that cannot be used are reported
-once, and those from before stay in use. Sessions of the old files cannot be resumed, so an authority that was taken out
-lets nobody in any more.
+Replaced files take effect for new connections within a second, on every port. Unusable files are reported once, and the
+previous ones stay in use. TLS sessions from before the change cannot be resumed, so removing a CA locks out its
+clients' new connections.
 
 Guarantees: TLS 1.2 and 1.3 only.
-Leaves to the caller: the first look at the files (security/certificates), and listening.
+Leaves to the caller: validating the files at startup (security/certificates), and listening.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ LOOK_SECONDS: Final = 1.0
 REQUIRED: Final = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
 
 FULL_TIME: Final = 14
-"""Digits of a time whose year has four."""
+"""The number of digits in a certificate time with a four-digit year."""
 _VALIDITY: Final = re.compile(
     rb"\x30.(?:\x17\x0d\d{12}Z|\x18\x0f\d{14}Z)(?:\x17\x0d|\x18\x0f)(\d{14}|\d{12})Z", re.DOTALL
 )
-"""The two times of a certificate, as DER has them."""
+"""Matches a certificate's notBefore and notAfter in DER."""
 
 
 class ClientTls:
@@ -48,14 +48,14 @@ class ClientTls:
         self._cert, self._key, self._authority = config.tls_cert, config.tls_key, config.tls_ca
         self._auth = config.tls_auth_clients
         self.on_taken: Callable[[str], None] = lambda _file: None
-        """Told the file of a certificate that was replaced and is in use."""
+        """Called with the certificate's path once a replacement is in use."""
         self.on_refused: Callable[[str], None] = lambda _error: None
-        """Told why files that were replaced cannot be used."""
+        """Called with the reason why replaced files are unusable."""
         self._stamp = self._stamp_of_files()
         self._refused: list[tuple[int, int]] | None = None
-        """The same of files that cannot be used."""
+        """The modification times and inodes of the files that were last rejected."""
         self.ends_s = 0.0
-        """When the certificate ends, in seconds since the epoch."""
+        """When the certificate expires, in seconds since the epoch."""
         self._looked_s = monotonic()
         self._load()
 
@@ -70,8 +70,8 @@ class ClientTls:
         return self._auth == "yes"
 
     def credentials(self) -> grpc.ServerCredentials:
-        """Return the same for one address of a server of grpc.aio, which can require a certificate or ask for none."""
-        # A thread of gRPC asks, so it only takes what the event loop has loaded.
+        """Return credentials for one address of a grpc.aio server, which cannot make client certificates optional."""
+        # gRPC calls this from its own thread, so it only reads what the event loop has loaded.
         return reloading_credentials(lambda: self._pems, requires_certificate=self.requires_certificate)
 
     def _load(self) -> None:
@@ -102,7 +102,7 @@ class ClientTls:
         return [(found.st_mtime_ns, found.st_ino) for found in (path.stat() for path in files)]
 
     def look(self) -> None:
-        """Take over files that were replaced."""
+        """Reload the files if they have changed. Checks at most once a second."""
         now_s = monotonic()
         if now_s - self._looked_s < LOOK_SECONDS:
             return
@@ -121,7 +121,7 @@ class ClientTls:
 
 
 def end_of(certificate: str) -> float:
-    """Return when the first certificate of a PEM file ends, in seconds since the epoch. Raise ValueError."""
+    """Return when the first certificate of a PEM file expires, in seconds since the epoch. Raise ValueError."""
     begin = certificate.index("-----BEGIN CERTIFICATE-----")
     end = certificate.index("-----END CERTIFICATE-----", begin)
     found = _VALIDITY.search(ssl.PEM_cert_to_DER_cert(certificate[begin:end] + "-----END CERTIFICATE-----"))

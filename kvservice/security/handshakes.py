@@ -1,9 +1,9 @@
-"""Accepts connections on a TLS port and sees them through their handshakes.
+"""Accepts connections on a TLS port and runs their handshakes.
 
-Guarantees: unfinished handshakes are bounded in number and time, so silent callers cannot use up the node's files. When
-there is no room, the oldest one gives way. One handshake begins in each turn of the event loop: a signature takes up to
-some milliseconds, and a thousand in one turn would cost the leader its leadership.
-Leaves to the caller: the certificates (security/client_tls), and the connection once it is made.
+Guarantees: pending handshakes are bounded in number and duration, so silent clients cannot exhaust the node's file
+descriptors. At the limit the oldest one is dropped. Only one handshake starts per event-loop turn: a signature takes up
+to a few milliseconds, and a thousand in one turn would cost the leader its leadership.
+Leaves to the caller: the certificates (security/client_tls), and the connection once it is established.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class Handshakes:
         room: Callable[[], int],
         on_failed: Callable[[str, str], None],
     ) -> None:
-        # secure: makes the handshake and takes the socket over; raises OSError. room: returns how many handshakes may
-        # be under way. on_failed: is told the caller's host and the reason.
+        # secure: runs the handshake and takes over the socket; raises OSError. room: returns how many handshakes may be
+        # pending. on_failed: called with the client's host and the reason.
         self._secure = secure
         self._room = room
         self._on_failed = on_failed
@@ -60,7 +60,7 @@ class Handshakes:
                 try:
                     connected, address = listener.accept()
                 except OSError:
-                    # No file is left, or the caller has gone. The kernel keeps the others.
+                    # Out of descriptors, or the client is gone. The other clients wait in the kernel's backlog.
                     await asyncio.sleep(ACCEPT_AGAIN_SECONDS)
                     continue
                 while self._unfinished and len(self._unfinished) >= self._room():
@@ -79,7 +79,7 @@ class Handshakes:
             async with asyncio.timeout(HANDSHAKE_SECONDS):
                 await _ready(connected)
                 if not connected.recv(1, socket.MSG_PEEK):
-                    return  # a load balancer has looked whether the port is open
+                    return  # a load balancer's TCP health check
                 async with self._turn:
                     await asyncio.sleep(0)
                 await self._secure(connected)
@@ -92,9 +92,9 @@ class Handshakes:
 
 
 async def secured(context: ssl.SSLContext, connected: socket.socket) -> ssl.SSLSocket:
-    """Make the server's handshake on a socket that does not block, for those who serve it without asyncio.
+    """Run the server side of a handshake on a non-blocking socket that will be served without asyncio.
 
-    Raises OSError, and the socket is closed then.
+    Raises OSError, after closing the socket.
     """
     wrapped = context.wrap_socket(connected, server_side=True, do_handshake_on_connect=False)
     try:

@@ -1,10 +1,10 @@
-"""Protected mode: who is served while there is no password.
+"""Protected mode: without a password, only local clients are served.
 
-Guarantees: while ``protected_mode`` is on and no password is set, nobody from beyond the loopback interface is served
-over RESP, or by KVService and ClusterService; who is refused is told the ways out. Both settings may change while the
-node runs, and count from the next connection (RESP) or call (gRPC) on.
-Leaves to the caller: the plane between nodes, which has a secret and certificates of its own; probes, metrics, and the
-health and reflection of gRPC, which anybody may ask.
+Guarantees: while ``protected_mode`` is on and no password is set, RESP, KVService and ClusterService refuse every
+client outside the loopback interface, with an error that lists the remedies. Both settings may change at run time, and
+apply from the next connection (RESP) or call (gRPC).
+Leaves to the caller: the peer port, which has its own secret and certificates; and probes, metrics, gRPC health and
+gRPC reflection, which are open to all.
 Reference: Redis, networking.c: clientAcceptHandler; text of redis-server 7.0.15.
 """
 
@@ -29,7 +29,7 @@ DENIED: Final = (
     "authentication password for the default user. NOTE: You only need to do one of the above things in order for the "
     "server to start accepting connections from the outside."
 )
-"""What a Redis client is told, word for word as by Redis."""
+"""The error for a Redis client, word for word as in Redis."""
 
 
 class ProtectedMode(RequestError):  # noqa: N818 - named as the rest of the tree
@@ -45,12 +45,12 @@ class ProtectedMode(RequestError):  # noqa: N818 - named as the rest of the tree
 
 
 def denies(config: Config, address: str) -> bool:
-    """Tell whether a caller at ``address`` (host:port, or [host]:port) is refused."""
+    """Return whether a client at ``address`` (host:port, or [host]:port) is refused."""
     return config.protected_mode and not config.requirepass and not is_loopback(address)
 
 
 def is_loopback(address: str) -> bool:
-    """Tell whether host:port is on the loopback interface; what is no address of a network is not."""
+    """Return whether host:port is on the loopback interface; False if it is not an IP address."""
     return _is_loopback(address.rpartition(":")[0].strip("[]"))
 
 
@@ -60,6 +60,6 @@ def _is_loopback(host: str) -> bool:
         found = ipaddress.ip_address(host)
     except ValueError:
         return False
-    # A socket for both families shows callers of the older one in this form.
+    # A dual-stack socket reports IPv4 clients as IPv4-mapped IPv6 addresses.
     mapped = found.ipv4_mapped if isinstance(found, ipaddress.IPv6Address) else None
     return (mapped or found).is_loopback

@@ -1,1 +1,1 @@
-"""Sockets that listen: at which addresses, and how many files connections may take."""
+"""Listening sockets: binding their addresses, and dividing the file descriptors among connections."""

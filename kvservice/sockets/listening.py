@@ -1,7 +1,7 @@
-"""Where a port is open: on every address of every host that its setting names, whichever plane listens there.
+"""Binds a port on every address of every host that its setting names.
 
-Guarantees: ``[::]`` means both families, and IPv4 alone where the machine has no IPv6. Of several addresses behind one
-name those count that the machine has. An address that is taken is an OSError that names it.
+Guarantees: ``[::]`` means IPv6 and IPv4, or IPv4 alone on a machine without IPv6. If a name resolves to several
+addresses, the local ones are used. An address in use raises an OSError that names it.
 Leaves to the caller: ``listen``.
 """
 
@@ -17,7 +17,7 @@ from kvservice.settings.values import HostPort
 ANY_FAMILY: Final = "::"
 ANY_IPV4: Final = "0.0.0.0"
 NOT_HERE: Final = frozenset({EADDRNOTAVAIL, EAFNOSUPPORT})
-"""What the kernel says of an address, or a family, that the machine does not have."""
+"""The errors for an address or an address family that the machine does not have."""
 
 
 async def bound(setting: str, address: HostPort) -> list[socket.socket]:
@@ -34,9 +34,9 @@ async def bound(setting: str, address: HostPort) -> list[socket.socket]:
 
 
 async def grpc_addresses(setting: str, address: HostPort) -> list[str]:
-    """Return the same addresses as gRPC takes them, after a look whether they can be had. Raise OSError.
+    """Return the same addresses in gRPC's format, after checking that they can be bound. Raise OSError.
 
-    gRPC has its own socket for both families and opens it for any host of either.
+    For either wildcard host gRPC opens a dual-stack socket, so only one wildcard is returned.
     """
     sockets = await bound(setting, address)
     hosts = [str(one.getsockname()[0]) for one in sockets]
@@ -48,7 +48,7 @@ async def grpc_addresses(setting: str, address: HostPort) -> list[str]:
 
 
 async def _bind(host: str, port: int, sockets: list[socket.socket]) -> None:
-    """Add a socket for each address of a host that is there; the first of all chooses a port if that is 0."""
+    """Add a socket for each local address of a host. With port 0, the first socket chooses the port for all."""
     loop = asyncio.get_running_loop()
     names = (ANY_FAMILY, ANY_IPV4) if host == ANY_FAMILY else (host,)
     found = [place for name in names for place in await loop.getaddrinfo(name, port, type=socket.SOCK_STREAM)]

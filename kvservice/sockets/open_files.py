@@ -1,10 +1,9 @@
-"""The process's limit of open files, and what of it each kind of connection may have.
+"""Divides the process's limit of open files among the kinds of connections.
 
-Without this, clients alone could use up all files of a process, and the log, which then cannot begin a segment, would
-stop the node.
+Otherwise clients could use up all descriptors, and the log, unable to open a new segment, would stop the node.
 
-Guarantees: ``RESERVED_FILES`` stay for log, snapshots, peers and HTTP, whatever connects; the limit is raised as far as
-the kernel lets this user, and never lowered.
+Guarantees: ``RESERVED_FILES`` remain for the log, snapshots, peers and HTTP, however many clients connect. The soft
+limit is raised to the hard limit, and never lowered.
 Reference: getrlimit(2); redis/src/server.c (adjustOpenFilesLimit).
 """
 
@@ -18,7 +17,7 @@ RESERVED_FILES: Final = 512
 """256 connections of other nodes, 64 of HTTP and as many handshakes, some 60 files of an idle node, and the log's."""
 GRPC_CONNECTIONS_MAX: Final = 10_000
 GRPC_SHARE: Final = 4
-"""gRPC clients get one file in so many that are left, Redis clients the others."""
+"""gRPC clients get a quarter of the remaining descriptors, and Redis clients the rest."""
 
 
 def clients_within_open_files(clients_max: int) -> int:
@@ -32,7 +31,7 @@ def grpc_connections_max() -> int:
 
 
 def _files_max() -> int:
-    """Take all the files that this process may have; return how many."""
+    """Raise the soft limit of open files to the hard limit, and return it."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft != hard:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -1,8 +1,8 @@
-"""A socket in the file system, for clients on this machine.
+"""A Unix domain socket, for clients on this machine.
 
-Guarantees: a socket file that a dead process has left is replaced. One that somebody listens at, and a file of any
-other kind, stays as it is and is an OSError. Nobody connects before the file has its permissions.
-Leaves to the caller: removing the file at the end.
+Guarantees: a stale socket file of a dead process is replaced. A socket in use, or any other kind of file, is left alone
+and raises OSError. No client can connect before the file has its permissions.
+Leaves to the caller: removing the file at shutdown.
 Reference: unix(7); redis/src/anet.c (anetUnixServer).
 """
 
@@ -32,13 +32,13 @@ def listening_at(path: Path, permissions: int, backlog: int) -> socket.socket:
 
 
 def _is_dead(path: Path) -> bool:
-    """Tell whether nobody listens at a socket file."""
+    """Return whether no process is listening on a socket file."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:
             probe.connect(str(path))
         except ConnectionRefusedError:
             return True
-        except BlockingIOError:  # more wait there than its backlog has room for
+        except BlockingIOError:  # a process is listening, but its backlog is full
             return False
         return False
