@@ -18,7 +18,14 @@ def skew_wall_clock(clock_file: str) -> None:
         offset_ns = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)).cast("q")
     true_time_ns = time.time_ns
     time.time_ns = lambda: true_time_ns() + offset_ns[0]
-    time.time = lambda: time.time_ns() / 1e9
+
+    def time_s() -> float:
+        # grpc.aio turns a timeout into a deadline that its C core compares with the true clock. With a clock that is
+        # behind, every call would be too late at once, which does not happen on a machine whose clock is wrong.
+        is_for_grpc = sys._getframe(1).f_globals.get("__name__", "").startswith("grpc.")
+        return (true_time_ns() if is_for_grpc else time.time_ns()) / 1e9
+
+    time.time = time_s
 
 
 if __name__ == "__main__":
