@@ -38,8 +38,9 @@ HOURS ?= 0.1
 
 # `make test-all` runs these without the compiled modules too: a sample of each way into a node. The tests of persistence,
 # of released data and of each compiled module try both themselves. `make nightly` runs everything both ways.
-FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py api/test_every_call.py gateway snapshots \
-	dispatch/test_transactions.py dispatch/test_watching.py keyspace/test_digest.py) tests/system/test_durability.py
+FALLBACK_SAMPLE = $(addprefix tests/kvservice/,commands/test_scripts.py grpc/test_every_call.py gateway snapshots \
+	dispatch/clients/test_multi.py dispatch/clients/test_watch.py state_machine/test_digest.py) \
+	tests/system/test_durability.py
 
 export PYTHON
 # Byte code is kept, also where the caller's environment forbids it: tests start hundreds of nodes, each of which would
@@ -55,15 +56,15 @@ help: ## List the targets
 
 .PHONY: program
 program: ## Make .venv with what running takes, at pinned versions; as root also a compiler, for speed
-	@.ci/install_program
+	@.ci/install/program
 
 .PHONY: install
 install: program ## The same, and what `make test` needs
-	@.ci/install_tools
+	@.ci/install/tools
 
 .PHONY: run
 run: program ## Serve on the default ports, with the data in ./data
-	@{ $(BIN)/python .ci/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
+	@{ $(BIN)/python .ci/install/greet.py $$$$ & } ; exec $(BIN)/redan serve --data-dir ./data
 
 .PHONY: test
 test: check-and-core pytest-basic ## Lint, types and the tests that need only Python and redis-server; 10 minutes
@@ -93,7 +94,7 @@ fallback-sample: install
 
 .PHONY: client-unit-tests
 client-unit-tests: clients
-	.ci/test_clients
+	.ci/clients/test_all
 
 .PHONY: tools
 tools: debian-tools user-tools clients image chart-tools console-tools checker-tools http2-tools s3-tools ## Install and build all that test-all needs
@@ -154,36 +155,36 @@ helm-check: install ## Are that table and that schema what the generator makes?
 
 .PHONY: debian-tools
 debian-tools: install ## As root, install the programs from Debian that test-all and the benchmarks need
-	@.ci/install_debian_tools
+	@.ci/install/debian_tools
 
 # After user-tools, because two runs of Maven must not download into its cache at once.
 .PHONY: clients
 clients: user-tools ## Build the clients in all languages, into build/clients
-	@.ci/build_clients
+	@.ci/clients/build_all
 
 .PHONY: checker-tools
 checker-tools: ## Put the checkers of histories and Redis 7.2 into build/checker-tools
-	@.ci/install_checker_tools
+	@.ci/install/checker_tools
 
 .PHONY: chart-tools
 chart-tools: ## Put helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
-	@.ci/install_chart_tools
+	@.ci/install/chart_tools
 
 .PHONY: user-tools
 user-tools: install ## Put packages that users' programs are made of, such as Django, into build/user-tools, at pinned versions
-	@.ci/install_user_tools
+	@.ci/install/user_tools
 
 .PHONY: http2-tools
 http2-tools: ## Build h2spec into build/http2-tools, at a pinned version
-	@.ci/install_http2_tools
+	@.ci/install/http2_tools
 
 .PHONY: console-tools
 console-tools: install ## Put Chromium, Playwright, axe-core and schemathesis in place
-	@.ci/install_console_tools
+	@.ci/install/console_tools
 
 .PHONY: s3-tools
 s3-tools: install ## Put an S3 server into build/s3-tools, at a pinned version
-	@.ci/install_s3_tools
+	@.ci/install/s3_tools
 
 .PHONY: test-security
 test-security: clients ## TLS on every port, users and their rights, secrets; with stock clients and ours
@@ -209,7 +210,7 @@ test-manifest: clients chart-tools s3-tools ## The chart's StatefulSet as proces
 
 .PHONY: image
 image: debian-tools ## Build the image with buildah, where root is, and what reads compose.yaml, into build/image
-	@.ci/build_image
+	@.ci/release/build_image
 
 .PHONY: test-image
 test-image: install chart-tools image ## Run the image with runc as Docker, the chart and compose.yaml start it; needs root
@@ -265,21 +266,21 @@ bench-docs: install ## Fill the figures of docs from bench/results
 
 .PHONY: wheels
 wheels: ## Build manylinux wheels with the compiled modules into dist; PYTHONS="python3.11 python3.12"
-	@.ci/build_wheels $(or $(PYTHONS),$(PYTHON))
+	@.ci/release/build_wheels $(or $(PYTHONS),$(PYTHON))
 
 .PHONY: release
 release: chart-tools ## Build wheels, image, chart and notes of this commit into dist; PYTHONS="python3.11 python3.12"
-	@.ci/release $(or $(PYTHONS),$(PYTHON))
+	@.ci/release/build_release $(or $(PYTHONS),$(PYTHON))
 
 .PHONY: lock
 lock: ## Write the lock files from what is in .venv
-	$(BIN)/python .ci/write_locks.py
-	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/write_locks.py chart; fi
-	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/write_locks.py user; fi
-	if [ -x build/user-tools/arq/bin/python ]; then build/user-tools/arq/bin/python .ci/write_locks.py arq; fi
-	if [ -x build/console-tools/venv/bin/python ]; then build/console-tools/venv/bin/python .ci/write_locks.py console; fi
-	if [ -x build/s3-tools/bin/python ]; then build/s3-tools/bin/python .ci/write_locks.py s3; fi
-	if [ -x build/wheel-tools/3.11/bin/python ]; then build/wheel-tools/3.11/bin/python .ci/write_locks.py wheel; fi
+	$(BIN)/python .ci/locks/write_locks.py
+	if [ -x build/chart-tools/venv/bin/python ]; then build/chart-tools/venv/bin/python .ci/locks/write_locks.py chart; fi
+	if [ -x build/user-tools/venv/bin/python ]; then build/user-tools/venv/bin/python .ci/locks/write_locks.py user; fi
+	if [ -x build/user-tools/arq/bin/python ]; then build/user-tools/arq/bin/python .ci/locks/write_locks.py arq; fi
+	if [ -x build/console-tools/venv/bin/python ]; then build/console-tools/venv/bin/python .ci/locks/write_locks.py console; fi
+	if [ -x build/s3-tools/bin/python ]; then build/s3-tools/bin/python .ci/locks/write_locks.py s3; fi
+	if [ -x build/wheel-tools/3.11/bin/python ]; then build/wheel-tools/3.11/bin/python .ci/locks/write_locks.py wheel; fi
 
 .PHONY: clean
 clean: ## Remove the virtual environment and caches; data stays

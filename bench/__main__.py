@@ -2,7 +2,7 @@
 
 import sys
 
-from bench.compare import main
+from bench.redis.compare import main
 
 if __name__ == "__main__":
     sys.exit(main(sys.argv[1:]))

@@ -25,10 +25,19 @@ from pathlib import Path
 from statistics import median, quantiles
 from typing import Final, NamedTuple, cast
 
-from bench.clusters import RedanCluster
-from bench.go_load import Target, build, run_grpc_load
-from bench.load import Command, run_load
-from bench.servers import allow_many_connections, cpu_seconds
+try:
+    from bench.lib.clusters import RedanCluster
+    from bench.lib.go_load import Target, build, run_grpc_load
+    from bench.lib.load import Command, run_load
+    from bench.lib.servers import allow_many_connections, cpu_seconds
+except ModuleNotFoundError as error:
+    if error.name != "bench.lib":
+        raise
+    # A `Member` runs this file with the modules of its own checkout, and older checkouts have no bench/lib.
+    from bench.clusters import RedanCluster
+    from bench.go_load import Target, build, run_grpc_load
+    from bench.load import Command, run_load
+    from bench.servers import allow_many_connections, cpu_seconds
 
 LOADS: Final = ("set 50 16 150000", "set 50 1 30000", "get 50 1 40000", "redan 50 1 1.2", "redan-pipeline 50 1 1.2")
 WARM_UP: Final = "set 50 16 1200000"

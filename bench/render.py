@@ -17,10 +17,10 @@ import sys
 from pathlib import Path
 from typing import Any, Final
 
-from bench.compare import SECTIONS, TITLES
-from bench.comparison import figure_table, load_table
-from bench.experiment import Cell, table_text
-from bench.report import RESULTS, ROOT
+from bench.lib.comparison import figure_table, load_table
+from bench.lib.experiment import Cell, table_text
+from bench.lib.report import RESULTS, ROOT
+from bench.redis.compare import SECTIONS, TITLES
 
 PAGES: Final = ("README.md", "docs/performance.md", "docs/decisions.md")
 LOADS: Final = ("throughput", "limits", "connections", "grpc", "headlines")

@@ -20,7 +20,7 @@
     <project.build.outputTimestamp>2026-01-01T00:00:00Z</project.build.outputTimestamp>
     <grpc.version>1.85.1</grpc.version>
     <protobuf.version>4.36.2</protobuf.version>
-    <!-- Where everything goes that is made; .ci/build_clients names a folder outside of the sources. -->
+    <!-- Where everything goes that is made; .ci/clients/build_all names a folder outside of the sources. -->
     <buildDirectory>${project.basedir}/target</buildDirectory>
   </properties>
 

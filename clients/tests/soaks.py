@@ -26,7 +26,7 @@ More variables say how it connects; the bare stubs of Java and Rust ignore them:
     REDAN_TIMEOUT           whole seconds until a write fails for good, 100 by default
 
 Guarantees: leaving the context leaves none of them behind.
-Leaves to the caller: building them (.ci/build_clients), and a cluster. Tests skip what could not be built.
+Leaves to the caller: building them (.ci/clients/build_all), and a cluster. Tests skip what could not be built.
 """
 
 from __future__ import annotations
@@ -45,9 +45,11 @@ import pytest
 from tests.harness.process import POLL_S, ROOT
 
 BUILT: Final = ROOT / "build" / "clients"
-STEP: Final = ROOT / ".ci" / "client_step"
+STEP: Final = ROOT / ".ci" / "clients" / "step"
 LANGUAGES: Final = tuple(
-    steps.name for steps in sorted((ROOT / ".ci" / "clients").iterdir()) if (ROOT / "clients" / steps.name).is_dir()
+    steps.name
+    for steps in sorted((ROOT / ".ci" / "clients" / "languages").iterdir())
+    if (ROOT / "clients" / steps.name).is_dir()
 )
 WAIT_S: Final = 120.0
 LONG_S: Final = 600
@@ -59,7 +61,7 @@ KINDS: Final = {"soak": ("set", "incr", "pipe"), "coordinate": ("event", "lock")
 
 def languages_with(step: str) -> list[str]:
     """Return the languages whose clients have a program for a step."""
-    steps = ROOT / ".ci" / "clients"
+    steps = ROOT / ".ci" / "clients" / "languages"
     return [one for one in LANGUAGES if f"\n{step}()" in (steps / one).read_text(encoding="utf-8")]
 
 
@@ -68,7 +70,7 @@ def skip_without(*languages: str) -> None:
     for language in languages:
         if not (BUILT / f"{language}.built").exists():
             pytest.skip(
-                f"clients/{language} is not built; .ci/build_clients builds it, or says which tools are missing"
+                f"clients/{language} is not built; .ci/clients/build_all builds it, or says which tools are missing"
             )
 
 
@@ -143,7 +145,7 @@ class Soak:
 
 @contextmanager
 def soaks(addresses: Sequence[str], folder: Path, step: str, *options: str, **variables: str) -> Iterator[list[Soak]]:
-    """Have the clients in all languages do a step of .ci/client_step, side by side."""
+    """Have the clients in all languages do a step of .ci/clients/step, side by side."""
     running: list[Soak] = []
     try:
         for language in languages_with(step):

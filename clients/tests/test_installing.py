@@ -143,7 +143,7 @@ def test_maven_builds_a_jar_of_the_java_client_in_a_clone(repository: Path, tmp_
 
 
 def test_cargo_takes_the_rust_client_out_of_a_git_repository(repository: Path, tmp_path: Path) -> None:
-    # The step `example` of .ci/clients/rust uses it as it is packed.
+    # The step `example` of .ci/clients/languages/rust uses it as it is packed.
     skip_without("rust")
     cargo = os.environ.get("CARGO") or shutil.which("cargo") or str(Path.home() / ".cargo" / "bin" / "cargo")
     (tmp_path / "src").mkdir()

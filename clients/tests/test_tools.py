@@ -40,9 +40,9 @@ OLD_AND_NEW: Final = {
 
 
 def step(root: Path, folder: Path, *words: str, **versions: str) -> str:
-    """Run a program of .ci where the tools have these versions; return what it printed."""
+    """Run a program of .ci/clients where the tools have these versions; return what it printed."""
     environment = path_with(folder, **versions)
-    command = ["bash", str(root / ".ci" / words[0]), *words[1:]]
+    command = ["bash", str(root / ".ci" / "clients" / words[0]), *words[1:]]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=WAIT_S)
     return done.stdout
 
@@ -50,17 +50,17 @@ def step(root: Path, folder: Path, *words: str, **versions: str) -> str:
 @pytest.mark.parametrize("language", OLD_AND_NEW)
 def test_tools_that_are_missing_or_too_old_are_named(tmp_path: Path, language: str) -> None:
     old, *new = OLD_AND_NEW[language]
-    assert "there is no" in step(ROOT, tmp_path / "none", "client_step", language, "lacks")
-    assert "is too old" in step(ROOT, tmp_path / "old", "client_step", language, "lacks", **old)
+    assert "there is no" in step(ROOT, tmp_path / "none", "step", language, "lacks")
+    assert "is too old" in step(ROOT, tmp_path / "old", "step", language, "lacks", **old)
     for number, versions in enumerate(new):
-        assert step(ROOT, tmp_path / str(number), "client_step", language, "lacks", **versions) == ""
+        assert step(ROOT, tmp_path / str(number), "step", language, "lacks", **versions) == ""
 
 
 def test_without_tools_nothing_is_built_and_nothing_has_failed(tmp_path: Path) -> None:
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
-    for steps in (ROOT / ".ci" / "clients").iterdir():
+    for steps in (ROOT / ".ci" / "clients" / "languages").iterdir():
         (tmp_path / "clients" / steps.name).mkdir(parents=True)
-    said = step(tmp_path, tmp_path / "bin", "build_clients")
+    said = step(tmp_path, tmp_path / "bin", "build_all")
     for language, line in zip(sorted(["python", *OLD_AND_NEW]), said.splitlines(), strict=True):
         assert f"tests of clients/{language} are skipped" in line
     assert list((tmp_path / "build" / "clients").glob("*.built")) == []

@@ -15,12 +15,12 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from bench import collection_memory, key_order, large_collections
-from bench.alone import bare_cluster
-from bench.decisions import SCRIPTS, command_of
+from bench.cluster.alone import bare_cluster
+from bench.decisions.run_all import SCRIPTS, command_of
+from bench.features import collection_memory, key_order, large_collections
+from bench.lib.report import ROOT
+from bench.lib.resp_client import RespClient
 from bench.render import figures_of
-from bench.report import ROOT
-from bench.resp_client import RespClient
 from redan.kv.v1 import kv_pb2, kv_pb2_grpc
 
 NEEDS_REDIS = {"recovery", "runtimes", "protocols", "fsync_modes", "second_copy"}
@@ -100,7 +100,7 @@ def test_two_trees_are_compared_by_loads_in_turn(tmp_path: Path) -> None:
 
 
 def test_elections_are_timed_for_every_case_and_cost_less_in_a_hurry(tmp_path: Path) -> None:
-    cases = ran([sys.executable, "-m", "bench.elections", "--trials", "200"], tmp_path)["cases"]
+    cases = ran([sys.executable, "-m", "bench.cluster.elections", "--trials", "200"], tmp_path)["cases"]
     assert len(cases) == 24
     for hurried, patient in pairwise(cases):
         if hurried["hurried"]:

@@ -9,17 +9,18 @@ from typing import Any
 
 import pytest
 
-from bench import cluster, render
-from bench.alone import alone_table
-from bench.cluster_loads import CLIENTS, LOADS
-from bench.compare import main as compare_main
-from bench.compare import parse
-from bench.comparison import Better, Figures, figure_table, load_table
-from bench.load import read_output
-from bench.million import largest_new_bucket
-from bench.placement import SCHEMES, moved
-from bench.report import environment, percentile, significant, spelled
-from bench.servers import in_turn
+from bench import render
+from bench.cluster import compare as cluster
+from bench.cluster.alone import alone_table
+from bench.cluster.loads import CLIENTS, LOADS
+from bench.decisions.placement import SCHEMES, moved
+from bench.lib.comparison import Better, Figures, figure_table, load_table
+from bench.lib.load import read_output
+from bench.lib.report import environment, percentile, significant, spelled
+from bench.lib.servers import in_turn
+from bench.redis.compare import main as compare_main
+from bench.redis.compare import parse
+from bench.redis.million import largest_new_bucket
 
 OUTPUT = """
 ====== SET ======

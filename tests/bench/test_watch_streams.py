@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from bench.watch_streams import WatchStream
+from bench.lib.watch_streams import WatchStream
 from redan.kv.v1 import kv_pb2
 
 

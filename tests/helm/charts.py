@@ -38,7 +38,7 @@ def tool(name: str) -> str:
     """Return the path of a tool in build/chart-tools; skips the test where it is not."""
     path = TOOLS / name
     if not path.exists():
-        pytest.skip(f"{name} is not in build/chart-tools; .ci/install_chart_tools installs it where it can be had")
+        pytest.skip(f"{name} is not in build/chart-tools; .ci/install/chart_tools installs it where it can be had")
     return str(path)
 
 

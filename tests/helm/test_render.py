@@ -56,14 +56,14 @@ def test_both_helms_render_the_same(name: str) -> None:
 @pytest.mark.timeout(300)
 def test_every_object_fits_the_strict_schemas_of_kubernetes() -> None:
     native = [manifest for manifest in all_ci_manifests() if manifest["apiVersion"] not in CUSTOM_APIS]
-    script = str(ROOT / ".ci" / "chart-tools" / "validate_manifests.py")
+    script = str(ROOT / ".ci" / "locks" / "chart-tools" / "validate_manifests.py")
     code, text = ran(tool("venv/bin/python"), script, *KUBERNETES, given=json.dumps(native))
     assert code == 0, text
     assert f"{len(native) * len(KUBERNETES)} validated, 0 errors" in text
 
 
 def test_the_schemas_of_kubernetes_find_a_misspelt_field() -> None:
-    script = str(ROOT / ".ci" / "chart-tools" / "validate_manifests.py")
+    script = str(ROOT / ".ci" / "locks" / "chart-tools" / "validate_manifests.py")
     wrong = [
         {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "x"}, "spec": {"publishNotReadyAdresses": True}}
     ]
@@ -162,6 +162,6 @@ def test_every_switch_alone_renders_to_what_kubernetes_takes() -> None:
         for manifest in manifests("--set", switch)
         if manifest["apiVersion"] not in CUSTOM_APIS
     }
-    script = str(ROOT / ".ci" / "chart-tools" / "validate_manifests.py")
+    script = str(ROOT / ".ci" / "locks" / "chart-tools" / "validate_manifests.py")
     code, text = ran(tool("venv/bin/python"), script, KUBERNETES[0], KUBERNETES[-1], given=json.dumps([*seen.values()]))
     assert code == 0, text

@@ -13,8 +13,8 @@ from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 SOURCES: Final = (
-    *("Dockerfile", ".dockerignore", ".ci/build_image", "LICENSE", "MANIFEST.in", "README.md", "pyproject.toml"),
-    *("setup.py", "requirements.lock", "requirements-dev.lock", "clients/python/beside_server.py"),
+    *("Dockerfile", ".dockerignore", ".ci/release/build_image", "LICENSE", "MANIFEST.in", "README.md"),
+    *("pyproject.toml", "setup.py", "requirements.lock", "requirements-dev.lock", "clients/python/beside_server.py"),
     *("clients/python/redan_client", "proto/redan", "persistence", "replication", "kvservice"),
 )
 GIT_SECONDS_MAX: Final = 60

@@ -21,7 +21,9 @@ def programs() -> Mapping[str, tuple[Sequence[str], Path]]:
     go, node = BUILT / "go" / "soak", BUILT / "node" / "dist" / "tests" / "soak.js"
     for program in (go, node):
         if not program.exists():
-            pytest.skip(f"{program.relative_to(ROOT)} is not there; .ci/build_clients builds it where go and node are")
+            pytest.skip(
+                f"{program.relative_to(ROOT)} is not there; .ci/clients/build_all builds it where go and node are"
+            )
     return {
         "python": ((sys.executable, "tests/soak.py"), CLIENTS / "python"),
         "go": ((str(go),), BUILT / "go"),

@@ -17,7 +17,7 @@ def options_for(part: str, endpoint: str) -> tuple[str, str]:
     return "--set", "replicaCount=1," + ",".join(f"{part}.s3.{name}={value}" for name, value in values.items())
 
 
-@pytest.mark.skipif(not S3_PYTHON.exists(), reason="needs .ci/install_s3_tools")
+@pytest.mark.skipif(not S3_PYTHON.exists(), reason="needs .ci/install/s3_tools")
 @pytest.mark.timeout(600)
 def test_a_pod_begins_from_what_the_job_put_into_a_bucket(tmp_path: Path) -> None:
     namespace = Namespace(tmp_path)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.idle import wakes_of
+from bench.features.idle import wakes_of
 from tests.harness.cluster_processes import ClusterProcesses
 from tests.harness.process import NodeProcess
 

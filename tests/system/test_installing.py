@@ -39,7 +39,7 @@ def filled_folder_of_wheels() -> Path:
     """Return a folder with what installing needs, as wheels: a package that has none fails here."""
     WHEELS.mkdir(parents=True, exist_ok=True)
     builder = pins("requirements-dev.lock", "(?:cython|setuptools)")
-    wanted = [pins("requirements.lock"), builder, pins(".ci/wheel-tools/requirements.lock")]
+    wanted = [pins("requirements.lock"), builder, pins(".ci/locks/wheel-tools/requirements.lock")]
     options = ["--quiet", "--no-deps", "--only-binary", ":all:", "--dest", str(WHEELS)]
     with (WHEELS / "lock").open("a+") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -31,7 +31,7 @@ def ask(variables: dict[str, str], method: str, path: str, body: bytes = b"") ->
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
     if not S3_PYTHON.exists() or OPENSSL is None:
-        pytest.skip("needs openssl and .ci/install_s3_tools")
+        pytest.skip("needs openssl and .ci/install/s3_tools")
     folder = tmp_path_factory.mktemp("s3")
     cert, key, signer = certificate(folder, "s3", authority(folder, "ca"))[:3]
     with s3_server(folder / "s3.log", "--ssl-cert", cert, "--ssl-key", key) as url:

@@ -1,0 +1,72 @@
+"""Write requirements.lock and requirements-dev.lock from what is installed in the running virtual environment.
+
+With an argument, write one of LOCKS instead: what checks the chart, what users' programs are made of and what builds
+wheels have environments of their own, below build, of which one is then the running one.
+
+Guarantees: requirements.lock holds exactly what the program needs at run time, with all that those need;
+    requirements-dev.lock holds what the `dev` group of pyproject.toml adds. One exact version a line, sorted, and no
+    registry.
+Leaves to the caller: putting the wanted versions into the environment first.
+"""
+
+import sys
+import tomllib
+from importlib.metadata import distribution
+from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+ROOT = Path(__file__).resolve().parents[2]
+LOCKS = {
+    "chart": (".ci/locks/chart-tools/requirements.lock", "Tools for the chart"),
+    "user": (".ci/locks/user-tools/requirements.lock", "Packages of users"),
+    "arq": (".ci/locks/user-tools/arq.lock", "arq and what it needs"),
+    "console": (".ci/locks/console-tools/requirements.lock", "Tools for the HTTP API"),
+    "s3": (".ci/locks/s3-tools/requirements.lock", "The S3 server of tests"),
+    "wheel": (".ci/locks/wheel-tools/requirements.lock", "Tools for wheels"),
+}
+"""By the group of dependencies in pyproject.toml."""
+
+
+def closure(requirements: list[str]) -> dict[str, str]:
+    """Return name and installed version of the requirements and of everything that they require."""
+    pins: dict[str, str] = {}
+    waiting = [Requirement(text) for text in requirements]
+    while waiting:
+        requirement = waiting.pop()
+        if requirement.marker is not None and not requirement.marker.evaluate({"extra": ""}):
+            continue
+        name = canonicalize_name(requirement.name)
+        installed = distribution(name)
+        if not requirement.specifier.contains(installed.version, prereleases=True):
+            raise SystemExit(f"{name} {installed.version} is installed, and {requirement} is wanted")
+        if name not in pins:
+            pins[name] = installed.version
+            waiting.extend(Requirement(text) for text in installed.requires or ())
+    return pins
+
+
+def write(file_name: str, purpose: str, pins: dict[str, str]) -> None:
+    """Write one lock file."""
+    lines = [f"# {purpose}. Written by `make lock` from pyproject.toml; do not edit."]
+    lines += [f"{name}=={version}" for name, version in sorted(pins.items())]
+    (ROOT / file_name).write_text("\n".join(lines) + "\n")
+
+
+def main() -> None:
+    """Write the files of the running environment."""
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    if sys.argv[1:]:
+        (group,) = sys.argv[1:]
+        write(*LOCKS[group], closure(declared["dependency-groups"][group]))
+        return
+    runtime = closure(declared["project"]["dependencies"])
+    development = closure(declared["dependency-groups"]["dev"])
+    added = {name: version for name, version in development.items() if name not in runtime}
+    write("requirements.lock", "Run time", runtime)
+    write("requirements-dev.lock", "Development, on top of requirements.lock", added)
+
+
+if __name__ == "__main__":
+    main()

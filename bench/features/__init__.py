@@ -1,0 +1,1 @@
+"""Benchmarks of single features. Each runs as ``python -m bench.features.NAME``."""

@@ -1,0 +1,71 @@
+"""What keys in order cost: ``python -m bench.features.key_order``.
+
+A million random keys are put in order. Then new keys are stored, old ones overwritten, and the new ones removed: 500 at
+a time, with the order and without. Times are processor time a key, medians of all such groups.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable, Iterator
+from random import Random
+from statistics import median
+from sys import getsizeof
+from time import thread_time
+from typing import Any, Final
+
+from kvservice.keyspace.database import Clock, Database
+from persistence.compiled import load
+
+KEYS: Final = 1_000_000
+CHANGED: Final = 100_000
+GROUP: Final = 500
+SLICE_KEYS: Final = 200
+
+plain: Final = load("kvservice.state_machine.fast_path")
+
+
+def microseconds(act: Callable[[list[Any]], object], items: list[Any]) -> float:
+    """Return the usual time for an item."""
+    spent: list[float] = []
+    for start in range(0, len(items), GROUP):
+        group = items[start : start + GROUP]
+        started = thread_time()
+        act(group)
+        spent.append((thread_time() - started) / len(group))
+    return median(spent) * 1e6
+
+
+def slices(db: Database) -> Iterator[float]:
+    """Put the keys in order; yield the seconds of each slice."""
+    order = None
+    while order is None:
+        started = thread_time()
+        order = db.in_order(SLICE_KEYS)
+        yield thread_time() - started
+
+
+def main(show: Callable[[str], object] = print) -> None:
+    """Measure and show."""
+    chance = Random(1)
+    keys, new = ([b"user:%016x" % chance.getrandbits(60) for _ in range(count)] for count in (KEYS, CHANGED))
+    db = Database(0, Clock())
+    set_all = db.set_all if plain is None else lambda commands: plain.set_all(db, commands)
+    delete_all = db.delete_all if plain is None else lambda names: plain.delete_all(db, names)
+    set_all([[b"SET", key, b"v"] for key in keys])
+    for label in ("without", "with"):
+        stored = microseconds(set_all, [[b"SET", key, b"v"] for key in new])
+        overwritten = microseconds(set_all, [[b"SET", key, b"w"] for key in keys[:CHANGED]])
+        removed = microseconds(delete_all, new)
+        show(f"{label:7} an order: new {stored:.2f} us, overwritten {overwritten:.2f} us, removed {removed:.2f} us")
+        if db.order is None:
+            spent = list(slices(db))
+            show(f"made in {sum(spent):.2f} s, the longest slice {max(spent) * 1000:.1f} ms")
+    order = db.in_order()
+    assert order is not None
+    show(f"{(getsizeof(order.blocks) + sum(map(getsizeof, order.blocks))) / KEYS:.1f} bytes a key")
+
+
+if __name__ == "__main__":
+    gc.disable()
+    main()

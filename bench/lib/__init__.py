@@ -1,0 +1,1 @@
+"""Shared by the benchmarks: servers and clusters as child processes, load generators, and result files."""

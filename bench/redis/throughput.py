@@ -1,0 +1,181 @@
+"""SET and GET at several depths of pipelining, and with thousands of connections; both servers take turns.
+
+Both servers of a round are up at the same time and the idle one does next to nothing; each load runs on one, then on
+the other. How many requests a load has is found once, on redis-server, and is the same for both and for all rounds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from select import select
+from typing import Final
+
+from bench.lib.comparison import Figures
+from bench.lib.load import KEYS, Command, Load, requests_for, run_load
+from bench.lib.servers import Durability, Redan, Server, Side, in_turn, make_server
+from bench.lib.watch_streams import WatchConnection
+from redan.kv.v1 import kv_pb2
+
+RATE_TARGETS: Final[dict[tuple[Durability, Command, int], float]] = {
+    ("always", "set", 1): 0.9,
+    ("always", "set", 16): 1.3,
+    ("always", "set", 64): 1.5,
+    ("always", "get", 1): 1.0,
+    ("always", "get", 16): 1.3,
+    ("always", "get", 64): 1.6,
+    ("os", "set", 1): 0.8,
+    ("os", "set", 16): 0.8,
+    ("os", "set", 64): 0.8,
+}
+CONNECTIONS_TARGET: Final = 1.0
+P99_TARGET: Final = 1.0
+"""At pipelines, where a batch of one client must not make another one wait."""
+MEMORY_LIMITS: Final = {
+    "maxmemory 512mb": ("--maxmemory", "512mb"),
+    "maxmemory 512mb allkeys-lru": ("--maxmemory", "512mb", "--maxmemory-policy", "allkeys-lru"),
+}
+"""Far above what the load stores: what is measured is the price of having a limit, and of noting the use of keys."""
+LISTENERS: Final = "beside WATCH, tracking and a subscriber"
+"""Three more clients listen to keys and a channel that the load leaves alone."""
+EVENTS: Final = "beside a subscriber to keyspace events"
+"""Notifications of all classes are on, and a client listens to those of a prefix that the load leaves alone."""
+WATCHER: Final = "beside a gRPC Watch"
+"""A client watches such a prefix, so the node keeps the history of all keys. Redis has no such client."""
+LISTENING: Final = {
+    LISTENERS: [(b"WATCH watched",), (b"HELLO 3", b"CLIENT TRACKING ON", b"GET cached"), (b"SUBSCRIBE channel",)],
+    EVENTS: [(b"CONFIG SET notify-keyspace-events KEA", b"PSUBSCRIBE __keyspace@0__:heard:*")],
+}
+"""What each of these clients sends."""
+REQUESTS_A_CONNECTION_MIN: Final = 5
+MODES: Final[dict[Durability, str]] = {"always": "durable", "os": "not waiting for the disk", "interval": "interval"}
+
+
+@dataclass(frozen=True)
+class Case:
+    """One load."""
+
+    section: str
+    durability: Durability
+    command: Command
+    pipeline: int
+    clients: int
+    condition: str = ""
+    """Under which it runs, in the section about limits: one of MEMORY_LIMITS, of the listeners, or "no limit"."""
+
+    @property
+    def name(self) -> str:
+        """Return the case as a table shows it."""
+        load = f"{self.clients:,} connections" if self.clients > 50 else f"pipeline {self.pipeline}"
+        return f"{self.command.upper()}, {MODES[self.durability]}, {load}{self.condition and f', {self.condition}'}"
+
+
+@dataclass
+class Plan:
+    """What is run, and for how long."""
+
+    rounds: int
+    seconds: float
+    pipelines: tuple[int, ...] = (1, 16, 64)
+    connections: tuple[int, ...] = (1000, 10_000)
+    keys: int = KEYS
+    requests: dict[Case, int] = field(default_factory=dict)
+    """Requests of each case, found in the first round."""
+
+
+def throughput_cases(plan: Plan, durability: Durability) -> list[Case]:
+    """Return the loads of 50 clients."""
+    commands: tuple[Command, Command] = ("set", "get")
+    return [Case("throughput", durability, command, depth, 50) for command in commands for depth in plan.pipelines]
+
+
+def connection_cases(plan: Plan) -> list[Case]:
+    """Return the loads of many clients."""
+    commands: tuple[Command, Command] = ("set", "get")
+    return [Case("connections", "always", command, 1, count) for count in plan.connections for command in commands]
+
+
+def measure_throughput(plan: Plan, figures: Figures, say: Callable[[str], None]) -> None:
+    """Measure all loads of 50 clients."""
+    for durability in ("always", "os"):
+        for round_number in range(plan.rounds):
+            _round(plan, throughput_cases(plan, durability), round_number, figures, say)
+
+
+def measure_limits(plan: Plan, figures: Figures, say: Callable[[str], None]) -> None:
+    """Measure loads of 50 clients on servers that have a limit of memory, and beside clients that listen."""
+    commands: tuple[Command, Command] = ("set", "get")
+    for round_number in range(plan.rounds):
+        for condition in ("no limit", *MEMORY_LIMITS, LISTENERS, EVENTS, WATCHER):
+            cases = [Case("limits", "always", command, 16, 50, condition) for command in commands]
+            _round(plan, cases, round_number, figures, say)
+
+
+def measure_connections(plan: Plan, figures: Figures, say: Callable[[str], None]) -> None:
+    """Measure all loads of many clients."""
+    for round_number in range(plan.rounds):
+        _round(plan, connection_cases(plan), round_number, figures, say)
+
+
+def _round(plan: Plan, cases: list[Case], round_number: int, figures: Figures, say: Callable[[str], None]) -> None:
+    with ExitStack() as stack:
+        servers: dict[Side, Server] = {}
+        for side in in_turn(round_number):
+            servers[side] = server = stack.enter_context(
+                make_server(side, cases[0].durability, MEMORY_LIMITS.get(cases[0].condition, ()))
+            )
+            server.start()
+            with server.client() as client:
+                client.fill(plan.keys)
+            _listen(server, cases[0].condition, stack)
+        for case in cases:
+            for side in in_turn(round_number):
+                load = _run(plan, case, servers[side], servers["redis"])
+                _record(case, side, load, figures)
+                say(f"round {round_number + 1}: {side:5} {case.name}: {load.rate:,.0f}/s, p99 {load.p99_ms:.2f} ms")
+
+
+def _listen(server: Server, condition: str, stack: ExitStack) -> None:
+    """Connect the clients of a condition, who stay until the round ends."""
+    if condition == WATCHER and isinstance(server, Redan):
+        watcher = WatchConnection(server.grpc_port, kv_pb2.WatchRequest(prefix=b"watched:").SerializeToString(), 1)
+        stack.callback(watcher.close)
+        while not all(stream.responses for stream in watcher.streams.values()):
+            if not select([watcher], [], [], 10)[0]:
+                raise RuntimeError("the Watch does not begin")
+            watcher.read()
+    for lines in LISTENING.get(condition, ()):
+        client = stack.enter_context(server.client())
+        for line in lines:
+            if isinstance(reply := client.call(*line.split()), Exception):
+                raise reply
+
+
+def _run(plan: Plan, case: Case, server: Server, redis: Server) -> Load:
+    if case not in plan.requests:
+        # Some requests on each connection at least, or the latencies were those of the first burst alone.
+        least = REQUESTS_A_CONNECTION_MIN * case.clients
+        plan.requests[case] = requests_for(
+            redis.port, case.command, plan.seconds, pipeline=case.pipeline, clients=case.clients, requests_min=least
+        )
+    return run_load(
+        server.port,
+        case.command,
+        requests=plan.requests[case],
+        pipeline=case.pipeline,
+        clients=case.clients,
+        keys=plan.keys,
+    )
+
+
+def _record(case: Case, side: Side, load: Load, figures: Figures) -> None:
+    target = None if case.condition else RATE_TARGETS.get((case.durability, case.command, case.pipeline))
+    if case.clients > 50:
+        target = CONNECTIONS_TARGET
+    p99_target = P99_TARGET if target is not None and case.pipeline > 1 and case.durability == "always" else None
+    name, section = case.name, case.section
+    figures.add(side, load.rate, section=section, name=name, unit="requests/s", better="higher", target=target)
+    figures.add(side, load.p50_ms, section=section, name=f"{name}: p50", unit="ms")
+    figures.add(side, load.p99_ms, section=section, name=f"{name}: p99", unit="ms", target=p99_target)
+    figures.add(side, load.p999_ms, section=section, name=f"{name}: p99.9", unit="ms")
