@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from kvservice.commands.base.containers import REFUSED
+from kvservice.commands.base.declare import REFUSED
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import NO_KEYS, CommandSpec, CommandTable
 

@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
+from kvservice.protocol.syntax import Argument
 from replication.feature_level import OLDEST_LEVEL
 
 Args = Sequence[bytes]
@@ -116,9 +117,37 @@ class KeySpec:
 
 NO_KEYS: Final = KeySpec(0, 0, 0)
 ONE_KEY: Final = KeySpec(1, 1, 1)
-TWO_KEYS: Final = KeySpec(1, 2, 1)
 ALL_KEYS: Final = KeySpec(1, -1, 1)
-PAIRS: Final = KeySpec(1, -1, 2)
+
+
+class KeysAfter(NamedTuple):
+    """Keys that follow a keyword, such as STORE. The numbers are those of Redis's key specifications."""
+
+    keyword: str
+    search_from: int
+    last: int = 0
+    limit: int = 0
+
+
+class KeysAnywhere(NamedTuple):
+    """Keys whose positions no key specification can describe, and the reason that COMMAND INFO gives."""
+
+    key_access: str
+    why: str
+
+
+KEY_RANGE: Final = -1
+EVERY_KEY: Final = -2
+AS_CALL: Final = -3
+
+
+class CheckedAs(NamedTuple):
+    """The public command whose permission a user needs for an internal command that a gRPC call sends."""
+
+    command: str
+    key_at: int = 0
+    """Position of the key, or 0 for none. KEY_RANGE: arguments 1 and 2 bound a range. EVERY_KEY: all keys are needed.
+    AS_CALL: checked exactly like a call of ``command`` with argument 1."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -174,6 +203,32 @@ class CommandSpec:
     """Whether it is a write that may go through all elements of its keys: it runs ahead then (slicing/speculator)."""
     needs_order: bool = False
     """Whether it reads keys in order, and waits for that if the node has to put them there first."""
+    arguments: tuple[Argument, ...] = ()
+    tips: tuple[bytes, ...] = ()
+    """Redis's command tips, which tell a cluster client how to route the command and merge its replies."""
+    key_access: tuple[str, ...] = ()
+    """Flags of the first key and, if they differ, of the other keys (node/acl/key_specs). ACL checks use them."""
+    key_access_of: Callable[[Args], str] | None = None
+    """Returns the key flags of one call, for a command whose options decide them (``variable_flags``)."""
+    key_count_at: int = 0
+    """Position of the ``numkeys`` argument, or 0."""
+    more_keys: tuple[KeysAfter | KeysAnywhere, ...] = ()
+    channels: slice | None = None
+    """The arguments that ACL checks as Pub/Sub channels, or as patterns if ``has_channel_patterns``."""
+    has_channel_patterns: bool = False
+    checked_as: CheckedAs | None = None
+    touches_keys: bool = True
+    """Whether LRU and LFU eviction count the command as a use of its keys."""
+    always_batched: bool = False
+    """Whether the compiled front may batch the command although the fast path does not take it."""
+    while_subscribed: bool = False
+    """Whether a RESP2 connection may send it while it has subscriptions."""
+    never_queued: bool = False
+    """Whether it runs at once after MULTI, instead of being queued."""
+    asked_of_leader: bool = False
+    """Whether a follower may forward this node command: only the leader tracks the replicas and runs scripts."""
+    needs_connection: bool = False
+    """Whether it acts on the caller's connection, so that gRPC and HTTP refuse it."""
     subcommands: dict[bytes, CommandSpec] = field(default_factory=dict)
     arity_min: int = field(init=False)
     arity_max: int = field(init=False)

@@ -76,7 +76,7 @@ class KeyCache:
 
     def __init__(self, families: Iterable[str]) -> None:
         # families: the modules that have the rows of data commands.
-        self._table = CommandTable(spec for family in families for spec in import_module(family).ROWS)
+        self._table = CommandTable(spec for family in families for spec in import_module(family).command.specs.values())
         self.specs = {name: spec for name, spec in self._table.by_name.items() if _runs_alone(spec)}
         """The commands that can run here once their keys are known."""
         self._clock = Clock()

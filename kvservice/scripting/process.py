@@ -30,7 +30,7 @@ from typing import Final, cast
 from kvservice.errors import RedanError, RequestError, ScriptStopped
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import Sliced
-from kvservice.node.commands.registry import FAMILIES
+from kvservice.node.commands.registry import DATA_MODULES
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.reply_size import size_of
 from kvservice.scripting import frames
@@ -56,7 +56,7 @@ _SOCKET: Final = 3
 _RECEIVE_BYTES: Final = 1 << 16
 _KEPT_VARIABLES: Final = ("LD_LIBRARY_PATH",)
 """What Python itself may need to start; everything else in the environment is none of a script's business."""
-_FAMILIES: Final = ",".join(family.__name__ for family in FAMILIES if family.__name__.startswith("kvservice.commands."))
+_FAMILIES: Final = ",".join(module.__name__ for module in DATA_MODULES)
 """The modules of data commands, which can run without a node."""
 _DECLARED_MAX: Final = 1_000
 """Of so many keys the process is told at once, at up to 4 KiB each; it asks for the others."""

@@ -1,17 +1,15 @@
-"""How a command waits: its row, and for how long, as Redis reads it.
+"""The timeout argument of blocking commands, parsed as Redis parses it.
 
 Reference: Redis ``timeout.c``, ``getTimeoutFromObjectOrReply``.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
 
 from kvservice.commands.base.long_double import parse
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
-from kvservice.protocol.table import Blocking, CommandSpec
 
 TIMEOUT_MS_MAX: Final = INT64_MAX - (1 << 41)
 """A deadline has to fit into 64 bits for some decades to come."""
@@ -34,8 +32,3 @@ def timeout_ms_of(seconds: bytes) -> int:
     if milliseconds > TIMEOUT_MS_MAX:
         raise RequestError("timeout is out of range")
     return milliseconds
-
-
-def blocking(spec: CommandSpec, how: Blocking) -> CommandSpec:
-    """Return a row whose command waits."""
-    return replace(spec, blocking=how)

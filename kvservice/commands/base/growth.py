@@ -16,9 +16,9 @@ from dataclasses import replace
 from kvservice.protocol.table import Args, CommandSpec, SizeOf
 
 
-def extending(spec: CommandSpec, length_min: Callable[[Args], int]) -> CommandSpec:
-    """Return the row of a write after which the string at its key is at least as long as ``length_min`` says."""
-    return replace(spec, sizes_after=lambda args, size_of: {args[1]: max(size_of(args[1]), length_min(args))})
+def extending(length_min: Callable[[Args], int]) -> Callable[[Args, SizeOf], dict[bytes, int]]:
+    """Return ``sizes_after`` for a write that makes the string at its key at least ``length_min(args)`` bytes long."""
+    return lambda args, size_of: {args[1]: max(size_of(args[1]), length_min(args))}
 
 
 def copying(spec: CommandSpec, target_at: int = 0) -> CommandSpec:
@@ -34,6 +34,6 @@ def copying(spec: CommandSpec, target_at: int = 0) -> CommandSpec:
     return replace(spec, sizes_after=sizes_after)
 
 
-def renaming(spec: CommandSpec) -> CommandSpec:
-    """Return the row of a write that moves a value to another key. It adds nothing, but later writes may copy that."""
-    return replace(spec, sizes_after=lambda args, size_of: {args[1]: 0, args[2]: size_of(args[1])})
+def renaming(args: Args, size_of: SizeOf) -> dict[bytes, int]:
+    """Return the sizes after a rename. It adds no memory, but a later write may copy the value from its new key."""
+    return {args[1]: 0, args[2]: size_of(args[1])}

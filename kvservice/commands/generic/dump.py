@@ -16,18 +16,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final, cast
 
 import anycrc  # type: ignore[import-untyped]
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, check_length, integer
 from kvservice.commands.base.collections import dropped
-from kvservice.commands.base.declare import OF_VALUE, Family
+from kvservice.commands.base.declare import OF_VALUE, CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
-from kvservice.commands.generic.keys import dangerous
 from kvservice.errors import BusyKey, RequestError
 from kvservice.keyspace.access import LFU_START
 from kvservice.keyspace.encoding_limits import EncodingLimits
@@ -35,7 +33,7 @@ from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, STRING_TYPES, Value, compact
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.rdb.collections import body_pieces, collection_of
 from kvservice.rdb.streams import TYPES as STREAMS
 from kvservice.rdb.strings import LZF, BadPayload, encoded_string, length_at, string_at
@@ -51,6 +49,8 @@ BAD_CHECKSUM: Final = "DUMP payload version or checksum are wrong"
 BAD_FORMAT: Final = "Bad data format"
 
 crc64: Final = anycrc.Model("CRC64-REDIS").calc
+
+command = CommandGroup("generic")
 
 
 def dumped(value: Value, limits: EncodingLimits) -> bytes:
@@ -134,17 +134,6 @@ def _length_unpacked(args: Args) -> int:
     return 0
 
 
-def dump(ctx: Context, args: Args) -> Reply:
-    """Answer the payload of the value at a key, or null."""
-    value = ctx.db.get(args[1])
-    if value is None:
-        ctx.missed(args[1])
-        return None
-    ctx.expect(len(cast("Collection", value)) if is_long(value) else 0)
-    ctx.hits += 1
-    return dumped(value, ctx.thresholds)
-
-
 def begin_dump(ctx: Context, args: Args) -> LongRead | None:
     """Begin a DUMP if it is one of a large collection."""
     value = ctx.db.get(args[1])
@@ -153,6 +142,21 @@ def begin_dump(ctx: Context, args: Args) -> LongRead | None:
     ctx.hits += 1
     limits = ctx.thresholds
     return LongRead(with_copy(value, lambda copy: dumping(copy, limits)), args[1:])
+
+
+@command(
+    "dump key:0", "readonly", keys="RO access", since="2.6.0", level=1, complexity=OF_VALUE,
+    tips="nondeterministic_output", begin=begin_dump, begins_from=2,
+)  # fmt: skip
+def dump(ctx: Context, args: Args) -> Reply:
+    """Answers a value as bytes that RESTORE takes."""
+    value = ctx.db.get(args[1])
+    if value is None:
+        ctx.missed(args[1])
+        return None
+    ctx.expect(len(cast("Collection", value)) if is_long(value) else 0)
+    ctx.hits += 1
+    return dumped(value, ctx.thresholds)
 
 
 def level_of(args: Args) -> int:
@@ -194,8 +198,14 @@ class RestoreOptions:
             position += 1
 
 
+@command(
+    "restore key:0 ttl:integer serialized-value [REPLACE@3.0.0] [ABSTTL@5.0.0] [IDLETIME=seconds:integer@5.0.0] "
+    "[FREQ=frequency:integer@5.0.0]", "write denyoom", keys="OW update", since="2.6.0", level=1,
+    categories="keyspace dangerous", complexity=OF_VALUE, check_growth=check_restored, find_level=level_of,
+    sizes_after=extending(_length_unpacked), touches_keys=False,
+)  # fmt: skip
 def restore(ctx: Context, args: Args) -> Reply:
-    """Store the value of a payload at a key."""
+    """Stores a value from the bytes of DUMP."""
     key, db, now_ms = args[1], ctx.db, ctx.clock.now_ms
     options = RestoreOptions(args)
     if not options.replaces and db.get(key) is not None:
@@ -226,27 +236,3 @@ def _restore_use(ctx: Context, key: bytes, options: RestoreOptions) -> None:
     if access is not None:
         access.set_idle(key, (options.idle_seconds or 0) * 1000, now_ms)
         access.set_frequency(key, LFU_START if options.counter is None else options.counter, now_ms)
-
-
-_row = Family("generic", "keyspace").spec
-
-_DUMP = _row("dump", dump, 2, "readonly", ONE_KEY, "2.6.0", "Answers a value as bytes that RESTORE takes.", OF_VALUE)
-_RESTORE = extending(
-    _row(
-        "restore",
-        restore,
-        -4,
-        "write denyoom",
-        ONE_KEY,
-        "2.6.0",
-        "Stores a value from the bytes of DUMP.",
-        OF_VALUE,
-        check_growth=check_restored,
-    ),
-    _length_unpacked,
-)
-
-ROWS = [
-    replace(_DUMP, begin=begin_dump, begins_from=2),
-    replace(dangerous(_RESTORE), find_level=level_of),
-]

@@ -11,18 +11,20 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args, Handler
+from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.context import Context
 
 CONDITIONS: Final = frozenset({b"NX", b"XX", b"GT", b"LT"})
 
 MISSING: Final = -2
 PERSISTENT: Final = -1
+
+command = CommandGroup("generic")
 
 
 def expirer(name: str, unit_ms: int, relative: bool) -> Handler:
@@ -77,21 +79,33 @@ def _allowed(conditions: frozenset[bytes], current_ms: int | None, deadline_ms: 
     return not (b"LT" in conditions and current_ms is not None and deadline_ms >= current_ms)
 
 
+command.add(
+    expirer("expire", 1000, True), "expire key:0 seconds:integer [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
+    keys="RW update", since="1.0.0", level=1, summary="Lets a key live for some seconds.",
+)  # fmt: skip
+command.add(
+    expirer("pexpire", 1, True), "pexpire key:0 milliseconds:integer [condition<NX | XX | GT | LT>@7.0.0]",
+    "write fast", keys="RW update", since="2.6.0", level=1, summary="Lets a key live for some milliseconds.",
+)  # fmt: skip
+command.add(
+    expirer("expireat", 1000, False), "expireat key:0 unix-time-seconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]",
+    "write fast", keys="RW update", since="1.2.0", level=1, summary="Lets a key live until a second.",
+)  # fmt: skip
+command.add(
+    expirer("pexpireat", 1, False),
+    "pexpireat key:0 unix-time-milliseconds:unix-time [condition<NX | XX | GT | LT>@7.0.0]", "write fast",
+    keys="RW update", since="2.6.0", level=1, summary="Lets a key live until a millisecond.",
+)  # fmt: skip
+
+
+@command("persist key:0", "write fast", keys="RW update", since="2.2.0", level=1)
 def persist(ctx: Context, args: Args) -> Reply:
-    """Take the deadline of a key away."""
+    """Takes the deadline of a key away."""
     if not ctx.db.persist(args[1]):
         return 0
     if ctx.on_event is not None:
         ctx.on_event(GENERIC, b"persist", args[1])
     return 1
-
-
-def _seconds(time_ms: int) -> int:
-    return (time_ms + 500) // 1000
-
-
-def _milliseconds(time_ms: int) -> int:
-    return time_ms
 
 
 def deadline_reader(unit: Callable[[int], int], relative: bool) -> Handler:
@@ -110,39 +124,29 @@ def deadline_reader(unit: Callable[[int], int], relative: bool) -> Handler:
     return read_deadline
 
 
-_row = Family("generic", "keyspace").spec
+def _seconds(time_ms: int) -> int:
+    return (time_ms + 500) // 1000
 
-_WRITE: Final = "write fast"
-_READ: Final = "readonly fast"
 
-ROWS = [
-    _row("expire", expirer("expire", 1000, True), -3, _WRITE, ONE_KEY, "1.0.0", "Lets a key live for some seconds."),
-    _row(
-        "pexpire", expirer("pexpire", 1, True), -3, _WRITE, ONE_KEY, "2.6.0", "Lets a key live for some milliseconds."
-    ),
-    _row("expireat", expirer("expireat", 1000, False), -3, _WRITE, ONE_KEY, "1.2.0", "Lets a key live until a second."),
-    _row(
-        "pexpireat",
-        expirer("pexpireat", 1, False),
-        -3,
-        _WRITE,
-        ONE_KEY,
-        "2.6.0",
-        "Lets a key live until a millisecond.",
-    ),
-    _row("persist", persist, 2, _WRITE, ONE_KEY, "2.2.0", "Takes the deadline of a key away."),
-    _row("ttl", deadline_reader(_seconds, True), 2, _READ, ONE_KEY, "1.0.0", "Tells how many seconds a key has left."),
-    _row("pttl", deadline_reader(_milliseconds, True), 2, _READ, ONE_KEY, "2.6.0", "Tells how many ms a key has left."),
-    _row(
-        "expiretime", deadline_reader(_seconds, False), 2, _READ, ONE_KEY, "7.0.0", "Tells the deadline of a key in s."
-    ),
-    _row(
-        "pexpiretime",
-        deadline_reader(_milliseconds, False),
-        2,
-        _READ,
-        ONE_KEY,
-        "7.0.0",
-        "Tells the deadline of a key in ms.",
-    ),
-]
+command.add(
+    deadline_reader(_seconds, True), "ttl key:0", "readonly fast", keys="RO access", since="1.0.0", level=1,
+    tips="nondeterministic_output", touches_keys=False, summary="Tells how many seconds a key has left.",
+)  # fmt: skip
+
+
+def _milliseconds(time_ms: int) -> int:
+    return time_ms
+
+
+command.add(
+    deadline_reader(_milliseconds, True), "pttl key:0", "readonly fast", keys="RO access", since="2.6.0", level=1,
+    tips="nondeterministic_output", touches_keys=False, summary="Tells how many ms a key has left.",
+)  # fmt: skip
+command.add(
+    deadline_reader(_seconds, False), "expiretime key:0", "readonly fast", keys="RO access", since="7.0.0", level=1,
+    touches_keys=False, summary="Tells the deadline of a key in s.",
+)  # fmt: skip
+command.add(
+    deadline_reader(_milliseconds, False), "pexpiretime key:0", "readonly fast", keys="RO access", since="7.0.0",
+    level=1, touches_keys=False, summary="Tells the deadline of a key in ms.",
+)  # fmt: skip

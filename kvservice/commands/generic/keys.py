@@ -10,12 +10,11 @@ Reference: the Redis command pages of the generic and server groups. Deadlines a
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.commands.base.declare import OF_KEYS, OF_VALUE, Family
-from kvservice.commands.base.growth import copying, renaming
+from kvservice.commands.base.declare import OF_KEYS, OF_VALUE, CommandGroup
+from kvservice.commands.base.growth import renaming
 from kvservice.commands.generic.many_keys import ManyKeys
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
@@ -26,7 +25,7 @@ from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES, Value
 from kvservice.protocol.reply import OK, Reply, Status
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, TWO_KEYS, Args, CommandSpec
+from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
@@ -42,12 +41,27 @@ RANDOM_TRIES_MAX: Final = 100
 """Expired keys that RANDOMKEY draws before it takes the first live key it finds."""
 STRING: Final = Status(b"string")
 
+command = CommandGroup("generic")
 
+
+@command(
+    "del key:0+", "write", keys="RM delete", since="1.0.0", level=1, complexity=OF_KEYS,
+    tips="request_policy:multi_shard response_policy:agg_sum",
+)  # fmt: skip
 def delete(ctx: Context, args: Args) -> Reply:
-    """Remove keys and answer how many there were; hot. UNLINK is the same: values are freed by reference counts."""
+    """Removes keys.
+
+    Hot. UNLINK needs no function of its own, because reference counting frees the values.
+    """
     if len(args) == 2 and ctx.on_event is None:
         return 1 if ctx.db.delete(args[1]) else 0
     return sum([_delete_some(ctx, keys) for keys in pieces(args[1:])])
+
+
+command.add(
+    delete, "unlink key:0+", "write fast", keys="RM delete", since="4.0.0", level=1, complexity=OF_KEYS,
+    tips="request_policy:multi_shard response_policy:agg_sum", summary="Removes keys, just as DEL does.",
+)  # fmt: skip
 
 
 def _delete_some(ctx: Context, keys: Args) -> int:
@@ -68,8 +82,16 @@ def _delete_and_tell(ctx: Context, keys: Args, on_event: Callable[[bytes, bytes,
     return found
 
 
+@command(
+    "exists key:0+", "readonly fast", keys="RO", since="1.0.0", level=1, complexity=OF_KEYS,
+    tips="request_policy:multi_shard response_policy:agg_sum", begin=ManyKeys, begins_from=MANY_ARGUMENTS,
+    touches_keys=False,
+)  # fmt: skip
 def exists(ctx: Context, args: Args) -> Reply:
-    """Answer how many of the keys exist, counting a key as often as it is named."""
+    """Counts which of the keys exist.
+
+    A key counts as often as it is named.
+    """
     get = ctx.db.get
     ctx.expect(len(args))
     missing = [key for key in each(args[1:]) if get(key) is None]
@@ -80,8 +102,9 @@ def exists(ctx: Context, args: Args) -> Reply:
     return found
 
 
+@command("type key:0", "readonly fast", keys="RO", since="1.0.0", level=1, touches_keys=False)
 def type_(ctx: Context, args: Args) -> Reply:
-    """Answer the type of the value at a key."""
+    """Tells the type of the value at a key."""
     value = ctx.db.get(args[1])
     if value is None:
         if ctx.on_miss is not None:
@@ -90,8 +113,16 @@ def type_(ctx: Context, args: Args) -> Reply:
     return STRING if type(value) in STRING_TYPES else Status(type_of(value).type_name)
 
 
+command.add(
+    exists, "touch key:0+", "readonly fast", keys="RO", since="3.2.1", level=1, complexity=OF_KEYS,
+    tips="request_policy:multi_shard response_policy:agg_sum", begin=ManyKeys, begins_from=MANY_ARGUMENTS,
+    summary="Marks keys as used now, and counts them.",
+)  # fmt: skip
+
+
+@command("randomkey", "readonly", since="1.0.0", level=1, tips="request_policy:all_shards nondeterministic_output")
 def random_key(ctx: Context, _args: Args) -> Reply:
-    """Answer a random key, or null if there is none."""
+    """Draws a key at random."""
     db = ctx.db
     for _ in range(RANDOM_TRIES_MAX):
         drawn = draw_key(db.values, ctx.read_random_source.randrange)
@@ -100,8 +131,12 @@ def random_key(ctx: Context, _args: Args) -> Reply:
     return next((key for key, _value in db.items()), None)
 
 
+@command(
+    "rename key:0 newkey:1", "write", keys="RW access delete, OW update", since="1.0.0", level=1, quick=True,
+    sizes_after=renaming,
+)  # fmt: skip
 def rename(ctx: Context, args: Args) -> Reply:
-    """Give a key another name, replacing what was there."""
+    """Gives a key another name."""
     value = _existing(ctx, args[1])
     if args[1] != args[2]:
         _move(ctx.db, args[1], ctx.db, args[2], value)
@@ -109,8 +144,12 @@ def rename(ctx: Context, args: Args) -> Reply:
     return OK
 
 
+@command(
+    "renamenx key:0 newkey:1", "write fast", keys="RW access delete, OW insert", since="1.0.0", level=1,
+    sizes_after=renaming,
+)  # fmt: skip
 def rename_if_absent(ctx: Context, args: Args) -> Reply:
-    """Give a key another name unless that is taken."""
+    """Gives a key another name if it is free."""
     value = _existing(ctx, args[1])
     if args[1] == args[2] or ctx.db.get(args[2]) is not None:
         return 0
@@ -125,21 +164,6 @@ def _tell_renamed(ctx: Context, args: Args) -> None:
         ctx.on_event(GENERIC, b"rename_to", args[2])
 
 
-def move(ctx: Context, args: Args) -> Reply:
-    """Move a key to another database unless its name is taken there."""
-    target = database_of(ctx, args[2])
-    if target is ctx.db:
-        raise RequestError(SAME_OBJECTS)
-    value = ctx.db.get(args[1])
-    if value is None or target.get(args[1]) is not None:
-        return 0
-    _move(ctx.db, args[1], target, args[1], value)
-    if ctx.on_event is not None:
-        ctx.on_event(GENERIC, b"move_from", args[1])
-        _tell_in(ctx, target, b"move_to", args[1])
-    return 1
-
-
 def _tell_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
     """Tell what happened to a key of another database than the command's."""
     if ctx.on_event is not None:
@@ -148,8 +172,12 @@ def _tell_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
         ctx.db = own
 
 
+@command(
+    "copy source:0 destination:1 [DB=destination-db:integer] [REPLACE]", "write denyoom", keys="RO access, OW update",
+    since="6.2.0", level=1, complexity=OF_VALUE, copies_to=1,
+)  # fmt: skip
 def copy(ctx: Context, args: Args) -> Reply:
-    """Copy a key, perhaps to another database."""
+    """Copies a key."""
     target, replaces = _copy_options(ctx, args)
     source_key, target_key = args[1], args[2]
     if target is ctx.db and source_key == target_key:
@@ -163,6 +191,22 @@ def copy(ctx: Context, args: Args) -> Reply:
         return 0
     target.replace(target_key, type_of(value).copied(value), ctx.db.expiry_of(source_key))
     _tell_in(ctx, target, b"copy_to", target_key)
+    return 1
+
+
+@command("move key:0 db:integer", "write fast", keys="RW access update", since="1.0.0", level=1)
+def move(ctx: Context, args: Args) -> Reply:
+    """Moves a key to another database."""
+    target = database_of(ctx, args[2])
+    if target is ctx.db:
+        raise RequestError(SAME_OBJECTS)
+    value = ctx.db.get(args[1])
+    if value is None or target.get(args[1]) is not None:
+        return 0
+    _move(ctx.db, args[1], target, args[1], value)
+    if ctx.on_event is not None:
+        ctx.on_event(GENERIC, b"move_from", args[1])
+        _tell_in(ctx, target, b"move_to", args[1])
     return 1
 
 
@@ -218,20 +262,35 @@ def _database(ctx: Context, number: int) -> Database:
     return ctx.databases[number]
 
 
+@command(
+    "dbsize", "readonly fast", since="1.0.0", level=1, group="server", categories="keyspace",
+    tips="request_policy:all_shards response_policy:agg_sum",
+)  # fmt: skip
 def db_size(ctx: Context, _args: Args) -> Reply:
-    """Answer how many keys the database stores, those included that are due and not yet removed, as Redis does."""
+    """Counts the keys of the database.
+
+    As in Redis, expired keys count until they are removed.
+    """
     return ctx.db.key_count
 
 
+@command(
+    "flushdb [async<ASYNC@4.0.0 | SYNC@6.2.0>]", "write", since="1.0.0", level=1, group="server",
+    categories="keyspace dangerous", tips="request_policy:all_shards response_policy:all_succeeded",
+)  # fmt: skip
 def flush_db(ctx: Context, args: Args) -> Reply:
-    """Drop every key of the database."""
+    """Drops all keys of the database."""
     _check_flush_mode(args)
     ctx.db.flush()
     return OK
 
 
+@command(
+    "flushall [async<ASYNC@4.0.0 | SYNC@6.2.0>]", "write", since="1.0.0", level=1, group="server",
+    categories="keyspace dangerous", tips="request_policy:all_shards response_policy:all_succeeded",
+)  # fmt: skip
 def flush_all(ctx: Context, args: Args) -> Reply:
-    """Drop every key of every database."""
+    """Drops all keys of all databases."""
     _check_flush_mode(args)
     for db in ctx.databases:
         db.flush()
@@ -243,8 +302,12 @@ def _check_flush_mode(args: Args) -> None:
         raise RequestError(SYNTAX_ERROR)
 
 
+@command(
+    "swapdb index1:integer index2:integer", "write fast", since="4.0.0", level=1, group="server",
+    categories="keyspace dangerous",
+)  # fmt: skip
 def swap_db(ctx: Context, args: Args) -> Reply:
-    """Exchange the keys of two databases."""
+    """Exchanges the keys of two databases."""
     first = database_number(ctx, args[1], "invalid first DB index")
     second = database_number(ctx, args[2], "invalid second DB index")
     left, right = _database(ctx, first), _database(ctx, second)
@@ -259,58 +322,3 @@ def swap_db(ctx: Context, args: Args) -> Reply:
             for db in (left, right):
                 left.notifications.happened(db, WHOLE, b"swapdb", b"")
     return OK
-
-
-_generic = Family("generic", "keyspace").spec
-_server = Family("server", "keyspace").spec
-
-
-def dangerous(spec: CommandSpec) -> CommandSpec:
-    """Return a row with the ACL category of commands that administrators may want to forbid."""
-    return replace(spec, categories=spec.categories | {"dangerous"})
-
-
-ROWS = [
-    _generic("del", delete, -2, "write", ALL_KEYS, "1.0.0", "Removes keys.", OF_KEYS),
-    _generic(
-        "unlink", delete, -2, "write fast", ALL_KEYS, "4.0.0", "Removes keys, just as DEL does.", OF_KEYS, quick=False
-    ),
-    _generic(
-        "exists",
-        exists,
-        -2,
-        "readonly fast",
-        ALL_KEYS,
-        "1.0.0",
-        "Counts which of the keys exist.",
-        OF_KEYS,
-        quick=False,
-        begin_many=ManyKeys,
-    ),
-    _generic("type", type_, 2, "readonly fast", ONE_KEY, "1.0.0", "Tells the type of the value at a key."),
-    _generic(
-        "touch",
-        exists,
-        -2,
-        "readonly fast",
-        ALL_KEYS,
-        "3.2.1",
-        "Marks keys as used now, and counts them.",
-        OF_KEYS,
-        quick=False,
-        begin_many=ManyKeys,
-    ),
-    _generic("randomkey", random_key, 1, "readonly", NO_KEYS, "1.0.0", "Draws a key at random."),
-    renaming(_generic("rename", rename, 3, "write", TWO_KEYS, "1.0.0", "Gives a key another name.", quick=True)),
-    renaming(
-        _generic(
-            "renamenx", rename_if_absent, 3, "write fast", TWO_KEYS, "1.0.0", "Gives a key another name if it is free."
-        )
-    ),
-    copying(_generic("copy", copy, -3, "write denyoom", TWO_KEYS, "6.2.0", "Copies a key.", OF_VALUE), target_at=1),
-    _generic("move", move, 3, "write fast", ONE_KEY, "1.0.0", "Moves a key to another database."),
-    _server("dbsize", db_size, 1, "readonly fast", NO_KEYS, "1.0.0", "Counts the keys of the database."),
-    dangerous(_server("flushdb", flush_db, -1, "write", NO_KEYS, "1.0.0", "Drops all keys of the database.")),
-    dangerous(_server("flushall", flush_all, -1, "write", NO_KEYS, "1.0.0", "Drops all keys of all databases.")),
-    dangerous(_server("swapdb", swap_db, 3, "write fast", NO_KEYS, "4.0.0", "Exchanges the keys of two databases.")),
-]

@@ -8,15 +8,14 @@ Reference: the Redis command pages of OBJECT.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
 
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, Handler, KeySpec, Plane
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 
 SHARED_INTEGERS: Final = 10_000
@@ -28,48 +27,6 @@ ADJUSTS: Final = (
 )
 NOT_LFU: Final = f"An LFU maxmemory policy is not selected, access frequency not tracked. {ADJUSTS}"
 IS_LFU: Final = f"An LFU maxmemory policy is selected, idle time not tracked. {ADJUSTS}"
-
-
-def encoding(ctx: Context, args: Args) -> Reply:
-    """Answer the name of a value's inner form."""
-    value = ctx.db.get(args[2])
-    return None if value is None else type_of(value).encoding(value)
-
-
-def reference_count(ctx: Context, args: Args) -> Reply:
-    """Answer how many references Redis would count."""
-    value: Value | None = ctx.db.get(args[2])
-    return None if value is None else references_of(value)
-
-
-def references_of(value: Value) -> int:
-    """Return how many references Redis would count."""
-    return SHARED_COUNT if type(value) is int and 0 <= value < SHARED_INTEGERS else 1
-
-
-def idle_seconds(ctx: Context, args: Args) -> Reply:
-    """Answer how long ago a key was used, in seconds."""
-    db = ctx.db
-    if db.get(args[2]) is None:
-        return None
-    now_ms = ctx.clock.now_ms
-    access = db.track_use(now_ms)
-    if access.lfu:
-        raise RequestError(IS_LFU)
-    access.asked_ms = now_ms
-    return access.idle_ms(args[2], now_ms) // 1000
-
-
-def frequency(ctx: Context, args: Args) -> Reply:
-    """Answer the logarithmic counter of a key's use."""
-    db = ctx.db
-    if db.get(args[2]) is None:
-        return None
-    if db.access is None or not db.access.lfu:
-        raise RequestError(NOT_LFU)
-    return db.access.frequency(args[2], ctx.clock.now_ms)
-
-
 HELP_LINES: Final = """
 ENCODING <key>
     Name the inner form of the value.
@@ -81,29 +38,62 @@ REFCOUNT <key>
     Count the references to the value.
 """
 
-KEY_AT_2: Final = KeySpec(2, 2, 1)
+command = CommandGroup("generic")
+
+command.container("object", "Holds the commands that show a value's inside.", HELP_LINES, since="2.2.3", has_key=True)
 
 
-def _subcommand(name: str, run: Handler, summary: str, since: str = "2.2.3") -> CommandSpec:
-    return server_row(
-        f"object|{name}", run, 3, "readonly", "keyspace", since, summary,
-        group="generic", keys=KEY_AT_2, plane=Plane.DATA,
-    )  # fmt: skip
+@command(
+    "object|encoding key:0", "readonly", keys="RO", since="2.2.3", level=1, tips="nondeterministic_output",
+    touches_keys=False,
+)  # fmt: skip
+def encoding(ctx: Context, args: Args) -> Reply:
+    """Names the inner form of a value."""
+    value = ctx.db.get(args[2])
+    return None if value is None else type_of(value).encoding(value)
 
 
-_CONTAINER = container(
-    "object",
-    [
-        _subcommand("encoding", encoding, "Names the inner form of a value."),
-        _subcommand("freq", frequency, "Tells how often a key is used.", "4.0.0"),
-        _subcommand("idletime", idle_seconds, "Tells how long ago a key was used."),
-        _subcommand("refcount", reference_count, "Counts the references to a value."),
-    ],
-    "2.2.3",
-    "Holds the commands that show a value's inside.",
-    help_lines=HELP_LINES,
-    help_categories="keyspace",
-    group="generic",
-)
+def references_of(value: Value) -> int:
+    """Return how many references Redis would count."""
+    return SHARED_COUNT if type(value) is int and 0 <= value < SHARED_INTEGERS else 1
 
-ROWS = [replace(_CONTAINER, plane=Plane.DATA, find_keys=lambda args: args[2:3])]
+
+@command(
+    "object|freq key:0", "readonly", keys="RO", since="4.0.0", level=1, tips="nondeterministic_output",
+    touches_keys=False,
+)  # fmt: skip
+def frequency(ctx: Context, args: Args) -> Reply:
+    """Tells how often a key is used."""
+    db = ctx.db
+    if db.get(args[2]) is None:
+        return None
+    if db.access is None or not db.access.lfu:
+        raise RequestError(NOT_LFU)
+    return db.access.frequency(args[2], ctx.clock.now_ms)
+
+
+@command(
+    "object|idletime key:0", "readonly", keys="RO", since="2.2.3", level=1, tips="nondeterministic_output",
+    touches_keys=False,
+)  # fmt: skip
+def idle_seconds(ctx: Context, args: Args) -> Reply:
+    """Tells how long ago a key was used."""
+    db = ctx.db
+    if db.get(args[2]) is None:
+        return None
+    now_ms = ctx.clock.now_ms
+    access = db.track_use(now_ms)
+    if access.lfu:
+        raise RequestError(IS_LFU)
+    access.asked_ms = now_ms
+    return access.idle_ms(args[2], now_ms) // 1000
+
+
+@command(
+    "object|refcount key:0", "readonly", keys="RO", since="2.2.3", level=1, tips="nondeterministic_output",
+    touches_keys=False,
+)  # fmt: skip
+def reference_count(ctx: Context, args: Args) -> Reply:
+    """Counts the references to a value."""
+    value: Value | None = ctx.db.get(args[2])
+    return None if value is None else references_of(value)

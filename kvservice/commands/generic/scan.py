@@ -15,20 +15,18 @@ from __future__ import annotations
 import re
 from binascii import crc32
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.glob import is_literal, matcher
-from kvservice.commands.generic.keys import dangerous
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.pausing import PIECE, each, each_of, pause
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import NO_KEYS, Args, Walk
+from kvservice.protocol.table import Args, Walk
 from kvservice.state_machine.context import Context
 
 AT_ONCE_KEYS: Final = 5_000
@@ -38,20 +36,7 @@ COUNT_DEFAULT: Final = 10
 CURSOR_MAX: Final = (1 << 64) - 1
 CURSOR_FORM: Final = re.compile(rb"[+-]?[0-9]+")
 
-
-def scan(ctx: Context, args: Args) -> Reply:
-    """Answer the next cursor and some keys."""
-    cursor = parse_cursor(args[1])
-    count, pattern, type_name = options_of(args, 2)
-    ctx.expect(min(count, ctx.db.key_count))
-    next_cursor, keys = walk(ctx.db, cursor, count)
-    if pattern is not None:
-        matches = matcher(pattern)
-        keys = [key for key in each(keys) if matches(key)]
-    if type_name is not None:
-        get = ctx.db.get
-        keys = [key for key in each(keys) if (value := get(key)) is not None and type_of(value).type_name == type_name]
-    return [b"%d" % next_cursor, list(keys)]
+command = CommandGroup("generic")
 
 
 def parse_cursor(text: bytes) -> int:
@@ -130,8 +115,18 @@ def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[byt
     return db.live_among(slot, [key for _place, key in ordered]), last
 
 
+def begin_keys(ctx: Context, args: Args) -> Walk | None:
+    """Begin KEYS in slices where there are very many."""
+    return None if ctx.db.key_count <= AT_ONCE_KEYS or is_literal(args[1]) else Listing(ctx, args[1])
+
+
+@command(
+    "keys pattern:pattern", "readonly", since="1.0.0", level=1, categories="keyspace dangerous",
+    complexity="O(N) where N is the number of keys in the database",
+    tips="request_policy:all_shards nondeterministic_output_order", begin=begin_keys,
+)  # fmt: skip
 def keys(ctx: Context, args: Args) -> Reply:
-    """Answer all live keys that match a pattern."""
+    """Lists the keys that match a pattern."""
     db, pattern = ctx.db, args[1]
     if is_literal(pattern):
         return [pattern] if db.get(pattern) is not None else []
@@ -140,6 +135,33 @@ def keys(ctx: Context, args: Args) -> Reply:
     live = each_of(key for slot in range(SLOTS) if values[slot] for key in db.live_keys(slot))
     matching: Iterable[bytes] = live if pattern == b"*" else filter(matcher(pattern), live)
     return [*matching]
+
+
+def begin_scan(ctx: Context, args: Args) -> Walk | None:
+    """Begin SCAN in slices where it asks for very many."""
+    parse_cursor(args[1])
+    count, _pattern, _type_name = options_of(args, 2)
+    return None if min(count, ctx.db.key_count) <= AT_ONCE_KEYS else LongScan(ctx, args)
+
+
+@command(
+    "scan cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer] [TYPE=type@6.0.0]", "readonly", since="2.8.0",
+    level=1, complexity="O(N) where N is COUNT", tips="nondeterministic_output request_policy:special",
+    begin=begin_scan,
+)  # fmt: skip
+def scan(ctx: Context, args: Args) -> Reply:
+    """Walks the keys of a database, some a call."""
+    cursor = parse_cursor(args[1])
+    count, pattern, type_name = options_of(args, 2)
+    ctx.expect(min(count, ctx.db.key_count))
+    next_cursor, keys = walk(ctx.db, cursor, count)
+    if pattern is not None:
+        matches = matcher(pattern)
+        keys = [key for key in each(keys) if matches(key)]
+    if type_name is not None:
+        get = ctx.db.get
+        keys = [key for key in each(keys) if (value := get(key)) is not None and type_of(value).type_name == type_name]
+    return [b"%d" % next_cursor, list(keys)]
 
 
 class Listing:
@@ -214,33 +236,3 @@ class LongScan:
     def reply(self) -> Reply:
         """Return the next cursor and the keys."""
         return [self._cursor, self._found]
-
-
-def begin_keys(ctx: Context, args: Args) -> Walk | None:
-    """Begin KEYS in slices where there are very many."""
-    return None if ctx.db.key_count <= AT_ONCE_KEYS or is_literal(args[1]) else Listing(ctx, args[1])
-
-
-def begin_scan(ctx: Context, args: Args) -> Walk | None:
-    """Begin SCAN in slices where it asks for very many."""
-    parse_cursor(args[1])
-    count, _pattern, _type_name = options_of(args, 2)
-    return None if min(count, ctx.db.key_count) <= AT_ONCE_KEYS else LongScan(ctx, args)
-
-
-_row = Family("generic", "keyspace").spec
-_OF_ALL: Final = "O(N) where N is the number of keys in the database"
-_OF_CALL: Final = "O(N) where N is COUNT"
-
-ROWS = [
-    replace(
-        dangerous(_row("keys", keys, 2, "readonly", NO_KEYS, "1.0.0", "Lists the keys that match a pattern.", _OF_ALL)),
-        begin=begin_keys,
-        begins_from=0,
-    ),
-    replace(
-        _row("scan", scan, -2, "readonly", NO_KEYS, "2.8.0", "Walks the keys of a database, some a call.", _OF_CALL),
-        begin=begin_scan,
-        begins_from=0,
-    ),
-]

@@ -12,24 +12,22 @@ Reference: the Redis command pages of SORT and SORT_RO; redis/src/sort.c.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
 from operator import itemgetter
 from typing import Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import dropped
-from kvservice.commands.base.declare import Family, making_collection
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.list_encodings import settle
-from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of, sliced, spans, texts_of
+from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of, spans, texts_of
 from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.generic.sort_weights import weights_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.events import LIST
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import STRING_TYPES, text_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args, CommandSpec
+from kvservice.protocol.table import Args, KeysAnywhere
 from kvservice.state_machine.context import Context
 from kvservice.structures import Hash, List, Set, SortedSet
 from replication.feature_level import CORRECTED_LEVEL
@@ -42,6 +40,11 @@ STORED_BYTES_MAX: Final = 256 * 1024 * 1024
 """With GET, each of many elements can find the same large value, so the result is not bounded by the data."""
 WORDS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
 """Options, and how many arguments each of them takes."""
+_OF_SORTED: Final = "O(N+M*log(M)) where N is the number of elements to sort and M the number of elements returned"
+_PATTERN_KEYS: Final = KeysAnywhere("RO access", "BY and GET look at keys whose names are made from the elements.")
+_STORE_KEY: Final = KeysAnywhere("OW update", "STORE and its key may come anywhere among the options.")
+
+command = CommandGroup("generic")
 
 
 class Pattern:
@@ -287,16 +290,6 @@ def _stored(ctx: Context, key: bytes, result: List) -> int:
     return len(result)
 
 
-def sort(ctx: Context, args: Args) -> Reply:
-    """Answer elements in order, or store them."""
-    return _sorted(ctx, args, may_store=True)
-
-
-def sort_ro(ctx: Context, args: Args) -> Reply:
-    """Answer elements in order."""
-    return _sorted(ctx, args, may_store=False)
-
-
 def keys_of(args: Args) -> Sequence[bytes]:
     """Return the key that is sorted, and the one where the last STORE puts the result."""
     keys = [args[1]]
@@ -311,25 +304,23 @@ def keys_of(args: Args) -> Sequence[bytes]:
     return keys
 
 
-_row = Family("generic", "list", COLLECTIONS_LEVEL).spec
-_OF_SORTED: Final = "O(N+M*log(M)) where N is the number of elements to sort and M the number of elements returned"
+@command(
+    "sort key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] [GET=pattern:pattern:1++] "
+    "[order<ASC | DESC>] [ALPHA=sorting:token] [STORE=destination:2]", "write denyoom", keys="RO access, OW update",
+    since="1.0.0", level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, find_keys=keys_of,
+    makes_collection=True, copies_to=1, more_keys=(_PATTERN_KEYS, _STORE_KEY),
+)  # fmt: skip
+def sort(ctx: Context, args: Args) -> Reply:
+    """Sorts a list, set or sorted set, and may store it."""
+    return _sorted(ctx, args, may_store=True)
 
 
-def _for_all(spec: CommandSpec) -> CommandSpec:
-    return replace(spec, categories=spec.categories | {"set", "sortedset", "dangerous"})
-
-
-ROWS: Final = [
-    _for_all(
-        making_collection(_row(
-            "sort", sort, -2, "write denyoom", ONE_KEY, "1.0.0", "Sorts a list, set or sorted set, and may store it.",
-            _OF_SORTED, find_keys=keys_of,
-        ), target_at=1)
-    ),
-    _for_all(
-        sliced(_row(
-            "sort_ro", sort_ro, -2, "readonly", ONE_KEY, "7.0.0", "Sorts a list, set or sorted set.",
-            _OF_SORTED, find_keys=lambda args: args[1:2],
-        ))
-    ),
-]  # fmt: skip
+@command(
+    "sort_ro key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] "
+    "[GET=pattern:pattern:1++] [order<ASC | DESC>] [ALPHA=sorting:token]", "readonly", keys="RO access", since="7.0.0",
+    level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, sliced=True,
+    find_keys=lambda args: args[1:2], more_keys=(_PATTERN_KEYS,),
+)  # fmt: skip
+def sort_ro(ctx: Context, args: Args) -> Reply:
+    """Sorts a list, set or sorted set."""
+    return _sorted(ctx, args, may_store=False)

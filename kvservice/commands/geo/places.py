@@ -12,22 +12,24 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.collections import read
-from kvservice.commands.base.declare import Family
-from kvservice.commands.base.sliced_reads import of_named, sliced
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import of_named
 from kvservice.commands.geo.grid import geohash_of, place_of, score_of
 from kvservice.commands.geo.shapes import LATITUDE_MAX, LONGITUDE_MAX, QUICK, distance_m
 from kvservice.commands.sorted_sets.members import scores_of, zadd
 from kvservice.commands.sorted_sets.scores import score_of as number_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, Coordinate, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
 ADDING: Final = frozenset({b"NX", b"XX", b"CH"})
 UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
+_OF_NAMED: Final = "O(N) where N is the number of members named"
+
+command = CommandGroup("geo")
 
 
 def place_in(longitude: bytes, latitude: bytes) -> tuple[float, float]:
@@ -56,8 +58,13 @@ def told_distance(distance: float) -> bytes:
     return b"%d.%04d" % divmod(round(distance * 10_000), 10_000)
 
 
+@command(
+    "geoadd key:0 [condition<NX | XX>@6.2.0] [CH=change:token@6.2.0] longitude_latitude_member(longitude:double "
+    "latitude:double member)+", "write denyoom", keys="RW update", since="3.2.0", level=2,
+    complexity="O(M*log(N)) where M is the number of members named and N that of all",
+)  # fmt: skip
 def geoadd(ctx: Context, args: Args) -> Reply:
-    """Add members with their places, as ZADD adds them with scores."""
+    """Adds members with their places."""
     first = 2
     while first < len(args) and args[first].upper() in ADDING:
         first += 1
@@ -70,8 +77,12 @@ def geoadd(ctx: Context, args: Args) -> Reply:
     return zadd(ctx, [b"ZADD", *args[1:first], *pairs])
 
 
+@command(
+    "geopos key:0 member+", "readonly", keys="RO access", since="3.2.0", level=2, arity=-2, complexity=_OF_NAMED,
+    sliced=True,
+)  # fmt: skip
 def geopos(ctx: Context, args: Args) -> Reply:
-    """Answer the places of members, null for each that is missing."""
+    """Answers the places of members."""
     return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _places_of)
 
 
@@ -79,8 +90,12 @@ def _places_of(members: SortedSet, names: Args) -> list[Reply]:
     return [NULL_ARRAY if score is None else told_place(place_of(score)) for score in scores_of(members, names)]
 
 
+@command(
+    "geohash key:0 member+", "readonly", keys="RO access", since="3.2.0", level=2, arity=-2, complexity=_OF_NAMED,
+    sliced=True,
+)  # fmt: skip
 def geohash(ctx: Context, args: Args) -> Reply:
-    """Answer the geohashes of members, null for each that is missing."""
+    """Answers the geohashes of members."""
     return of_named(read(ctx, args[1], SortedSet) or SortedSet(), args, _geohashes_of)
 
 
@@ -88,8 +103,9 @@ def _geohashes_of(members: SortedSet, names: Args) -> list[Reply]:
     return [None if score is None else geohash_of(score) for score in scores_of(members, names)]
 
 
+@command("geodist key:0 member1 member2 [unit<M | KM | FT | MI>]", "readonly", keys="RO access", since="3.2.0", level=2)
 def geodist(ctx: Context, args: Args) -> Reply:
-    """Answer the distance between two members, null if one is missing."""
+    """Answers the distance between two members."""
     if len(args) > 5:
         raise RequestError(SYNTAX_ERROR)
     unit_m = unit_in(args[4]) if len(args) == 5 else 1.0
@@ -97,15 +113,3 @@ def geodist(ctx: Context, args: Args) -> Reply:
     if one is None or other is None:
         return None
     return told_distance(distance_m(*place_of(one), *place_of(other), QUICK) / unit_m)
-
-
-_row = Family("geo", "geo", COLLECTIONS_LEVEL).spec
-_EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N that of all"
-_OF_NAMED: Final = "O(N) where N is the number of members named"
-
-ROWS: Final = [
-    _row("geoadd", geoadd, -5, "write denyoom", ONE_KEY, "3.2.0", "Adds members with their places.", _EACH_LOG),
-    sliced(_row("geopos", geopos, -2, "readonly", ONE_KEY, "3.2.0", "Answers the places of members.", _OF_NAMED)),
-    sliced(_row("geohash", geohash, -2, "readonly", ONE_KEY, "3.2.0", "Answers the geohashes of members.", _OF_NAMED)),
-    _row("geodist", geodist, -4, "readonly", ONE_KEY, "3.2.0", "Answers the distance between two members."),
-]

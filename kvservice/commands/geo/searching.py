@@ -16,8 +16,8 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import read
-from kvservice.commands.base.declare import Family, making_collection
-from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of, sliced
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of
 from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.geo.grid import Found, found_in, place_of, ranges_around
 from kvservice.commands.geo.places import place_in, told_distance, told_place, unit_in
@@ -26,10 +26,9 @@ from kvservice.commands.sorted_sets.encodings import gathered, store
 from kvservice.commands.sorted_sets.scores import score_of as number_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.long_reply import Pieces
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args, Handler, KeySpec
+from kvservice.protocol.table import Args, Handler, KeysAfter
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
@@ -37,6 +36,9 @@ PIECE: Final = 256
 """So many members are taken from the sorted set at a time: ANY may end the search early."""
 MARGIN: Final = 1 + 1e-7
 """By how much a shape grows so that the quick functions leave out nothing that is in it."""
+_AROUND: Final = "O(N+log(M)) where N is the number of members near the shape and M that of all"
+
+command = CommandGroup("geo")
 
 
 class _Wish:
@@ -272,16 +274,29 @@ def _told(found: Found, wish: _Wish) -> Reply:
     return told
 
 
+@command(
+    "geosearch key:0 from<FROMMEMBER=member | FROMLONLAT=longitude_latitude(longitude:double latitude:double)> "
+    "by<circle(BYRADIUS=radius:double unit<M | KM | FT | MI>) | box(BYBOX=width:double height:double unit<M | KM | "
+    "FT | MI>)> [order<ASC | DESC>] [count(COUNT=count:integer [ANY])] [WITHCOORD] [WITHDIST] [WITHHASH]", "readonly",
+    keys="RO access", since="6.2.0", level=2, complexity=_AROUND, sliced=True,
+)  # fmt: skip
 def geosearch(ctx: Context, args: Args) -> Reply:
-    """Answer the members in a circle or box."""
+    """Answers the members in a circle or box."""
     members = read(ctx, args[1], SortedSet)
     wish = _SearchWish(args[0], members, may_store=False)
     wish.take_options(args, 2)
     return _answer(ctx, members, wish)
 
 
+@command(
+    "geosearchstore destination:0 source:1 from<FROMMEMBER=member | FROMLONLAT=longitude_latitude(longitude:double "
+    "latitude:double)> by<circle(BYRADIUS=radius:double unit<M | KM | FT | MI>) | box(BYBOX=width:double "
+    "height:double unit<M | KM | FT | MI>)> [order<ASC | DESC>] [count(COUNT=count:integer [ANY])] [STOREDIST]",
+    "write denyoom", keys="OW update, RO access", since="6.2.0", level=2, complexity=_AROUND, makes_collection=True,
+    copies_to=0,
+)  # fmt: skip
 def geosearchstore(ctx: Context, args: Args) -> Reply:
-    """Store the members in a circle or box as a sorted set of its own; answer how many there are."""
+    """Stores the members in a circle or box."""
     members = read(ctx, args[2], SortedSet)
     wish = _SearchWish(args[0], members, may_store=False)
     wish.store_key = args[1]
@@ -301,6 +316,35 @@ def _around_place(may_store: bool) -> Handler:
     return run
 
 
+def _keys_of(args: Args) -> Sequence[bytes]:
+    """Return the key, and the one behind the last STORE or STOREDIST."""
+    stored: list[bytes] = []
+    position = 5
+    while position < len(args) - 1:
+        if args[position].upper() in (b"STORE", b"STOREDIST"):
+            position += 1
+            stored = [args[position]]
+        position += 1
+    return [args[1], *stored]
+
+
+command.add(
+    _around_place(True),
+    "georadius key:0 longitude:double latitude:double radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] "
+    "[WITHHASH] [count(COUNT=count:integer [ANY@6.2.0])] [order<ASC | DESC>] [STORE=key:1] [STOREDIST=key:2]",
+    "write denyoom", keys="RO access, OW update", since="3.2.0", level=2, complexity=_AROUND, find_keys=_keys_of,
+    makes_collection=True, copies_to=1, more_keys=(KeysAfter("STORE", 6), KeysAfter("STOREDIST", 6)),
+    summary="Answers or stores the members in a circle (GEOSEARCH's old form).",
+)  # fmt: skip
+command.add(
+    _around_place(False),
+    "georadius_ro key:0 longitude:double latitude:double radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] "
+    "[WITHHASH] [count(COUNT=count:integer [ANY@6.2.0])] [order<ASC | DESC>]", "readonly", keys="RO access",
+    since="3.2.10", level=2, complexity=_AROUND, sliced=True,
+    summary="Answers the members in a circle (GEOSEARCH's old form).",
+)  # fmt: skip
+
+
 def _around_member(may_store: bool) -> Handler:
     def run(ctx: Context, args: Args) -> Reply:
         members = read(ctx, args[1], SortedSet)
@@ -316,43 +360,17 @@ def _around_member(may_store: bool) -> Handler:
     return run
 
 
-def _keys_of(args: Args) -> Sequence[bytes]:
-    """Return the key, and the one behind the last STORE or STOREDIST."""
-    stored: list[bytes] = []
-    position = 5
-    while position < len(args) - 1:
-        if args[position].upper() in (b"STORE", b"STOREDIST"):
-            position += 1
-            stored = [args[position]]
-        position += 1
-    return [args[1], *stored]
-
-
-_row = Family("geo", "geo", COLLECTIONS_LEVEL).spec
-_AROUND: Final = "O(N+log(M)) where N is the number of members near the shape and M that of all"
-
-ROWS: Final = [
-    sliced(_row(
-        "geosearch", geosearch, -7, "readonly", ONE_KEY, "6.2.0", "Answers the members in a circle or box.", _AROUND
-    )),
-    making_collection(_row(
-        "geosearchstore", geosearchstore, -8, "write denyoom", KeySpec(1, 2), "6.2.0",
-        "Stores the members in a circle or box.", _AROUND,
-    )),
-    making_collection(_row(
-        "georadius", _around_place(True), -6, "write denyoom", ONE_KEY, "3.2.0",
-        "Answers or stores the members in a circle (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
-    ), target_at=1),
-    sliced(_row(
-        "georadius_ro", _around_place(False), -6, "readonly", ONE_KEY, "3.2.10",
-        "Answers the members in a circle (GEOSEARCH's old form).", _AROUND,
-    )),
-    making_collection(_row(
-        "georadiusbymember", _around_member(True), -5, "write denyoom", ONE_KEY, "3.2.0",
-        "Answers or stores the members around one of them (GEOSEARCH's old form).", _AROUND, find_keys=_keys_of,
-    ), target_at=1),
-    sliced(_row(
-        "georadiusbymember_ro", _around_member(False), -5, "readonly", ONE_KEY, "3.2.10",
-        "Answers the members around one of them (GEOSEARCH's old form).", _AROUND,
-    )),
-]  # fmt: skip
+command.add(
+    _around_member(True),
+    "georadiusbymember key:0 member radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] "
+    "[count(COUNT=count:integer [ANY])] [order<ASC | DESC>] [STORE=key:1] [STOREDIST=key:2]", "write denyoom",
+    keys="RO access, OW update", since="3.2.0", level=2, complexity=_AROUND, find_keys=_keys_of, makes_collection=True,
+    copies_to=1, more_keys=(KeysAfter("STORE", 5), KeysAfter("STOREDIST", 5)),
+    summary="Answers or stores the members around one of them (GEOSEARCH's old form).",
+)  # fmt: skip
+command.add(
+    _around_member(False),
+    "georadiusbymember_ro key:0 member radius:double unit<M | KM | FT | MI> [WITHCOORD] [WITHDIST] [WITHHASH] "
+    "[count(COUNT=count:integer [ANY])] [order<ASC | DESC>]", "readonly", keys="RO access", since="3.2.10", level=2,
+    complexity=_AROUND, sliced=True, summary="Answers the members around one of them (GEOSEARCH's old form).",
+)  # fmt: skip

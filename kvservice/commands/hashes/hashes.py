@@ -13,22 +13,26 @@ from typing import Final
 from kvservice.commands.base import long_double, random_members
 from kvservice.commands.base.arguments import NOT_A_FLOAT, SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import closed, opened, read, signal_modified
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
-from kvservice.commands.base.sliced_reads import LONG_FROM, items_of, later, of_named, sliced
+from kvservice.commands.base.sliced_reads import LONG_FROM, items_of, later, of_named
 from kvservice.commands.generic.scan_members import scan_members
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import HASH
 from kvservice.keyspace.pausing import summed
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import OK, PairsReply, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Hash
 
 LISTPACK, HASHTABLE = 0, 1
 VALUES_COUNT_MAX: Final = INT64_MAX // 2
+_OF_NAMED: Final = "O(N) where N is the number of fields named"
+_OF_ALL: Final = "O(N) where N is the number of fields"
+_OF_ANSWERED: Final = "O(N) where N is the number of fields answered"
+
+command = CommandGroup("hash")
 
 
 def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int:
@@ -45,29 +49,39 @@ def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int
     return added
 
 
+@command(
+    "hset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
+    complexity=_OF_NAMED,
+)  # fmt: skip
 def hset(ctx: Context, args: Args) -> Reply:
-    """Set fields and answer how many are new."""
+    """Sets fields of a hash."""
     if len(args) % 2:
         raise RequestError("wrong number of arguments for 'hset' command")
     return store(ctx, opened(ctx, args[1], Hash), args)
 
 
+@command(
+    "hmset key:0 field_value(field value)+", "write denyoom fast", keys="RW update", since="2.0.0", level=2,
+    complexity=_OF_NAMED,
+)  # fmt: skip
 def hmset(ctx: Context, args: Args) -> Reply:
-    """Set fields."""
+    """Sets fields of a hash (HSET's old form)."""
     if len(args) % 2:
         raise RequestError("wrong number of arguments for 'hmset' command")
     store(ctx, opened(ctx, args[1], Hash), args)
     return OK
 
 
+@command("hsetnx key:0 field value", "write denyoom fast", keys="RW insert", since="2.0.0", level=2)
 def hsetnx(ctx: Context, args: Args) -> Reply:
-    """Set a field if it is not there; answer 1 if it was set."""
+    """Sets a field of a hash if it is not there."""
     fields = opened(ctx, args[1], Hash)
     return 0 if fields.get(args[2]) is not None else store(ctx, fields, args)
 
 
+@command("hincrby key:0 field increment:integer", "write denyoom fast", keys="RW access update", since="2.0.0", level=2)
 def hincrby(ctx: Context, args: Args) -> Reply:
-    """Add a number to the integer of a field, which counts as 0 if it is missing; answer the sum."""
+    """Adds a number to the integer of a field."""
     amount = integer(args[3])
     fields = opened(ctx, args[1], Hash)
     text = fields.get(args[2])
@@ -78,8 +92,14 @@ def hincrby(ctx: Context, args: Args) -> Reply:
     return total
 
 
+@command(
+    "hincrbyfloat key:0 field increment:double", "write denyoom fast", keys="RW access update", since="2.6.0", level=2
+)
 def hincrbyfloat(ctx: Context, args: Args) -> Reply:
-    """Add a fraction to the number of a field; the sum is stored and answered as text."""
+    """Adds a fraction to the number of a field.
+
+    The sum is stored and returned as a string.
+    """
     amount = _long_double_of(args[3], NOT_A_FLOAT)
     if amount is None:
         raise RequestError("value is NaN or Infinity")
@@ -102,8 +122,9 @@ def _long_double_of(text: bytes, message: str) -> long_double.LongDouble | None:
         raise RequestError(message) from None
 
 
+@command("hdel key:0 field+", "write fast", keys="RW delete", since="2.0.0", level=2, complexity=_OF_NAMED)
 def hdel(ctx: Context, args: Args) -> Reply:
-    """Remove fields and answer how many there were."""
+    """Removes fields of a hash."""
     fields = opened(ctx, args[1], Hash)
     cost = fields.cost
     removed = summed(fields.remove_all, args, 2)
@@ -113,14 +134,18 @@ def hdel(ctx: Context, args: Args) -> Reply:
     return removed
 
 
+@command("hget key:0 field", "readonly fast", keys="RO access", since="2.0.0", level=2)
 def hget(ctx: Context, args: Args) -> Reply:
-    """Answer the value of a field, or null."""
+    """Answers the value of a field of a hash."""
     fields = read(ctx, args[1], Hash)
     return None if fields is None else fields.get(args[2])
 
 
+@command(
+    "hmget key:0 field+", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_OF_NAMED, sliced=True
+)
 def hmget(ctx: Context, args: Args) -> Reply:
-    """Answer the values of several fields, null where there is none."""
+    """Answers the values of several fields."""
     fields = read(ctx, args[1], Hash)
     return [None] * (len(args) - 2) if fields is None else of_named(fields, args, _values_of)
 
@@ -132,26 +157,33 @@ def _values_of(fields: Hash, names: Args) -> list[bytes | None]:
     return values if len(distinct) == len(names) else [*map(dict(zip(distinct, values, strict=True)).get, names)]
 
 
+@command("hexists key:0 field", "readonly fast", keys="RO", since="2.0.0", level=2)
 def hexists(ctx: Context, args: Args) -> Reply:
-    """Answer whether a field is there."""
+    """Tells whether a hash has a field."""
     fields = read(ctx, args[1], Hash)
     return int(fields is not None and fields.get(args[2]) is not None)
 
 
+@command("hstrlen key:0 field", "readonly fast", keys="RO", since="3.2.0", level=2)
 def hstrlen(ctx: Context, args: Args) -> Reply:
-    """Answer how many bytes the value of a field has."""
+    """Answers the length of a field's value in bytes."""
     fields = read(ctx, args[1], Hash)
     return 0 if fields is None else len(fields.get(args[2]) or b"")
 
 
+@command("hlen key:0", "readonly fast", keys="RO", since="2.0.0", level=2)
 def hlen(ctx: Context, args: Args) -> Reply:
-    """Answer how many fields there are."""
+    """Counts the fields of a hash."""
     fields = read(ctx, args[1], Hash)
     return 0 if fields is None else len(fields)
 
 
+@command(
+    "hgetall key:0", "readonly", keys="RO access", since="2.0.0", level=2, complexity=_OF_ALL,
+    tips="nondeterministic_output_order", sliced=True,
+)  # fmt: skip
 def hgetall(ctx: Context, args: Args) -> Reply:
-    """Answer all fields with their values."""
+    """Answers all fields of a hash."""
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return {}
@@ -162,8 +194,12 @@ def hgetall(ctx: Context, args: Args) -> Reply:
     )
 
 
+@command(
+    "hkeys key:0", "readonly", keys="RO access", since="2.0.0", level=2, complexity=_OF_ALL,
+    tips="nondeterministic_output_order", sliced=True,
+)  # fmt: skip
 def hkeys(ctx: Context, args: Args) -> Reply:
-    """Answer all fields."""
+    """Answers the names of all fields."""
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return []
@@ -172,8 +208,12 @@ def hkeys(ctx: Context, args: Args) -> Reply:
     return later(list, fields, lambda copy: map(_names, items_of(copy)))
 
 
+@command(
+    "hvals key:0", "readonly", keys="RO access", since="2.0.0", level=2, complexity=_OF_ALL,
+    tips="nondeterministic_output_order", sliced=True,
+)  # fmt: skip
 def hvals(ctx: Context, args: Args) -> Reply:
-    """Answer all values."""
+    """Answers the values of all fields."""
     fields = read(ctx, args[1], Hash)
     if fields is None:
         return []
@@ -190,8 +230,12 @@ def _names(pairs: Sequence[tuple[bytes, bytes]]) -> list[Reply]:
     return [field for field, _value in pairs]
 
 
+@command(
+    "hrandfield key:0 [options(count:integer [WITHVALUES])]", "readonly", keys="RO access", since="6.2.0", level=2,
+    complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
+)  # fmt: skip
 def hrandfield(ctx: Context, args: Args) -> Reply:
-    """Answer a random field, or several, with their values if asked."""
+    """Answers random fields."""
     if len(args) == 2:
         fields = read(ctx, args[1], Hash)
         return None if fields is None else fields.at(ctx.read_random_source.randrange(0, len(fields)))[0]
@@ -211,35 +255,10 @@ def hrandfield(ctx: Context, args: Args) -> Reply:
     return PairsReply(chain.from_iterable(pairs)) if with_values else _names(pairs)
 
 
+@command(
+    "hscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer]", "readonly", keys="RO access",
+    since="2.8.0", level=2, complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
+)  # fmt: skip
 def hscan(ctx: Context, args: Args) -> Reply:
-    """Answer the next cursor and some fields with their values."""
+    """Walks the fields of a hash, some a call."""
     return scan_members(ctx, args, Hash, lambda fields: fields.items() if fields.form == LISTPACK else None, _flat)
-
-
-_row = Family("hash", "hash", COLLECTIONS_LEVEL).spec
-_OF_NAMED: Final = "O(N) where N is the number of fields named"
-_OF_ALL: Final = "O(N) where N is the number of fields"
-_OF_ANSWERED: Final = "O(N) where N is the number of fields answered"
-_WRITES: Final = "write denyoom fast"
-_READS: Final = "readonly fast"
-
-ROWS: Final = [
-    _row("hset", hset, -4, _WRITES, ONE_KEY, "2.0.0", "Sets fields of a hash.", _OF_NAMED),
-    _row("hmset", hmset, -4, _WRITES, ONE_KEY, "2.0.0", "Sets fields of a hash (HSET's old form).", _OF_NAMED),
-    _row("hsetnx", hsetnx, 4, _WRITES, ONE_KEY, "2.0.0", "Sets a field of a hash if it is not there."),
-    _row("hincrby", hincrby, 4, _WRITES, ONE_KEY, "2.0.0", "Adds a number to the integer of a field."),
-    _row("hincrbyfloat", hincrbyfloat, 4, _WRITES, ONE_KEY, "2.6.0", "Adds a fraction to the number of a field."),
-    _row("hdel", hdel, -3, "write fast", ONE_KEY, "2.0.0", "Removes fields of a hash.", _OF_NAMED),
-    _row("hget", hget, 3, _READS, ONE_KEY, "2.0.0", "Answers the value of a field of a hash."),
-    sliced(_row("hmget", hmget, -3, _READS, ONE_KEY, "2.0.0", "Answers the values of several fields.", _OF_NAMED)),
-    _row("hexists", hexists, 3, _READS, ONE_KEY, "2.0.0", "Tells whether a hash has a field."),
-    _row("hstrlen", hstrlen, 3, _READS, ONE_KEY, "3.2.0", "Answers the length of a field's value in bytes."),
-    _row("hlen", hlen, 2, _READS, ONE_KEY, "2.0.0", "Counts the fields of a hash."),
-    sliced(_row("hgetall", hgetall, 2, "readonly", ONE_KEY, "2.0.0", "Answers all fields of a hash.", _OF_ALL)),
-    sliced(_row("hkeys", hkeys, 2, "readonly", ONE_KEY, "2.0.0", "Answers the names of all fields.", _OF_ALL)),
-    sliced(_row("hvals", hvals, 2, "readonly", ONE_KEY, "2.0.0", "Answers the values of all fields.", _OF_ALL)),
-    sliced(_row("hrandfield", hrandfield, -2, "readonly", ONE_KEY, "6.2.0", "Answers random fields.", _OF_ANSWERED)),
-    sliced(
-        _row("hscan", hscan, -3, "readonly", ONE_KEY, "2.8.0", "Walks the fields of a hash, some a call.", _OF_ANSWERED)
-    ),
-]

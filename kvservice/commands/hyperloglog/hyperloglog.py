@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.commands.base.declare import Family
-from kvservice.commands.base.growth import copying
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import current_string, raw_of, read_string
 from kvservice.commands.hyperloglog.registers import (
     DENSE,
@@ -38,15 +37,17 @@ from kvservice.commands.hyperloglog.registers import (
 )
 from kvservice.errors import DamagedValue, RequestError, WrongType
 from kvservice.keyspace.events import STRING, UNTOLD
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import StringValue
 from kvservice.protocol.reply import OK, Reply, Status
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, Args, KeySpec
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 
 ESTIMATE: Final = slice(8, HEAD_BYTES)
 TESTED_COUNTS: Final = (10, 100, 1_000, 10_000)
 STANDARD_ERROR: Final = 1.04 / REGISTERS**0.5
+_OF_KEYS: Final = "O(N) where N is the number of keys named"
+
+command = CommandGroup("hyperloglog")
 
 
 def _checked(value: StringValue) -> Text:
@@ -89,8 +90,12 @@ def _store(ctx: Context, key: bytes, text: bytearray, changes: int) -> None:
         ctx.on_event(STRING, b"pfadd", key)
 
 
+@command(
+    "pfadd key:0 [element+]", "write denyoom fast", keys="RW insert", since="2.8.9", level=2,
+    complexity="O(N) where N is the number of elements",
+)  # fmt: skip
 def pfadd(ctx: Context, args: Args) -> Reply:
-    """Add elements; answer 1 if the estimate may be another one now, or the key is new."""
+    """Adds elements to a HyperLogLog."""
     value = current_string(ctx, args[1])
     text = EMPTY if value is None else _checked(value)
     raised, changes = with_elements(text, args, 2, ctx.thresholds.hll_sparse_max_bytes)
@@ -102,8 +107,9 @@ def pfadd(ctx: Context, args: Args) -> Reply:
     return 1 if changes else 0
 
 
+@command("pfcount key:0+", "readonly", keys="RO access", since="2.8.9", level=2, complexity=_OF_KEYS)
 def pfcount(ctx: Context, args: Args) -> Reply:
-    """Answer about how many different elements were added to one, or to several together."""
+    """Estimates how many different elements were added."""
     if len(args) == 2:
         value = read_string(ctx, args[1])
         if value is None:
@@ -117,8 +123,12 @@ def pfcount(ctx: Context, args: Args) -> Reply:
     return estimated(histogram(registers))
 
 
+@command(
+    "pfmerge destkey:0 sourcekey:1+", "write denyoom", keys="RW access insert, RO access", since="2.8.9", level=2,
+    arity=-2, complexity=_OF_KEYS, copies_to=0,
+)  # fmt: skip
 def pfmerge(ctx: Context, args: Args) -> Reply:
-    """Add to one all that was added to others."""
+    """Merges HyperLogLogs into one."""
     key = args[1]
     registers, is_dense = _union(ctx, args[1:])
     value = current_string(ctx, key)
@@ -131,8 +141,12 @@ def pfmerge(ctx: Context, args: Args) -> Reply:
     return OK
 
 
+@command(
+    "pfdebug subcommand key:0", "write denyoom admin", keys="RW access", since="2.8.9", level=2,
+    complexity="O(N) where N is the number of registers",
+)  # fmt: skip
 def pfdebug(ctx: Context, args: Args) -> Reply:
-    """Show the inside of one, or make it dense."""
+    """Shows the inside of a HyperLogLog."""
     value = current_string(ctx, args[2])
     if value is None:
         raise RequestError("The specified key does not exist")
@@ -162,8 +176,12 @@ def _shown(value: int, run: int) -> bytes:
     return (b"z:%d" if value == ZEROS else b"Z:%d") % run
 
 
+@command("pfselftest", "admin", since="2.8.9", level=2)
 def pfselftest(ctx: Context, _args: Args) -> Reply:
-    """Check that registers keep what they are given, and that estimates are as near as they should be."""
+    """Checks the estimates of HyperLogLogs.
+
+    It also checks that registers keep the values written to them.
+    """
     registers = bytes([at * 37 % 64 for at in range(REGISTERS)])
     if _registers_of(dense(EMPTY, registers)) != registers:
         raise RequestError("TESTFAILED the dense encoding does not keep its registers")
@@ -177,26 +195,3 @@ def pfselftest(ctx: Context, _args: Args) -> Reply:
         if abs(one - count) > max(1, 6 * STANDARD_ERROR * count):
             raise RequestError(f"TESTFAILED Too big error. card:{count} abserr:{abs(one - count)}")
     return OK
-
-
-_row = Family("hyperloglog", "hyperloglog", COLLECTIONS_LEVEL).spec
-_OF_ELEMENTS: Final = "O(N) where N is the number of elements"
-_OF_KEYS: Final = "O(N) where N is the number of keys named"
-
-ROWS: Final = [
-    _row(
-        "pfadd", pfadd, -2, "write denyoom fast", ONE_KEY, "2.8.9", "Adds elements to a HyperLogLog.", _OF_ELEMENTS
-    ),
-    _row(
-        "pfcount", pfcount, -2, "readonly", ALL_KEYS, "2.8.9",
-        "Estimates how many different elements were added.", _OF_KEYS,
-    ),
-    copying(
-        _row("pfmerge", pfmerge, -2, "write denyoom", ALL_KEYS, "2.8.9", "Merges HyperLogLogs into one.", _OF_KEYS)
-    ),
-    _row(
-        "pfdebug", pfdebug, 3, "write denyoom admin", KeySpec(2, 2), "2.8.9",
-        "Shows the inside of a HyperLogLog.", "O(N) where N is the number of registers",
-    ),
-    _row("pfselftest", pfselftest, 1, "admin", NO_KEYS, "2.8.9", "Checks the estimates of HyperLogLogs.", quick=False),
-]  # fmt: skip

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, CommandSpec, flags
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.backups import BackupTable
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
@@ -25,17 +26,22 @@ BEGIN: Final = b"REDAN.BACKUP.BEGIN"
 RECORD: Final = b"REDAN.BACKUP"
 RESTORED: Final = b"REDAN.RESTORED"
 
+command = CommandGroup()
 
+
+@command.internal(BEGIN, 1, "write", level=2)
 def _begin(context: Context, _args: Args) -> Reply:
     return context.index
 
 
+@command.internal(RECORD, 5, "write", level=2)
 def _record(context: Context, args: Args) -> Reply:
     snapshot_index, size_bytes, log_index = map(int, args[2:])
     context.tables.of(BackupTable).note(args[1].decode(), snapshot_index, size_bytes, log_index, context.clock.now_ms)
     return OK
 
 
+@command.internal(RESTORED, 1, "write", level=2)
 def _restored(context: Context, _args: Args) -> Reply:
     tables = context.tables
     # A BLPOP that waited in the old cluster would take the first element that is pushed in the new one.
@@ -46,9 +52,3 @@ def _restored(context: Context, _args: Args) -> Reply:
     # Clients of the old cluster may have seen greater versions than those of the backup.
     tables.of(VersionTable).forget_all()
     return OK
-
-
-ROWS: Final = [
-    CommandSpec(name.decode().lower(), run, arity, flags("write"), quick=False, level=2)
-    for name, run, arity in ((BEGIN, _begin, 1), (RECORD, _record, 5), (RESTORED, _restored, 1))
-]

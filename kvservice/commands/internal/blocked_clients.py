@@ -26,6 +26,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
@@ -47,13 +48,17 @@ COMMAND_AT: Final = 3
 WAITS: Final = Status(b"WAITS")
 REASONS: Final[dict[bytes, Reply]] = {b"TIMEOUT": NULL_ARRAY, b"ERROR": ErrorReply(Unblocked())}
 
+command = CommandGroup()
 
+
+@command.internal(UNWAIT, -3, "write", level=2)
 def unwait(context: Context, args: Args) -> Reply:
     """End some waits."""
     table = context.tables.of(BlockedClientTable)
     return sum([table.end(name, REASONS[args[1]]) for name in args[2:]])
 
 
+@command.internal(DOUBT, -2, "write", level=2)
 def doubt(context: Context, args: Args) -> Reply:
     """Tell how many of some waits there are, and let the others never begin."""
     table = context.tables.of(BlockedClientTable)
@@ -63,6 +68,7 @@ def doubt(context: Context, args: Args) -> Reply:
     return sum([name in table for name in args[1:]])
 
 
+@command.internal(EXPIRED, -2, "write", level=2)
 def expired(context: Context, args: Args) -> Reply:
     """Let those who wait for some keys look whether these are still there."""
     table = context.tables.of(BlockedClientTable)
@@ -71,6 +77,7 @@ def expired(context: Context, args: Args) -> Reply:
     return OK
 
 
+@command.internal(TOGETHER, 1, "write", level=2)
 def together(context: Context, _args: Args) -> Reply:
     """Let nobody be served before the entry ends."""
     context.tables.of(BlockedClientTable).are_together = True
@@ -105,7 +112,8 @@ def _looking_specs(table: CommandTable) -> list[CommandSpec]:
     ]  # fmt: skip
 
 
-def specs(table: CommandTable) -> list[CommandSpec]:
+@command.derived
+def _specs(table: CommandTable) -> list[CommandSpec]:
     """Return the rows, one for each blocking command of ``table`` among them."""
 
     def run(context: Context, args: Args) -> Reply:
@@ -150,19 +158,14 @@ def specs(table: CommandTable) -> list[CommandSpec]:
                 return_to_key(context, given.wait.command, given.reply)
         return OK
 
-    with_request_id = blocked_request_ids.specs(table)
     return [
         CommandSpec(
             f"redan.wait.{spec.name}", run, -(COMMAND_AT + 2), spec.flags - {"blocking", "readonly"} | {"write"},
             group=spec.group, find_keys=_keys_behind(COMMAND_AT, table), level=spec.level, quick=False, counts_as=spec,
         )
-        for spec in (*table.specs, *with_request_id)
+        for spec in (*table.specs, *table.internal_specs)
         if spec.blocking is not None
-    ] + with_request_id + _looking_specs(table) + [
-        CommandSpec("redan.unwait", unwait, -3, flags("write"), level=2),
-        CommandSpec("redan.unwait.doubt", doubt, -2, flags("write"), level=2),
-        CommandSpec("redan.unwait.expired", expired, -2, flags("write"), level=2),
+    ] + _looking_specs(table) + [
         CommandSpec("redan.unwait.node", unwait_node, 3, flags("write"), level=2),
-        CommandSpec("redan.together", together, 1, flags("write"), level=2),
         CommandSpec("redan.give.back", give_back, -3, flags("write"), level=2),
     ]  # fmt: skip

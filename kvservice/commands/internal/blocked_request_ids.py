@@ -11,12 +11,15 @@ Leaves to the caller: that the command is a write that may wait, with the right 
 
 from __future__ import annotations
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, Blocking, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import ONCE, is_null
 from kvservice.state_machine.tables.request_ids import digest_of
+
+command = CommandGroup()
 
 
 def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
@@ -53,6 +56,7 @@ def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
     )  # fmt: skip
 
 
-def specs(table: CommandTable) -> list[CommandSpec]:
+@command.derived
+def _specs(table: CommandTable) -> list[CommandSpec]:
     """Return a row for each write of ``table`` that may wait."""
     return [_spec_around(spec, spec.blocking) for spec in table.specs if spec.blocking is not None and spec.is_write]

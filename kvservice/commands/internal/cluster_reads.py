@@ -9,14 +9,18 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, Handler, flags
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 
 COUNT_IN_SLOT: Final = b"REDAN.COUNTINSLOT"
 KEYS_IN_SLOT: Final = b"REDAN.KEYSINSLOT"
 
+command = CommandGroup()
 
+
+@command.internal(COUNT_IN_SLOT, 2, "readonly", level=1)
 def count_in_slot(ctx: Context, args: Args) -> Reply:
     """Answer how many live keys of the database a slot has."""
     db, slot = ctx.db, int(args[1])
@@ -24,17 +28,10 @@ def count_in_slot(ctx: Context, args: Args) -> Reply:
     return len(db.values[slot]) - sum(map(db.is_expired, deadlines.values()))
 
 
+@command.internal(KEYS_IN_SLOT, 3, "readonly", level=1)
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
     """Answer some live keys of a slot, the oldest first."""
     db, slot = ctx.db, int(args[1])
     deadlines = db.expires[slot] or {}
     live = (key for key in db.values[slot] if key not in deadlines or not db.is_expired(deadlines[key]))
     return list(islice(live, int(args[2])))
-
-
-def _row(name: bytes, run: Handler, arity: int) -> CommandSpec:
-    # Without a summary: statistics do not show what no client can name.
-    return CommandSpec(name.decode().lower(), run, arity, flags("readonly"), NO_KEYS, quick=False)
-
-
-ROWS: Final = [_row(COUNT_IN_SLOT, count_in_slot, 2), _row(KEYS_IN_SLOT, keys_in_slot, 3)]

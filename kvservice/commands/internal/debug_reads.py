@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LongRead, Steps, at_once, is_long, with_copy
 from kvservice.commands.generic.dump import FOOTER_BYTES, dumping
 from kvservice.commands.generic.objects import references_of
@@ -18,7 +19,7 @@ from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, ONE_KEY, Args, CommandSpec, Handler, KeySpec, flags
+from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.debug_digest import digesting, shown
 
@@ -28,7 +29,10 @@ INSPECT: Final = b"REDAN.INSPECT"
 
 LRU_CLOCK_MASK: Final = 0xFFFFFF
 
+command = CommandGroup()
 
+
+@command.internal(POSITION, 1, "readonly", level=1)
 def position(ctx: Context, _args: Args) -> Reply:
     """Answer the index of the last entry, once no key is due that the log has not dropped yet."""
     for database in ctx.databases:
@@ -36,11 +40,6 @@ def position(ctx: Context, _args: Args) -> Reply:
         if due_ms is not None and ctx.clock.stamp_ms < due_ms <= ctx.clock.now_ms:
             raise TimestampNeeded
     return ctx.index
-
-
-def value_digests(ctx: Context, args: Args) -> Reply:
-    """Answer the digest of the value at each key, zeros where there is none."""
-    return at_once(_digesting([(ctx.db.get(key), ctx.db.expiry_of(key) is not None) for key in args[1:]]))
 
 
 def begin_digests(ctx: Context, args: Args) -> LongRead | None:
@@ -52,6 +51,12 @@ def begin_digests(ctx: Context, args: Args) -> LongRead | None:
     return LongRead(_digesting(copies), ())
 
 
+@command.internal(VALUE_DIGESTS, -2, "readonly", level=1, positions=ALL_KEYS, begin=begin_digests)
+def value_digests(ctx: Context, args: Args) -> Reply:
+    """Answer the digest of the value at each key, zeros where there is none."""
+    return at_once(_digesting([(ctx.db.get(key), ctx.db.expiry_of(key) is not None) for key in args[1:]]))
+
+
 def _digesting(found: list[tuple[Value | None, bool]]) -> Steps[Reply]:
     """Digest values, of which some have a deadline."""
     digests: list[Reply] = []
@@ -61,12 +66,6 @@ def _digesting(found: list[tuple[Value | None, bool]]) -> Steps[Reply]:
     return digests
 
 
-def inspect(ctx: Context, args: Args) -> Reply:
-    """Answer DEBUG OBJECT's line, or null."""
-    value = ctx.db.get(args[1])
-    return None if value is None else at_once(_inspecting(value, _line_of(ctx, args[1], value), ctx.thresholds))
-
-
 def begin_inspection(ctx: Context, args: Args) -> LongRead | None:
     """Begin it if the value is large."""
     value = ctx.db.get(args[1])
@@ -74,6 +73,13 @@ def begin_inspection(ctx: Context, args: Args) -> LongRead | None:
         return None
     line, limits = _line_of(ctx, args[1], value), ctx.thresholds
     return LongRead(with_copy(value, lambda copy: _inspecting(copy, line, limits)), ())
+
+
+@command.internal(INSPECT, 2, "readonly", level=1, positions=ONE_KEY, begin=begin_inspection)
+def inspect(ctx: Context, args: Args) -> Reply:
+    """Answer DEBUG OBJECT's line, or null."""
+    value = ctx.db.get(args[1])
+    return None if value is None else at_once(_inspecting(value, _line_of(ctx, args[1], value), ctx.thresholds))
 
 
 def _line_of(ctx: Context, key: bytes, value: Value) -> Callable[[int], bytes]:
@@ -96,21 +102,3 @@ def _line_of(ctx: Context, key: bytes, value: Value) -> Callable[[int], bytes]:
 
 def _inspecting(value: Value, line_of: Callable[[int], bytes], limits: EncodingLimits) -> Steps[Reply]:
     return line_of(len((yield from dumping(value, limits))))
-
-
-def _row(
-    name: bytes,
-    run: Handler,
-    arity: int,
-    keys: KeySpec = NO_KEYS,
-    begin: Callable[[Context, Args], LongRead | None] | None = None,
-) -> CommandSpec:
-    # Without a summary: statistics do not show what no client can name.
-    return CommandSpec(name.decode().lower(), run, arity, flags("readonly"), keys, quick=False, begin=begin)
-
-
-ROWS: Final = [
-    _row(POSITION, position, 1),
-    _row(VALUE_DIGESTS, value_digests, -2, ALL_KEYS, begin_digests),
-    _row(INSPECT, inspect, 2, ONE_KEY, begin_inspection),
-]

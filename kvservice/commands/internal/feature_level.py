@@ -11,14 +11,17 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, CommandSpec, flags
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 
 RAISE: Final = b"REDAN.NEEDS.NEWER.VERSION"
 FIRST_RAISED_LEVEL: Final = 2
+
+command = CommandGroup()
 
 
 def raising(level: int) -> Args:
@@ -31,8 +34,6 @@ def _raise_level(context: Context, args: Args) -> Reply:
     return OK
 
 
-# A single node is asked before it serves, hence "loading".
-ROWS: Final = [
-    CommandSpec(raising(level)[0].decode().lower(), _raise_level, 2, flags("write loading"), quick=False)
-    for level in range(FIRST_RAISED_LEVEL, NEWEST_LEVEL + 1)
-]
+# A single node runs it before it serves clients, hence "loading".
+for _level in range(FIRST_RAISED_LEVEL, NEWEST_LEVEL + 1):
+    command.internal(raising(_level)[0], 2, "write loading", level=1)(_raise_level)

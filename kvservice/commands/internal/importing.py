@@ -18,6 +18,7 @@ from heapq import nsmallest
 from typing import Any, Final
 
 from kvservice.commands.base.collections import closed, dropped, opened
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.generic.dump import BAD_FORMAT
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
@@ -25,7 +26,7 @@ from kvservice.keyspace.events import GENERIC
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.values import Value, compact
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, flags
+from kvservice.protocol.table import EVERY_KEY, Args, CheckedAs
 from kvservice.rdb.collections import CLASSES, HASHTABLE, LARGE, collection_of, node_limits
 from kvservice.rdb.file import head_at, keys_in, string_bytes
 from kvservice.rdb.streams import TYPES as STREAMS
@@ -57,6 +58,8 @@ DAMAGED: Final = "its value is damaged or empty"
 GONE: Final = "the key was evicted or changed while it was imported"
 
 _compiled: Final[Any] = load("kvservice.rdb.compiled")
+
+command = CommandGroup()
 
 
 def held(deadline_ms: int) -> int:
@@ -130,6 +133,7 @@ class _Import:
             self._ctx.on_event(GENERIC, b"restore", key)
 
 
+@command.internal(KEYS, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY))
 def import_keys(ctx: Context, args: Args) -> Reply:
     """Store whole keys."""
     run = _Import(ctx, args)
@@ -159,6 +163,7 @@ def _storing(ctx: Context, run: _Import) -> Any | None:
     )  # fmt: skip
 
 
+@command.internal(PIECE, 5, "write denyoom", level=2, checked_as=CheckedAs("restore", EVERY_KEY))
 def import_piece(ctx: Context, args: Args) -> Reply:
     """Begin, continue or complete a large collection."""
     run = _Import(ctx, args)
@@ -204,6 +209,7 @@ def _extend(value: Collection, body: bytes, *, is_last: bool) -> bool:
     return 0 < count == len(value)
 
 
+@command.internal(RELEASE, 2, "write", level=2, checked_as=CheckedAs("restore", EVERY_KEY))
 def release(ctx: Context, args: Args) -> Reply:
     """Release some held deadlines from a slot on; answer the slot to go on with."""
     db, first, budget = ctx.db, int(args[1]), RELEASED_KEYS_MAX
@@ -220,10 +226,3 @@ def release(ctx: Context, args: Args) -> Reply:
         if budget < 0:
             return slot
     return end
-
-
-ROWS: Final = [
-    CommandSpec("redan.import.keys", import_keys, 5, flags("write denyoom"), level=2),
-    CommandSpec("redan.import.piece", import_piece, 5, flags("write denyoom"), level=2),
-    CommandSpec("redan.import.release", release, 2, flags("write"), level=2),
-]

@@ -20,6 +20,7 @@ from __future__ import annotations
 from heapq import nsmallest
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.generic.keys import delete
 from kvservice.errors import RequestError
@@ -28,7 +29,7 @@ from kvservice.keyspace.pausing import each_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, flags
+from kvservice.protocol.table import KEY_RANGE, Args, CheckedAs
 from kvservice.state_machine.context import Context
 
 RANGE: Final = b"REDAN.RANGE"
@@ -55,6 +56,8 @@ ORDERED_SHARE: Final = 8
 """Looking at all keys takes as long as the work of putting one in so many in order."""
 ALL: Final = 1 << 60
 
+command = CommandGroup()
+
 
 class RangeTooLong(RequestError):  # noqa: N818 - named as the rest of the tree
     """More keys would be removed at once than may be."""
@@ -70,6 +73,9 @@ def behind_prefix(prefix: bytes) -> bytes | None:
     return head[:-1] + bytes([head[-1] + 1]) if head else None
 
 
+@command.internal(
+    RANGE, 6, "readonly", level=2, counts_as=b"SCAN", needs_order=True, checked_as=CheckedAs("get", KEY_RANGE)
+)
 def read_range(context: Context, args: Args) -> Reply:
     """Answer a page of keys."""
     _, first, end, count, what, direction = args
@@ -100,6 +106,7 @@ def read_range(context: Context, args: Args) -> Reply:
     return page
 
 
+@command.internal(IN_ORDER, 3, "write", level=2, checked_as=CheckedAs("del", KEY_RANGE))
 def begin_order(context: Context, _args: Args) -> Reply:
     """Let this node put its keys in order, if they are not: it takes its time for that (slicing/key_orders)."""
     context.db.in_order()
@@ -107,11 +114,13 @@ def begin_order(context: Context, _args: Args) -> Reply:
     return OK
 
 
+@command.internal(ORDERED, 3, "readonly", level=2, needs_order=True, checked_as=CheckedAs("del", KEY_RANGE))
 def tell_ordered(_context: Context, _args: Args) -> Reply:
     """Say that the keys are in order, or so few that it does not matter: who asks has waited for that."""
     return OK
 
 
+@command.internal(DELETE_RANGE, 4, "write", level=2, counts_as=b"DEL", checked_as=CheckedAs("del", KEY_RANGE))
 def delete_range(context: Context, args: Args) -> Reply:
     """Remove the first keys of a range, or all; answer how many there were."""
     db, count = context.db, int(args[3])
@@ -145,19 +154,3 @@ def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> lis
             break
         first = some[-1] + b"\0"
     return live[:count]
-
-
-def specs(table: CommandTable) -> list[CommandSpec]:
-    """Return the rows; clients see them counted as the commands of ``table`` that do most the same."""
-    return [
-        CommandSpec(
-            RANGE.decode().lower(), read_range, 6, flags("readonly"), quick=False, needs_order=True, level=2,
-            counts_as=table.by_name[b"SCAN"],
-        ),
-        CommandSpec(IN_ORDER.decode().lower(), begin_order, 3, flags("write"), quick=False, level=2),
-        CommandSpec(ORDERED.decode().lower(), tell_ordered, 3, flags("readonly"), needs_order=True, level=2),
-        CommandSpec(
-            DELETE_RANGE.decode().lower(), delete_range, 4, flags("write"), quick=False, level=2,
-            counts_as=table.by_name[b"DEL"],
-        ),
-    ]  # fmt: skip

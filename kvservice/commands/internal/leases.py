@@ -23,9 +23,10 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.keyspace.events import GENERIC
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, CommandTable, KeySpec, flags
+from kvservice.protocol.table import Args, CheckedAs, KeySpec
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import Lease, LeaseTable
 
@@ -36,9 +37,10 @@ SET: Final = b"REDAN.LEASE.SET"
 PASSED: Final = b"REDAN.LEASE.PASSED"
 GET: Final = b"REDAN.LEASE.GET"
 LIST: Final = b"REDAN.LEASE.LIST"
-LEVEL: Final = 2
 KEY_AT: Final = 2
 """Position of the key that is set."""
+
+command = CommandGroup()
 
 
 def live(context: Context, number: bytes) -> Lease:
@@ -46,11 +48,13 @@ def live(context: Context, number: bytes) -> Lease:
     return context.tables.of(LeaseTable).live(int(number), context.db.is_expired)
 
 
+@command.internal(GRANT, 2, "write", level=2, checked_as=CheckedAs("set"))
 def grant(context: Context, args: Args) -> Reply:
     """Make a lease."""
     return context.tables.of(LeaseTable).grant(int(args[1]), context.clock.stamp_ms).number
 
 
+@command.internal(KEEP, 2, "write", level=2, checked_as=CheckedAs("set"))
 def keep(context: Context, args: Args) -> Reply:
     """Put off the deadline of a lease and its keys."""
     lease = live(context, args[1])
@@ -58,6 +62,7 @@ def keep(context: Context, args: Args) -> Reply:
     return lease.ttl_ms
 
 
+@command.internal(REVOKE, 2, "write", level=2, checked_as=CheckedAs("set"))
 def revoke(context: Context, args: Args) -> Reply:
     """End a lease, and remove its keys."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
@@ -73,6 +78,10 @@ def revoke(context: Context, args: Args) -> Reply:
     return len(keys)
 
 
+@command.internal(
+    SET, -4, "write denyoom", level=2, counts_as=b"SET", positions=KeySpec(2, 2), group="string",
+    checked_as=CheckedAs("set", KEY_AT),
+)  # fmt: skip
 def set_(context: Context, args: Args) -> Reply:
     """Store a string that lives as long as a lease."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
@@ -87,6 +96,7 @@ def set_(context: Context, args: Args) -> Reply:
     return reply
 
 
+@command.internal(PASSED, -2, "write", level=2)
 def forget_passed(context: Context, args: Args) -> Reply:
     """Forget leases that have ended by themselves, as their keys have."""
     table, stamp_ms = context.tables.of(LeaseTable), context.clock.stamp_ms
@@ -96,6 +106,7 @@ def forget_passed(context: Context, args: Args) -> Reply:
     return OK
 
 
+@command.internal(GET, 3, "readonly", level=2, checked_as=CheckedAs("get"))
 def get(context: Context, args: Args) -> Reply:
     """Answer how long a lease lives, and what it has."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
@@ -106,24 +117,9 @@ def get(context: Context, args: Args) -> Reply:
     return [*times, keys, [*table.locks.names_of(lease.number)]]
 
 
+@command.internal(LIST, 3, "readonly", level=2, checked_as=CheckedAs("get"))
 def list_(context: Context, args: Args) -> Reply:
     """Answer the numbers of some leases in the order in which they were made."""
     leases = context.tables.of(LeaseTable).behind(int(args[1]))
     live = (lease.number for lease in leases if not context.db.is_expired(lease.deadline_ms))
     return list(islice(live, int(args[2])))
-
-
-def specs(table: CommandTable) -> list[CommandSpec]:
-    """Return the rows; SET of a lease is counted as the SET of ``table``."""
-    return [
-        CommandSpec(GRANT.decode().lower(), grant, 2, flags("write"), level=LEVEL),
-        CommandSpec(KEEP.decode().lower(), keep, 2, flags("write"), level=LEVEL),
-        CommandSpec(REVOKE.decode().lower(), revoke, 2, flags("write"), level=LEVEL),
-        CommandSpec(
-            SET.decode().lower(), set_, -(KEY_AT + 2), flags("write denyoom"), KeySpec(KEY_AT, KEY_AT), "string",
-            level=LEVEL, counts_as=table.by_name[b"SET"],
-        ),
-        CommandSpec(PASSED.decode().lower(), forget_passed, -2, flags("write"), level=LEVEL),
-        CommandSpec(GET.decode().lower(), get, 3, flags("readonly"), NO_KEYS, level=LEVEL),
-        CommandSpec(LIST.decode().lower(), list_, 3, flags("readonly"), NO_KEYS, level=LEVEL),
-    ]  # fmt: skip

@@ -20,10 +20,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.blocked_clients import WAITS
-from kvservice.commands.internal.leases import LEVEL, live
+from kvservice.commands.internal.leases import live
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, flags
+from kvservice.protocol.table import Args, CheckedAs
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import LeaseTable
 
@@ -32,7 +33,10 @@ LEAVE: Final = b"REDAN.LOCK.LEAVE"
 UNLOCK: Final = b"REDAN.UNLOCK"
 GET: Final = b"REDAN.LOCK.GET"
 
+command = CommandGroup()
 
+
+@command.internal(LOCK, 4, "write", level=2, checked_as=CheckedAs("set"))
 def lock(context: Context, args: Args) -> Reply:
     """Take a lock, or wait for it."""
     lease = live(context, args[2])
@@ -40,6 +44,7 @@ def lock(context: Context, args: Args) -> Reply:
     return WAITS if token is None else token
 
 
+@command.internal(LEAVE, 4, "write", level=2)
 def leave(context: Context, args: Args) -> Reply:
     """Wait no more."""
     context.tables.of(LeaseTable).locks.leave(args[3], 0)
@@ -52,21 +57,15 @@ def _token_of(context: Context, name: bytes, lease: int) -> int:
     return held.token if held is not None and held.lease == lease else 0
 
 
+@command.internal(UNLOCK, 3, "write", level=2, checked_as=CheckedAs("set"))
 def unlock(context: Context, args: Args) -> Reply:
     """Let go of a lock."""
     return int(context.tables.of(LeaseTable).unlock(int(args[2]), args[1], context.clock.stamp_ms))
 
 
+@command.internal(GET, 2, "readonly", level=2, checked_as=CheckedAs("get"))
 def get(context: Context, args: Args) -> Reply:
     """Answer who holds a lock, and how many wait."""
     table = context.tables.of(LeaseTable)
     held, waiting = table.holder(args[1], context.db.is_expired), table.locks.count_waiting(args[1])
     return [0, 0, waiting] if held is None else [held.lease, held.token, waiting]
-
-
-ROWS: Final = [
-    CommandSpec(LOCK.decode().lower(), lock, 4, flags("write"), level=LEVEL),
-    CommandSpec(LEAVE.decode().lower(), leave, 4, flags("write"), level=LEVEL),
-    CommandSpec(UNLOCK.decode().lower(), unlock, 3, flags("write"), level=LEVEL),
-    CommandSpec(GET.decode().lower(), get, 2, flags("readonly"), level=LEVEL),
-]

@@ -20,14 +20,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.keyspace.events import EVICTED
 from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args, CommandSpec, flags
+from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.notifications import ListenTable
-from replication.feature_level import CORRECTED_LEVEL
 
 EXPIRE: Final = b"REDAN.EXPIRED"
 EVICT: Final = b"REDAN.EVICTED"
@@ -36,9 +36,11 @@ WATCH: Final = b"REDAN.WATCHED"
 UNWATCH: Final = b"REDAN.UNWATCHED"
 KEPT_MS: Final = 3_600_000
 """So long clients may be away and go on where they were."""
-NOTIFICATIONS_LEVEL: Final = 2
+
+command = CommandGroup()
 
 
+@command.internal(EXPIRE, -2, "write", level=2, positions=ALL_KEYS)
 def _expired(context: Context, args: Args) -> Reply:
     db, stamp_ms = context.db, context.clock.stamp_ms
     for key in args[1:]:
@@ -48,6 +50,7 @@ def _expired(context: Context, args: Args) -> Reply:
     return OK
 
 
+@command.internal(EVICT, 2, "write", level=2, positions=ONE_KEY)
 def _evicted(context: Context, args: Args) -> Reply:
     if not context.db.delete(args[1]):
         return 0
@@ -56,6 +59,7 @@ def _evicted(context: Context, args: Args) -> Reply:
     return 1
 
 
+@command.internal(EVICT_IF, 4, "write", level=3, positions=ONE_KEY)
 def _evicted_if(context: Context, args: Args) -> Reply:
     _, key, among, settings_digest = args
     if int(settings_digest) != context.tables.of(ClusterSettings).digest:
@@ -65,12 +69,14 @@ def _evicted_if(context: Context, args: Args) -> Reply:
     return _evicted(context, args)
 
 
+@command.internal(WATCH, 1, "write", level=2)
 def _watched(context: Context, _args: Args) -> Reply:
     stamp_ms = context.clock.stamp_ms
     context.tables.of(ListenTable).watch(stamp_ms, stamp_ms)
     return OK
 
 
+@command.internal(UNWATCH, 1, "write", level=2)
 def _unwatched(context: Context, _args: Args) -> Reply:
     table, stamp_ms = context.tables.of(ListenTable), context.clock.stamp_ms
     if is_unwatched(table, stamp_ms):
@@ -81,12 +87,3 @@ def _unwatched(context: Context, _args: Args) -> Reply:
 def is_unwatched(table: ListenTable, now_ms: int) -> bool:
     """Tell whether changes are kept for nobody."""
     return 0 < table.watched_ms <= now_ms - KEPT_MS
-
-
-ROWS: Final = [
-    CommandSpec(EXPIRE.decode().lower(), _expired, -2, flags("write"), ALL_KEYS, level=NOTIFICATIONS_LEVEL),
-    CommandSpec(EVICT.decode().lower(), _evicted, 2, flags("write"), ONE_KEY, level=NOTIFICATIONS_LEVEL),
-    CommandSpec(EVICT_IF.decode().lower(), _evicted_if, 4, flags("write"), ONE_KEY, level=CORRECTED_LEVEL),
-    CommandSpec(WATCH.decode().lower(), _watched, 1, flags("write"), quick=False, level=NOTIFICATIONS_LEVEL),
-    CommandSpec(UNWATCH.decode().lower(), _unwatched, 1, flags("write"), quick=False, level=NOTIFICATIONS_LEVEL),
-]

@@ -16,10 +16,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several
 from kvservice.errors import NotAppliedError, ScriptStopped
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, CommandSpec, Handler, flags, leaf
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, Handler, flags, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, Answer, digest_of, kept_form
@@ -31,6 +32,8 @@ ANSWER: Final = b"REDAN.ONCE.ANSWER"
 COMMAND_AT: Final = 2
 """Position of the command's name."""
 
+command = CommandGroup()
+
 
 def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
     """Return the command that runs ``command``, of the row ``spec``, once for a request id."""
@@ -38,18 +41,18 @@ def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
     return [name, request_id, *command]
 
 
+@command.internal(ANSWER, 4, "write", level=2)
 def remember(context: Context, args: Args) -> Reply:
     """Remember the answer to a command that has run Lua."""
     context.once.load(Answer(bytes(args[1]), bytes(args[2]), bytes(args[3])))
     return OK
 
 
-def specs(find: Callable[[bytes], CommandSpec | None]) -> list[CommandSpec]:
-    """Return the rows; ``find`` gives the rows of the commands inside."""
-
+@command.derived
+def _specs(table: CommandTable) -> list[CommandSpec]:
     def inner(args: Args) -> tuple[CommandSpec, Args]:
         command = args[COMMAND_AT:]
-        spec = find(command[0])
+        spec = table.find_any(command[0])
         assert spec is not None, f"the log holds the unknown command {command[0]!r}"
         return (leaf(spec, command) if spec.subcommands else spec), command
 
@@ -106,4 +109,4 @@ def specs(find: Callable[[bytes], CommandSpec | None]) -> list[CommandSpec]:
         for name, its_run, words in (
             (ONCE, run, "write"), (GROWING, run, "write denyoom"), (SCRIPTED, cast(Handler, run_scripted), "")
         )
-    ] + [CommandSpec(ANSWER.decode().lower(), remember, 4, flags("write"), level=2)]  # fmt: skip
+    ]  # fmt: skip

@@ -9,16 +9,20 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.keyspace.events import NOTIFY
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, CommandSpec, flags
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.notifications import ListenTable
 
 CHANGE: Final = b"REDAN.SETTINGS"
 
+command = CommandGroup()
 
+
+@command.internal(CHANGE, -3, "write", level=2)
 def _change(context: Context, args: Args) -> Reply:
     settings, listening = context.tables.of(ClusterSettings), context.tables.of(ListenTable)
     settings.change(args[1:])
@@ -26,6 +30,3 @@ def _change(context: Context, args: Args) -> Reply:
     if letters != listening.letters:
         listening.notify(letters, context.clock.stamp_ms)
     return OK
-
-
-ROWS: Final = [CommandSpec(CHANGE.decode().lower(), _change, -3, flags("write"), quick=False, level=2)]

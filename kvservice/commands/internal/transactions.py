@@ -21,13 +21,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, overload
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.nested import Several, commands_from, specs_of
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec, flags
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.watched_keys import WatchTable
-from replication.feature_level import CORRECTED_LEVEL
 
 EXEC: Final = b"REDAN.EXEC"
 GROWING: Final = b"REDAN.EXEC.GROWING"
@@ -39,6 +39,8 @@ UNWATCH_ALL: Final = b"REDAN.UNWATCH.ALL"
 SCRIPTED: Final = b"REDAN.EXEC.SCRIPTED"
 COMMANDS_AT: Final = 2
 """Position of the first command's length."""
+
+command = CommandGroup()
 
 
 class Whole(Sequence[bytes]):
@@ -99,23 +101,27 @@ def run_scripted(context: Context, args: Args) -> Several:
     return Several(commands_in(args), replies, replies, writes)
 
 
+@command.internal(WATCH, -3, "write", level=2, counts_as=b"WATCH", positions=KeySpec(2, -1))
 def watch(context: Context, args: Args) -> Reply:
     """Watch keys of the database."""
     context.tables.of(WatchTable).watch(args[1], context.db, args[2:])
     return OK
 
 
+@command.internal(WATCH_MORE, -3, "write", level=3, counts_as=b"WATCH", positions=KeySpec(2, -1))
 def watch_more(context: Context, args: Args) -> Reply:
     """Add keys to a watch. One that was forgotten stays unknown, so its EXEC fails: its keys may have changed."""
     return watch(context, args) if args[1] in context.tables.of(WatchTable) else OK
 
 
+@command.internal(UNWATCH, -2, "write", level=2)
 def unwatch(context: Context, args: Args) -> Reply:
     """Forget watches."""
     context.tables.of(WatchTable).forget(args[1:])
     return OK
 
 
+@command.internal(UNWATCH_ALL, 3, "write", level=2)
 def unwatch_all(context: Context, args: Args) -> Reply:
     """Forget the watches of a node, but for those of its present life."""
     context.tables.of(WatchTable).forget_others(args[1], args[2])
@@ -158,13 +164,6 @@ def encoded(args: Whole, raw: bytes) -> bytes:
     return b"*%d\r\n$%d\r\n%b\r\n$0\r\n\r\n%b" % (count, len(args.name), args.name, within)
 
 
-def specs(table: CommandTable) -> list[CommandSpec]:
-    """Return the rows, whose commands inside are those of ``table``."""
-    keys, sent = KeySpec(2, -1), table.by_name[b"WATCH"]
-    return [
-        *specs_of(table, (EXEC, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, "transactions"),
-        CommandSpec("redan.watch", watch, -3, flags("write"), keys, level=2, counts_as=sent),
-        CommandSpec("redan.watch.more", watch_more, -3, flags("write"), keys, level=CORRECTED_LEVEL, counts_as=sent),
-        CommandSpec("redan.unwatch", unwatch, -2, flags("write"), level=2),
-        CommandSpec("redan.unwatch.all", unwatch_all, 3, flags("write"), level=2),
-    ]
+@command.derived
+def _specs(table: CommandTable) -> list[CommandSpec]:
+    return specs_of(table, (EXEC, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, "transactions")

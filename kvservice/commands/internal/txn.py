@@ -17,6 +17,7 @@ from hashlib import sha256
 from operator import eq, gt, lt, ne
 from typing import Final, NamedTuple
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import raw_of
 from kvservice.commands.base.nested import Several, commands_from, specs_of
 from kvservice.commands.internal.versions import has_version
@@ -46,6 +47,8 @@ DIGEST: Final = b"~"
 """A read of the key has a reply with a digest. The text is: digest, command, and its argument if any, with blanks."""
 DIGEST_DIGITS: Final = 32
 OPERATORS: Final[dict[bytes, Callable[[bytes, bytes], bool]]] = {EQUAL: eq, OTHER: ne, GREATER: gt, LESS: lt}
+
+command = CommandGroup()
 
 
 class Comparison(NamedTuple):
@@ -158,6 +161,6 @@ def compared_reads(args: Args) -> list[Args]:
     ]
 
 
-def specs(table: CommandTable) -> list[CommandSpec]:
-    """Return the rows, whose commands inside are those of ``table``."""
+@command.derived
+def _specs(table: CommandTable) -> list[CommandSpec]:
     return specs_of(table, (TXN, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, other_keys=compared_keys)

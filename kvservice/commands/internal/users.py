@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, flags
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.users import UserTable, fingerprint
 
@@ -21,20 +22,18 @@ USERS: Final = b"REDAN.USERS"
 ALWAYS: Final = b"ALWAYS"
 IF_NEW: Final = b"IFNEW"
 
+command = CommandGroup()
 
+
+@command.internal(USER, 4, "write", level=2)
 def _user(context: Context, args: Args) -> Reply:
     return int(context.tables.of(UserTable).replace(*map(bytes, args[1:])))
 
 
+@command.internal(USERS, -2, "write", level=2)
 def _users(context: Context, args: Args) -> Reply:
     table = context.tables.of(UserTable)
     rules = dict(zip(map(bytes, args[2::2]), map(bytes, args[3::2]), strict=False))
     if args[1] == ALWAYS or fingerprint(rules) != table.loaded:
         table.replace_all(rules)
     return table.revision
-
-
-ROWS: Final = [
-    CommandSpec(USER.decode().lower(), _user, 4, flags("write"), quick=False, level=2),
-    CommandSpec(USERS.decode().lower(), _users, -2, flags("write"), quick=False, level=2),
-]

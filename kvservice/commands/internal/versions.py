@@ -16,18 +16,20 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, KeySpec, flags
+from kvservice.protocol.table import AS_CALL, ONE_KEY, Args, CheckedAs
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.noting_fork import NotingDatabase
 from kvservice.state_machine.tables.versions import RENEWED_MS, Noted, VersionTable
 
 LOOK: Final = b"REDAN.VERSION"
 GIVE: Final = b"REDAN.VERSION.GIVE"
-LEVEL: Final = 2
 NO_KEY: Final = 0
 NO_TYPE: Final = b"none"
+
+command = CommandGroup()
 
 
 def _noted(context: Context, key: bytes) -> Noted | None:
@@ -45,6 +47,7 @@ def has_version(context: Context, key: bytes, version: int) -> bool:
     return noted is not None and noted.version == version
 
 
+@command.internal(LOOK, 2, "readonly", level=2, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
 def look(context: Context, args: Args) -> Reply:
     """Answer the version of a key as far as that needs no entry, and its type."""
     value = context.db.get(args[1])
@@ -55,6 +58,7 @@ def look(context: Context, args: Args) -> Reply:
     return [noted.version if noted is not None and is_kept else None, type_of(value).type_name]
 
 
+@command.internal(GIVE, 2, "write", level=2, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
 def give(context: Context, args: Args) -> Reply:
     """Answer the version of a key, and its type."""
     assert context.applying, "a fork shares the table of versions, and must not change it"
@@ -63,9 +67,3 @@ def give(context: Context, args: Args) -> Reply:
         return [NO_KEY, NO_TYPE]
     version = context.tables.of(VersionTable).give(context.db.index, bytes(args[1]), context.clock.stamp_ms)
     return [version, type_of(value).type_name]
-
-
-ROWS: Final = [
-    CommandSpec(LOOK.decode().lower(), look, 2, flags("readonly"), KeySpec(1, 1), level=LEVEL),
-    CommandSpec(GIVE.decode().lower(), give, 2, flags("write"), KeySpec(1, 1), level=LEVEL),
-]

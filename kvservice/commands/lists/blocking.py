@@ -12,15 +12,19 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, cast
 
-from kvservice.commands.base.blocking import blocking, timeout_ms_of
+from kvservice.commands.base.blocking import timeout_ms_of
 from kvservice.commands.base.collections import found
-from kvservice.commands.base.declare import Family, keys_counted_at
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.lists.push_pop import is_left, many_pop_of, moved, popped, popped_from_first, pushed
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, Reply
-from kvservice.protocol.table import NO_KEYS, TWO_KEYS, Args, Blocking, KeySpec
+from kvservice.protocol.table import Args, Blocking
 from kvservice.state_machine.context import Context
 from kvservice.structures import List
+
+_MOVE: Final = "write denyoom blocking"
+_OF_KEYS: Final = "O(N) where N is the number of keys named"
+
+command = CommandGroup("list")
 
 
 def _pop(ctx: Context, args: Args, left: bool) -> Reply:
@@ -31,33 +35,12 @@ def _pop(ctx: Context, args: Args, left: bool) -> Reply:
     return NULL_ARRAY
 
 
-def blpop(ctx: Context, args: Args) -> Reply:
-    """Take away the first text of the first list that there is; answer its key and the text."""
-    return _pop(ctx, args, left=True)
+def _last_timeout_ms(args: Args) -> int:
+    return timeout_ms_of(args[-1])
 
 
-def brpop(ctx: Context, args: Args) -> Reply:
-    """Take away the last text of the first list that there is; answer its key and the text."""
-    return _pop(ctx, args, left=False)
-
-
-def blmove(ctx: Context, args: Args) -> Reply:
-    """Move a text from an end of a list to an end of another; answer it."""
-    from_left, to_left = is_left(args[3]), is_left(args[4])
-    timeout_ms_of(args[5])
-    return moved(ctx, args[1], args[2], from_left, to_left)
-
-
-def brpoplpush(ctx: Context, args: Args) -> Reply:
-    """Move the last text of a list to the front of another; answer it."""
-    timeout_ms_of(args[3])
-    return moved(ctx, args[1], args[2], from_left=False, to_left=True)
-
-
-def blmpop(ctx: Context, args: Args) -> Reply:
-    """Take texts away from the first of some lists that is there; answer its key and them."""
-    timeout_ms_of(args[1])
-    return popped_from_first(ctx, many_pop_of(args, 2))
+def _all_but_last(args: Args) -> Sequence[bytes]:
+    return args[1:-1]
 
 
 def _unpopped(left: bool) -> Callable[[Context, Args, Reply], None]:
@@ -68,9 +51,26 @@ def _unpopped(left: bool) -> Callable[[Context, Args, Reply], None]:
     return give_back
 
 
-def _all_unpopped(ctx: Context, args: Args, reply: Reply) -> None:
-    key, texts = cast("tuple[bytes, list[bytes]]", reply)
-    pushed(ctx, key, texts[::-1], many_pop_of(args, 2).left)
+@command(
+    "blpop key:0+ timeout:double", "write blocking", keys="RW access delete", since="2.0.0", level=2,
+    complexity=_OF_KEYS, blocking=Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=True)),
+)  # fmt: skip
+def blpop(ctx: Context, args: Args) -> Reply:
+    """Removes and returns a first element; may wait."""
+    return _pop(ctx, args, left=True)
+
+
+@command(
+    "brpop key:0+ timeout:double", "write blocking", keys="RW access delete", since="2.0.0", level=2,
+    complexity=_OF_KEYS, blocking=Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=False)),
+)  # fmt: skip
+def brpop(ctx: Context, args: Args) -> Reply:
+    """Removes and returns a last element; may wait."""
+    return _pop(ctx, args, left=False)
+
+
+def _source(args: Args) -> Sequence[bytes]:
+    return args[1:2]
 
 
 def _unmoved(ctx: Context, args: Args, reply: Reply) -> None:
@@ -82,55 +82,48 @@ def _unmoved(ctx: Context, args: Args, reply: Reply) -> None:
         moved(ctx, target, source, to_left, from_left)
 
 
-def _all_but_last(args: Args) -> Sequence[bytes]:
-    return args[1:-1]
+@command(
+    "blmove source:0 destination:1 wherefrom<LEFT | RIGHT> whereto<LEFT | RIGHT> timeout:double", _MOVE,
+    keys="RW access delete, RW insert", since="6.2.0", level=2,
+    blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
+)  # fmt: skip
+def blmove(ctx: Context, args: Args) -> Reply:
+    """Moves an element to another list; may wait."""
+    from_left, to_left = is_left(args[3]), is_left(args[4])
+    timeout_ms_of(args[5])
+    return moved(ctx, args[1], args[2], from_left, to_left)
 
 
-def _source(args: Args) -> Sequence[bytes]:
-    return args[1:2]
-
-
-def _keys_of_many(args: Args) -> Sequence[bytes]:
-    return many_pop_of(args, 2).keys
+@command(
+    "brpoplpush source:0 destination:1 timeout:double", _MOVE, keys="RW access delete, RW insert", since="2.2.0",
+    level=2, blocking=Blocking(b"list", _last_timeout_ms, _source, _unmoved),
+)  # fmt: skip
+def brpoplpush(ctx: Context, args: Args) -> Reply:
+    """Moves a last element to another list; may wait."""
+    timeout_ms_of(args[3])
+    return moved(ctx, args[1], args[2], from_left=False, to_left=True)
 
 
 def _first_timeout_ms(args: Args) -> int:
     return timeout_ms_of(args[1])
 
 
-def _last_timeout_ms(args: Args) -> int:
-    return timeout_ms_of(args[-1])
+def _keys_of_many(args: Args) -> Sequence[bytes]:
+    return many_pop_of(args, 2).keys
 
 
-_row = Family("list", "list", COLLECTIONS_LEVEL).spec
-_KEYS: Final = KeySpec(1, -2, 1)
-_POP: Final = "write blocking"
-_MOVE: Final = "write denyoom blocking"
-_OF_KEYS: Final = "O(N) where N is the number of keys named"
+def _all_unpopped(ctx: Context, args: Args, reply: Reply) -> None:
+    key, texts = cast("tuple[bytes, list[bytes]]", reply)
+    pushed(ctx, key, texts[::-1], many_pop_of(args, 2).left)
 
-ROWS: Final = [
-    blocking(
-        _row("blpop", blpop, -3, _POP, _KEYS, "2.0.0", "Removes and returns a first element; may wait.", _OF_KEYS),
-        Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=True)),
-    ),
-    blocking(
-        _row("brpop", brpop, -3, _POP, _KEYS, "2.0.0", "Removes and returns a last element; may wait.", _OF_KEYS),
-        Blocking(b"list", _last_timeout_ms, _all_but_last, _unpopped(left=False)),
-    ),
-    blocking(
-        _row("blmove", blmove, 6, _MOVE, TWO_KEYS, "6.2.0", "Moves an element to another list; may wait."),
-        Blocking(b"list", _last_timeout_ms, _source, _unmoved),
-    ),
-    blocking(
-        _row("brpoplpush", brpoplpush, 4, _MOVE, TWO_KEYS, "2.2.0", "Moves a last element to another list; may wait."),
-        Blocking(b"list", _last_timeout_ms, _source, _unmoved),
-    ),
-    blocking(
-        _row(
-            "blmpop", blmpop, -5, _POP, NO_KEYS, "7.0.0", "Removes and returns elements of a list; may wait.",
-            "O(N+M) where N is the number of keys named and M the number of elements popped",
-            find_keys=keys_counted_at(2),
-        ),
-        Blocking(b"list", _first_timeout_ms, _keys_of_many, _all_unpopped),
-    ),
-]  # fmt: skip
+
+@command(
+    "blmpop timeout:double numkeys:integer key:0+ where<LEFT | RIGHT> [COUNT=count:integer]", "write blocking",
+    keys="RW access delete", since="7.0.0", level=2,
+    complexity="O(N+M) where N is the number of keys named and M the number of elements popped",
+    blocking=Blocking(b"list", _first_timeout_ms, _keys_of_many, _all_unpopped),
+)  # fmt: skip
+def blmpop(ctx: Context, args: Args) -> Reply:
+    """Removes and returns elements of a list; may wait."""
+    timeout_ms_of(args[1])
+    return popped_from_first(ctx, many_pop_of(args, 2))

@@ -11,15 +11,14 @@ from typing import Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.list_encodings import after_shrinking, before_growth
-from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later, sliced, texts_of
+from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later, texts_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import LIST
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import List
 
@@ -32,6 +31,10 @@ NO_RANK: Final = (
 )
 ALL: Final = (1 << 32) - 1
 """More than any list has."""
+_OF_WAY: Final = "O(N) where N is the number of elements up to the one named"
+_OF_LIST: Final = "O(N) where N is the length of the list"
+
+command = CommandGroup("list")
 
 
 def span_of(first: int, last: int, length: int) -> tuple[int, int]:
@@ -49,8 +52,13 @@ def signed(text: bytes) -> int:
     return number
 
 
+@command(
+    "lrange key:0 start:integer stop:integer", "readonly", keys="RO access", since="1.0.0", level=2,
+    complexity="O(S+N) where S is how far the first element is from an end and N the number of elements returned",
+    sliced=True,
+)  # fmt: skip
 def lrange(ctx: Context, args: Args) -> Reply:
-    """Answer the texts from a first to a last position, both included."""
+    """Returns a range of elements."""
     first, last = integer(args[2]), integer(args[3])
     items = read(ctx, args[1], List)
     if items is None:
@@ -65,8 +73,12 @@ def _range_later(items: List, first: int, count: int) -> Reply:
     return later(list, items, lambda copy: texts_of(copy, first, count))
 
 
+@command(
+    "ltrim key:0 start:integer stop:integer", "write", keys="RW delete", since="1.0.0", level=2,
+    complexity="O(N) where N is the number of elements removed",
+)  # fmt: skip
 def ltrim(ctx: Context, args: Args) -> Reply:
-    """Keep the texts from a first to a last position only."""
+    """Removes all elements outside a range."""
     first, last = integer(args[2]), integer(args[3])
     key = args[1]
     if found(ctx, key, List) is None:
@@ -83,8 +95,9 @@ def ltrim(ctx: Context, args: Args) -> Reply:
     return OK
 
 
+@command("lindex key:0 index:integer", "readonly", keys="RO access", since="1.0.0", level=2, complexity=_OF_WAY)
 def lindex(ctx: Context, args: Args) -> Reply:
-    """Answer the text at a position, or null."""
+    """Returns an element by its position."""
     items = read(ctx, args[1], List)
     if items is None:
         return None
@@ -93,8 +106,11 @@ def lindex(ctx: Context, args: Args) -> Reply:
     return items.at(position) if 0 <= position < len(items) else None
 
 
+@command(
+    "lset key:0 index:integer element", "write denyoom", keys="RW update", since="1.0.0", level=2, complexity=_OF_WAY
+)
 def lset(ctx: Context, args: Args) -> Reply:
-    """Replace the text at a position."""
+    """Replaces an element by its position."""
     key = args[1]
     items = found(ctx, key, List)
     if items is None:
@@ -114,8 +130,12 @@ def lset(ctx: Context, args: Args) -> Reply:
     return OK
 
 
+@command(
+    "linsert key:0 where<BEFORE | AFTER> pivot element", "write denyoom", keys="RW insert", since="2.2.0", level=2,
+    complexity=_OF_WAY,
+)  # fmt: skip
 def linsert(ctx: Context, args: Args) -> Reply:
-    """Put a text before or after another one; answer how long the list is, or -1 if the other one is not there."""
+    """Puts an element beside another one."""
     key, word = args[1], args[2].upper()
     if word not in (b"BEFORE", b"AFTER"):
         raise RequestError(SYNTAX_ERROR)
@@ -134,8 +154,9 @@ def linsert(ctx: Context, args: Args) -> Reply:
     return len(items)
 
 
+@command("lrem key:0 count:integer element", "write", keys="RW delete", since="1.0.0", level=2, complexity=_OF_LIST)
 def lrem(ctx: Context, args: Args) -> Reply:
-    """Remove texts that are equal to one, all or some from one end on; answer how many there were."""
+    """Removes elements that are equal to one."""
     key, count = args[1], signed(args[2])
     items = found(ctx, key, List)
     if items is None:
@@ -151,8 +172,12 @@ def lrem(ctx: Context, args: Args) -> Reply:
     return len(positions)
 
 
+@command(
+    "lpos key:0 element [RANK=rank:integer] [COUNT=num-matches:integer] [MAXLEN=len:integer]", "readonly",
+    keys="RO access", since="6.0.6", level=2, complexity=_OF_LIST,
+)  # fmt: skip
 def lpos(ctx: Context, args: Args) -> Reply:
-    """Answer where a text is: the first place from an end on, or some of them."""
+    """Returns where an element is."""
     rank, count, reach = 1, -1, 0
     for at in range(3, len(args), 2):
         word = args[at].upper()
@@ -175,20 +200,3 @@ def lpos(ctx: Context, args: Args) -> Reply:
     if count < 0:
         return positions[0] if positions else None
     return cast("Reply", positions)
-
-
-_row = Family("list", "list", COLLECTIONS_LEVEL).spec
-_OF_SPAN: Final = "O(S+N) where S is how far the first element is from an end and N the number of elements returned"
-_OF_WAY: Final = "O(N) where N is the number of elements up to the one named"
-_OF_LIST: Final = "O(N) where N is the length of the list"
-_OF_REMOVED: Final = "O(N) where N is the number of elements removed"
-
-ROWS: Final = [
-    sliced(_row("lrange", lrange, 4, "readonly", ONE_KEY, "1.0.0", "Returns a range of elements.", _OF_SPAN)),
-    _row("ltrim", ltrim, 4, "write", ONE_KEY, "1.0.0", "Removes all elements outside a range.", _OF_REMOVED),
-    _row("lindex", lindex, 3, "readonly", ONE_KEY, "1.0.0", "Returns an element by its position.", _OF_WAY),
-    _row("lset", lset, 4, "write denyoom", ONE_KEY, "1.0.0", "Replaces an element by its position.", _OF_WAY),
-    _row("linsert", linsert, 5, "write denyoom", ONE_KEY, "2.2.0", "Puts an element beside another one.", _OF_WAY),
-    _row("lrem", lrem, 4, "write", ONE_KEY, "1.0.0", "Removes elements that are equal to one.", _OF_LIST),
-    _row("lpos", lpos, -3, "readonly", ONE_KEY, "6.0.6", "Returns where an element is.", _OF_LIST),
-]

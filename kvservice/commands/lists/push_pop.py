@@ -13,14 +13,13 @@ from typing import Final, NamedTuple, cast
 
 from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
 from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
-from kvservice.commands.base.declare import Family, keys_counted_at
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.list_encodings import after_shrinking, before_growth
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import LIST
 from kvservice.keyspace.pausing import pieces
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, Reply
-from kvservice.protocol.table import NO_KEYS, ONE_KEY, TWO_KEYS, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import List
 
@@ -30,6 +29,10 @@ ENDS: Final = {b"LEFT": True, b"RIGHT": False}
 PUSHED: Final = (b"rpush", b"lpush")
 POPPED: Final = (b"rpop", b"lpop")
 """Names of events at the last and at the first end."""
+_OF_PUSHED: Final = "O(N) where N is the number of elements pushed"
+_OF_POPPED: Final = "O(N) where N is the number of elements popped"
+
+command = CommandGroup("list")
 
 
 def is_left(word: bytes) -> bool:
@@ -100,23 +103,27 @@ def _put(ctx: Context, key: bytes, text: bytes, left: bool) -> None:
     closed(ctx, key, items, cost, 0)
 
 
+@command("lpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
 def lpush(ctx: Context, args: Args) -> Reply:
-    """Put texts in front of a list, the last one first; answer how long it is."""
+    """Puts elements in front of a list."""
     return pushed(ctx, args[1], args[2:], left=True)
 
 
+@command("rpush key:0 element+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_PUSHED)
 def rpush(ctx: Context, args: Args) -> Reply:
-    """Put texts behind a list; answer how long it is."""
+    """Puts elements behind a list."""
     return pushed(ctx, args[1], args[2:], left=False)
 
 
+@command("lpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", level=2, complexity=_OF_PUSHED)
 def lpushx(ctx: Context, args: Args) -> Reply:
-    """Do what LPUSH does if there is a list."""
+    """Puts elements in front of a list that exists."""
     return 0 if found(ctx, args[1], List) is None else lpush(ctx, args)
 
 
+@command("rpushx key:0 element+", "write denyoom fast", keys="RW insert", since="2.2.0", level=2, complexity=_OF_PUSHED)
 def rpushx(ctx: Context, args: Args) -> Reply:
-    """Do what RPUSH does if there is a list."""
+    """Puts elements behind a list that exists."""
     return 0 if found(ctx, args[1], List) is None else rpush(ctx, args)
 
 
@@ -131,13 +138,21 @@ def _pop(ctx: Context, args: Args, command: str, left: bool) -> Reply:
     return cast("Reply", popped(ctx, args[1], left, count) if count else [])
 
 
+@command(
+    "lpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
+    complexity=_OF_POPPED,
+)  # fmt: skip
 def lpop(ctx: Context, args: Args) -> Reply:
-    """Take away the first text of a list, or as many as asked for; answer them."""
+    """Removes and returns first elements."""
     return _pop(ctx, args, "lpop", left=True)
 
 
+@command(
+    "rpop key:0 [count:integer@6.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
+    complexity=_OF_POPPED,
+)  # fmt: skip
 def rpop(ctx: Context, args: Args) -> Reply:
-    """Take away the last text of a list, or as many as asked for; answer them, the last one first."""
+    """Removes and returns last elements."""
     return _pop(ctx, args, "rpop", left=False)
 
 
@@ -173,46 +188,34 @@ def popped_from_first(ctx: Context, pop: ManyPop) -> Reply:
     return NULL_ARRAY
 
 
+@command(
+    "lmpop numkeys:integer key:0+ where<LEFT | RIGHT> [COUNT=count:integer]", "write", keys="RW access delete",
+    since="7.0.0", level=2, complexity="O(N+M) where N is the number of keys named and M the number of elements popped",
+)  # fmt: skip
 def lmpop(ctx: Context, args: Args) -> Reply:
-    """Take texts away from the first of some lists that is there; answer its key and them."""
+    """Removes and returns elements of the first list that exists."""
     return popped_from_first(ctx, many_pop_of(args, 1))
 
 
+@command(
+    "lmove source:0 destination:1 wherefrom<LEFT | RIGHT> whereto<LEFT | RIGHT>", "write denyoom",
+    keys="RW access delete, RW insert", since="6.2.0", level=2,
+)  # fmt: skip
 def lmove(ctx: Context, args: Args) -> Reply:
-    """Move a text from an end of a list to an end of another; answer it."""
+    """Moves an element from one list to another."""
     return moved(ctx, args[1], args[2], is_left(args[3]), is_left(args[4]))
 
 
+@command(
+    "rpoplpush source:0 destination:1", "write denyoom", keys="RW access delete, RW insert", since="1.2.0", level=2
+)
 def rpoplpush(ctx: Context, args: Args) -> Reply:
-    """Move the last text of a list to the front of another; answer it."""
+    """Moves the last element to the front of a list."""
     return moved(ctx, args[1], args[2], from_left=False, to_left=True)
 
 
+@command("llen key:0", "readonly fast", keys="RO", since="1.0.0", level=2)
 def llen(ctx: Context, args: Args) -> Reply:
-    """Answer how long a list is."""
+    """Counts the elements of a list."""
     items = read(ctx, args[1], List)
     return 0 if items is None else len(items)
-
-
-_row = Family("list", "list", COLLECTIONS_LEVEL).spec
-_OF_PUSHED: Final = "O(N) where N is the number of elements pushed"
-_OF_POPPED: Final = "O(N) where N is the number of elements popped"
-_OF_KEYS_AND_POPPED: Final = "O(N+M) where N is the number of keys named and M the number of elements popped"
-_PUSH: Final = "write denyoom fast"
-_MOVE: Final = "write denyoom"
-
-ROWS: Final = [
-    _row("lpush", lpush, -3, _PUSH, ONE_KEY, "1.0.0", "Puts elements in front of a list.", _OF_PUSHED),
-    _row("rpush", rpush, -3, _PUSH, ONE_KEY, "1.0.0", "Puts elements behind a list.", _OF_PUSHED),
-    _row("lpushx", lpushx, -3, _PUSH, ONE_KEY, "2.2.0", "Puts elements in front of a list that exists.", _OF_PUSHED),
-    _row("rpushx", rpushx, -3, _PUSH, ONE_KEY, "2.2.0", "Puts elements behind a list that exists.", _OF_PUSHED),
-    _row("lpop", lpop, -2, "write fast", ONE_KEY, "1.0.0", "Removes and returns first elements.", _OF_POPPED),
-    _row("rpop", rpop, -2, "write fast", ONE_KEY, "1.0.0", "Removes and returns last elements.", _OF_POPPED),
-    _row(
-        "lmpop", lmpop, -4, "write", NO_KEYS, "7.0.0", "Removes and returns elements of the first list that exists.",
-        _OF_KEYS_AND_POPPED, find_keys=keys_counted_at(1),
-    ),
-    _row("lmove", lmove, 5, _MOVE, TWO_KEYS, "6.2.0", "Moves an element from one list to another."),
-    _row("rpoplpush", rpoplpush, 3, _MOVE, TWO_KEYS, "1.2.0", "Moves the last element to the front of a list."),
-    _row("llen", llen, 2, "readonly fast", ONE_KEY, "1.0.0", "Counts the elements of a list."),
-]  # fmt: skip

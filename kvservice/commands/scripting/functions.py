@@ -12,18 +12,26 @@ Reference: the Redis command pages of FUNCTION; redis/src/functions.c.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from itertools import pairwise
 from typing import Any, Final
 
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.glob import matcher
 from kvservice.commands.generic.dump import body_of_payload, payload_of
-from kvservice.commands.scripting.scripts import LEVEL, Job, Work, bounded, kill, parts_of, script_row
+from kvservice.commands.scripting.scripts import (
+    OF_SCRIPT,
+    READONLY_SCRIPT_FLAGS,
+    SCRIPT_FLAGS,
+    Job,
+    Work,
+    bounded,
+    kill,
+    parts_of,
+)
 from kvservice.commands.scripting.shebang import library_name
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status
-from kvservice.protocol.table import Args, CommandSpec, Handler, Plane, flags
+from kvservice.protocol.table import Args, Handler, Plane
 from kvservice.rdb.strings import BadPayload, encoded_string, string_at
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.functions import Library
@@ -35,6 +43,27 @@ OPCODE: Final = 0xF5
 """Stands before each library in a payload."""
 OPCODE_BEFORE_7: Final = 0xF6
 """Stood there in release candidates of Redis 7.0."""
+HELP_LINES: Final = """
+DELETE <library-name>
+    Forget a library.
+DUMP
+    Return all libraries as bytes for RESTORE.
+FLUSH [ASYNC|SYNC]
+    Forget all libraries.
+KILL
+    End the function that runs.
+LIST [LIBRARYNAME <pattern>] [WITHCODE]
+    Return libraries, their functions and, if wanted, their code.
+LOAD [REPLACE] <code>
+    Load a library.
+RESTORE <payload> [FLUSH|APPEND|REPLACE]
+    Load the libraries of a DUMP: instead of all, besides them, or instead of those with the same names.
+STATS
+    Return what runs, and how many libraries and functions there are.
+"""
+OF_LIBRARIES: Final = "O(N) where N is the number of libraries"
+
+command = CommandGroup("scripting")
 
 
 def _call_function(read_only: bool) -> Handler:
@@ -49,8 +78,99 @@ def _call_function(read_only: bool) -> Handler:
     return run  # type: ignore[return-value]  # rows with is_script return work
 
 
+def _check_functions(libraries: Libraries, coming: Iterable[Library]) -> None:
+    """Raise RequestError if a function has the name of one in a library that stays."""
+    coming = list(coming)
+    names = {library.name for library in coming}
+    for library in coming:
+        taken = libraries.first_taken(library.functions, names)
+        if taken is not None:
+            raise RequestError(f"Function {taken.decode()} already exists")
+
+
+def _kept(source: bytes, library: Library) -> Args:
+    return [KEEP, *record_of(source, library)]
+
+
+@command.internal(KEEP, -6, "write", level=2)
+def keep(ctx: Context, args: Args) -> Reply:
+    """Have a library from now on."""
+    ctx.tables.of(Libraries).keep(args[1:])
+    return OK
+
+
+command.container("function", "Keeps libraries of functions.", HELP_LINES, since="7.0.0")
+
+
+@command(
+    "function|delete library-name", "write noscript", since="7.0.0", level=2,
+    tips="request_policy:all_shards response_policy:all_succeeded",
+)  # fmt: skip
+def delete(ctx: Context, args: Args) -> Reply:
+    """Forgets a library."""
+    if not ctx.tables.of(Libraries).delete(bytes(args[2])):
+        raise RequestError("Library not found")
+    return OK
+
+
+@command("function|dump", "noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES, access="readonly")
+def dump(ctx: Context, _args: Args) -> Reply:
+    """Answers all libraries as bytes that FUNCTION RESTORE takes."""
+    libraries = ctx.tables.of(Libraries).all()
+    return payload_of(b"".join([bytes((OPCODE,)) + encoded_string(kept.source) for kept in libraries]))
+
+
+@command(
+    "function|flush [async<ASYNC | SYNC>]", "write noscript", since="7.0.0", level=2, complexity=OF_LIBRARIES,
+    tips="request_policy:all_shards response_policy:all_succeeded",
+)  # fmt: skip
+def flush(ctx: Context, args: Args) -> Reply:
+    """Forgets all libraries."""
+    if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
+        raise RequestError("FUNCTION FLUSH only supports SYNC|ASYNC option")
+    ctx.tables.of(Libraries).clear()
+    return OK
+
+
+command.add(
+    kill, "function|kill", "noscript allow_busy", since="7.0.0", plane=Plane.SERVER,
+    tips="request_policy:all_shards response_policy:one_succeeded", asked_of_leader=True,
+    summary="Ends the function that runs.",
+)  # fmt: skip
+
+
+@command(
+    "function|list [LIBRARYNAME=library-name-pattern] [WITHCODE]", "noscript", since="7.0.0", level=2,
+    complexity=OF_LIBRARIES, tips="nondeterministic_output_order", access="readonly",
+)  # fmt: skip
+def list_(ctx: Context, args: Args) -> Reply:
+    """Lists libraries and their functions."""
+    pattern: bytes | None = None
+    with_code = False
+    at = 2
+    while at < len(args):
+        word = args[at].upper()
+        if word == b"WITHCODE" and not with_code:
+            with_code = True
+        elif word == b"LIBRARYNAME" and pattern is None:
+            at += 1
+            if at == len(args):
+                raise RequestError("library name argument was not given")
+            pattern = args[at]
+        else:
+            raise RequestError(f"Unknown argument {args[at].decode('utf-8', 'surrogateescape')}")
+        at += 1
+    matches = None if pattern is None else matcher(pattern, ignore_case=True)
+    libraries = ctx.tables.of(Libraries).all()
+    return [_described(each, with_code) for each in libraries if matches is None or matches(each.library.name)]
+
+
+@command(
+    "function|load [REPLACE] function-code", "write denyoom noscript", since="7.0.0", level=2,
+    tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
+)  # fmt: skip
 def load(ctx: Context, args: Args) -> Work:
-    """Load a library, and keep it unless there is one of its name."""
+    """Loads a library of functions."""
     replaces = False
     for word in args[2:-1]:
         if word.upper() != b"REPLACE":
@@ -73,63 +193,6 @@ def load(ctx: Context, args: Args) -> Work:
     return Work(arguments=[source], job=Job.LOAD, settle=settle)
 
 
-def _check_functions(libraries: Libraries, coming: Iterable[Library]) -> None:
-    """Raise RequestError if a function has the name of one in a library that stays."""
-    coming = list(coming)
-    names = {library.name for library in coming}
-    for library in coming:
-        taken = libraries.first_taken(library.functions, names)
-        if taken is not None:
-            raise RequestError(f"Function {taken.decode()} already exists")
-
-
-def _kept(source: bytes, library: Library) -> Args:
-    return [KEEP, *record_of(source, library)]
-
-
-def keep(ctx: Context, args: Args) -> Reply:
-    """Have a library from now on."""
-    ctx.tables.of(Libraries).keep(args[1:])
-    return OK
-
-
-def delete(ctx: Context, args: Args) -> Reply:
-    """Forget a library."""
-    if not ctx.tables.of(Libraries).delete(bytes(args[2])):
-        raise RequestError("Library not found")
-    return OK
-
-
-def flush(ctx: Context, args: Args) -> Reply:
-    """Forget all libraries."""
-    if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
-        raise RequestError("FUNCTION FLUSH only supports SYNC|ASYNC option")
-    ctx.tables.of(Libraries).clear()
-    return OK
-
-
-def list_(ctx: Context, args: Args) -> Reply:
-    """Answer what libraries there are, and what functions they have."""
-    pattern: bytes | None = None
-    with_code = False
-    at = 2
-    while at < len(args):
-        word = args[at].upper()
-        if word == b"WITHCODE" and not with_code:
-            with_code = True
-        elif word == b"LIBRARYNAME" and pattern is None:
-            at += 1
-            if at == len(args):
-                raise RequestError("library name argument was not given")
-            pattern = args[at]
-        else:
-            raise RequestError(f"Unknown argument {args[at].decode('utf-8', 'surrogateescape')}")
-        at += 1
-    matches = None if pattern is None else matcher(pattern, ignore_case=True)
-    libraries = ctx.tables.of(Libraries).all()
-    return [_described(each, with_code) for each in libraries if matches is None or matches(each.library.name)]
-
-
 def _described(kept: KeptLibrary, with_code: bool) -> Reply:
     functions: list[Reply] = [
         {
@@ -141,12 +204,6 @@ def _described(kept: KeptLibrary, with_code: bool) -> Reply:
     ]
     fields: dict[Reply, Reply] = {b"library_name": kept.library.name, b"engine": b"LUA", b"functions": functions}
     return fields | {b"library_code": kept.source} if with_code else fields
-
-
-def dump(ctx: Context, _args: Args) -> Reply:
-    """Answer all libraries as bytes that FUNCTION RESTORE takes."""
-    libraries = ctx.tables.of(Libraries).all()
-    return payload_of(b"".join([bytes((OPCODE,)) + encoded_string(kept.source) for kept in libraries]))
 
 
 def sources_of(payload: bytes) -> list[bytes]:
@@ -167,8 +224,12 @@ def sources_of(payload: bytes) -> list[bytes]:
     return sources
 
 
+@command(
+    "function|restore serialized-value [policy<FLUSH | APPEND | REPLACE>]", "write denyoom noscript", since="7.0.0",
+    level=2, complexity=OF_LIBRARIES, tips="request_policy:all_shards response_policy:all_succeeded", is_script=True,
+)  # fmt: skip
 def restore(ctx: Context, args: Args) -> Work:
-    """Load the libraries of a payload, and keep all or none."""
+    """Loads libraries from the bytes of FUNCTION DUMP."""
     policy = args[3].upper() if len(args) > 3 else b"APPEND"
     if len(args) > 4:
         raise RequestError("unknown subcommand or wrong number of arguments for 'RESTORE'. Try FUNCTION HELP.")
@@ -210,70 +271,21 @@ def _check_joined(libraries: Libraries, coming: list[Library], replaces: bool) -
     _check_functions(libraries, coming)
 
 
+@command(
+    "function|stats", "noscript allow_busy", since="7.0.0", plane=Plane.SERVER,
+    tips="nondeterministic_output request_policy:all_shards response_policy:special", asked_of_leader=True,
+)  # fmt: skip
 def stats(call: Any, args: Args) -> Reply | Pending:
-    """Answer which script runs, and how many functions there are."""
+    """Tells what runs, and how many functions there are."""
     told: Reply | Pending = call.service.function_stats(call.session, args)
     return told
 
 
-HELP_LINES: Final = """
-DELETE <library-name>
-    Forget a library.
-DUMP
-    Return all libraries as bytes for RESTORE.
-FLUSH [ASYNC|SYNC]
-    Forget all libraries.
-KILL
-    End the function that runs.
-LIST [LIBRARYNAME <pattern>] [WITHCODE]
-    Return libraries, their functions and, if wanted, their code.
-LOAD [REPLACE] <code>
-    Load a library.
-RESTORE <payload> [FLUSH|APPEND|REPLACE]
-    Load the libraries of a DUMP: instead of all, besides them, or instead of those with the same names.
-STATS
-    Return what runs, and how many libraries and functions there are.
-"""
-OF_LIBRARIES: Final = "O(N) where N is the number of libraries"
-
-
-def _row(name: str, run: Any, arity: int, words: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
-    spec = server_row(
-        f"function|{name}", run, arity, f"noscript {words}", "scripting", "7.0.0", summary,
-        group="scripting", complexity=complexity, plane=Plane.DATA, level=LEVEL,
-    )  # fmt: skip
-    return replace(spec, access="" if words else "readonly", is_script=run in (load, restore))
-
-
-def _row_of_node(name: str, run: Any, summary: str) -> CommandSpec:
-    return server_row(
-        f"function|{name}", run, 2, "noscript allow_busy", "scripting", "7.0.0", summary, group="scripting"
-    )
-
-
-_CONTAINER: Final = container(
-    "function",
-    [
-        _row("delete", delete, 3, "write", "Forgets a library."),
-        _row("dump", dump, 2, "", "Answers all libraries as bytes that FUNCTION RESTORE takes.", OF_LIBRARIES),
-        _row("flush", flush, -2, "write", "Forgets all libraries.", OF_LIBRARIES),
-        _row_of_node("kill", kill, "Ends the function that runs."),
-        _row("list", list_, -2, "", "Lists libraries and their functions.", OF_LIBRARIES),
-        _row("load", load, -3, "write denyoom", "Loads a library of functions."),
-        _row("restore", restore, -3, "write denyoom", "Loads libraries from the bytes of FUNCTION DUMP.", OF_LIBRARIES),
-        _row_of_node("stats", stats, "Tells what runs, and how many functions there are."),
-    ],
-    "7.0.0",
-    "Keeps libraries of functions.",
-    help_lines=HELP_LINES,
-    help_categories="scripting",
-    group="scripting",
-)
-
-ROWS: Final = [
-    replace(_CONTAINER, plane=Plane.DATA),
-    script_row("fcall", _call_function(False), -3, "", "7.0.0", "Calls a function."),
-    script_row("fcall_ro", _call_function(True), -3, "", "7.0.0", "Calls a function that only reads."),
-]
-
-INTERNAL: Final = [CommandSpec("redan.library.keep", keep, -6, flags("write"), level=LEVEL)]
+command.add(
+    _call_function(False), "fcall function numkeys:integer [key:0+] [arg+]", SCRIPT_FLAGS, keys="RW access update",
+    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Calls a function.",
+)  # fmt: skip
+command.add(
+    _call_function(True), "fcall_ro function numkeys:integer [key:0+] [arg+]", READONLY_SCRIPT_FLAGS, keys="RO access",
+    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Calls a function that only reads.",
+)  # fmt: skip

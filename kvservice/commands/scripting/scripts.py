@@ -11,28 +11,40 @@ Reference: Redis ``eval.c``.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from enum import Enum
 from typing import Any, Final
 
 from msgspec import Struct
 
 from kvservice.commands.base.arguments import NOT_AN_INTEGER, integer
-from kvservice.commands.base.containers import container, refused_row, server_row
-from kvservice.commands.base.declare import keys_counted_at
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.scripting.shebang import script_flags
 from kvservice.errors import RedanError, RequestError, ScriptMissing
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.table import Args, CommandSpec, Handler, Plane, flags
+from kvservice.protocol.table import Args, Handler, Plane
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.scripts import Scripts, script_digest
 
 KEEP: Final = b"REDAN.SCRIPT.KEEP"
 COMPILE_ERROR: Final = "Error compiling"
-LEVEL: Final = 2
 OF_ARGUMENTS: Final = "O(N) where N is the number of arguments"
 _FEW: Final = {b"%d" % count: count for count in range(64)}
 """The usual numbers of keys: looking one up is quicker than reading it."""
+HELP_LINES: Final = """
+EXISTS <sha1> [<sha1> ...]
+    Return information about the existence of the scripts in the script cache.
+FLUSH [ASYNC|SYNC]
+    Flush the Lua scripts cache. Very dangerous on replicas.
+KILL
+    Kill the currently executing Lua script.
+LOAD <script>
+    Load a script into the scripts cache without executing it.
+"""
+SCRIPT_FLAGS: Final = "noscript stale skip_monitor no_mandatory_keys movablekeys"
+READONLY_SCRIPT_FLAGS: Final = f"readonly {SCRIPT_FLAGS}"
+OF_SCRIPT: Final = "O(N) where N is what the script does"
+
+command = CommandGroup("scripting")
 
 
 class FailedAfterWrites(RequestError):  # noqa: N818 - named as the rest of the tree
@@ -95,10 +107,6 @@ def parts_of(args: Args, refusal: str = NOT_AN_INTEGER) -> tuple[Sequence[bytes]
     return args[3 : 3 + count], args[3 + count :]
 
 
-keys_of: Final = keys_counted_at(2)
-"""Returns the keys that EVAL or FCALL names."""
-
-
 def bounded(work: Work) -> Work:
     """Return work that may do what its flags say. Raise RequestError if a command that only reads may not run it."""
     if work.flags is None:
@@ -148,8 +156,34 @@ def _evaluate_known(read_only: bool) -> Handler:
     return run  # type: ignore[return-value]
 
 
+command.add(
+    _evaluate(False), "eval script numkeys:integer [key:0+] [arg+]", SCRIPT_FLAGS, keys="RW access update",
+    since="2.6.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Runs a Lua script.",
+)  # fmt: skip
+command.add(
+    _evaluate(True), "eval_ro script numkeys:integer [key:0+] [arg+]", READONLY_SCRIPT_FLAGS, keys="RO access",
+    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True, summary="Runs a Lua script that only reads.",
+)  # fmt: skip
+command.add(
+    _evaluate_known(False), "evalsha sha1 numkeys:integer [key:0+] [arg+]", SCRIPT_FLAGS, keys="RW access update",
+    since="2.6.0", level=2, complexity=OF_SCRIPT, is_script=True,
+    summary="Runs a Lua script that is kept, by its SHA1 digest.",
+)  # fmt: skip
+command.add(
+    _evaluate_known(True), "evalsha_ro sha1 numkeys:integer [key:0+] [arg+]", READONLY_SCRIPT_FLAGS, keys="RO access",
+    since="7.0.0", level=2, complexity=OF_SCRIPT, is_script=True,
+    summary="Runs a Lua script that is kept and only reads.",
+)  # fmt: skip
+command.container("script", "Keeps scripts and ends them.", HELP_LINES, since="2.6.0")
+
+
+@command(
+    "script|load script", "noscript stale", since="2.6.0", level=2,
+    complexity="O(N) where N is the length of the script",
+    tips="request_policy:all_nodes response_policy:all_succeeded", access="write", is_script=True,
+)  # fmt: skip
 def load(_ctx: Context, args: Args) -> Work:
-    """Compile a script, and keep it if it is one."""
+    """Keeps a script for EVALSHA."""
     source = bytes(args[2])
     script_flags(source)
 
@@ -159,106 +193,46 @@ def load(_ctx: Context, args: Args) -> Work:
     return Work(source, job=Job.COMPILE, settle=settle)
 
 
+@command.internal(KEEP, 3, "write", level=2)
 def keep(ctx: Context, args: Args) -> Reply:
     """Know a script from now on."""
     ctx.tables.of(Scripts).keep(bytes(args[2]), args[1] == b"lasting", ctx.tables.level)
     return OK
 
 
+@command(
+    "script|exists sha1+", "noscript", since="2.6.0", level=2, complexity=OF_ARGUMENTS,
+    tips="request_policy:all_shards response_policy:agg_logical_and", access="readonly",
+)  # fmt: skip
 def exists(ctx: Context, args: Args) -> Reply:
-    """Answer for each digest whether its script is known."""
+    """Tells which scripts are kept."""
     scripts = ctx.tables.of(Scripts)
     return [int(scripts.find(digest) is not None) for digest in args[2:]]
 
 
+@command(
+    "script|flush [async<ASYNC | SYNC>@6.2.0]", "noscript", since="2.6.0", level=2,
+    complexity="O(N) where N is the number of scripts", tips="request_policy:all_nodes response_policy:all_succeeded",
+    access="write",
+)  # fmt: skip
 def flush(ctx: Context, args: Args) -> Reply:
-    """Forget all scripts."""
+    """Forgets all scripts."""
     if len(args) > 3 or (len(args) == 3 and args[2].upper() not in (b"SYNC", b"ASYNC")):
         raise RequestError("SCRIPT FLUSH only support SYNC|ASYNC option")
     ctx.tables.of(Scripts).clear()
     return OK
 
 
-def script_row(name: str, run: Handler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
-    """Return a row that runs on the leader, in the process that runs Lua."""
-    read_only = " readonly" if name.endswith("_ro") else ""
-    return CommandSpec(
-        name, run, arity, flags(f"noscript stale skip_monitor no_mandatory_keys movablekeys {words}{read_only}"),
-        group="scripting", since=since, summary=summary, complexity="O(N) where N is what the script does",
-        categories=frozenset({"slow", "scripting"}), find_keys=keys_of, quick=False, level=LEVEL, is_script=True,
-    )  # fmt: skip
-
-
+@command(
+    "script|kill", "noscript allow_busy", since="2.6.0", plane=Plane.SERVER,
+    tips="request_policy:all_shards response_policy:one_succeeded", asked_of_leader=True,
+)  # fmt: skip
 def kill(call: Any, args: Args) -> Reply | Pending:
-    """End the script that runs."""
+    """Ends the script that runs."""
     killed: Reply | Pending = call.service.kill_script(call.session, args)
     return killed
 
 
-HELP_LINES: Final = """
-EXISTS <sha1> [<sha1> ...]
-    Return information about the existence of the scripts in the script cache.
-FLUSH [ASYNC|SYNC]
-    Flush the Lua scripts cache. Very dangerous on replicas.
-KILL
-    Kill the currently executing Lua script.
-LOAD <script>
-    Load a script into the scripts cache without executing it.
-"""
-
-
-def _subcommand(name: str, run: Any, arity: int, access: str, summary: str, complexity: str) -> CommandSpec:
-    is_script = name == "load"
-    spec = server_row(
-        f"script|{name}", run, arity, "noscript stale" if is_script else "noscript", "scripting", "2.6.0", summary,
-        group="scripting", complexity=complexity, plane=Plane.DATA, level=LEVEL,
-    )  # fmt: skip
-    return replace(spec, access=access, is_script=is_script)
-
-
-_CONTAINER: Final = container(
-    "script",
-    [
-        _subcommand(
-            "load", load, 3, "write", "Keeps a script for EVALSHA.", "O(N) where N is the length of the script"
-        ),
-        _subcommand("exists", exists, -3, "readonly", "Tells which scripts are kept.", OF_ARGUMENTS),
-        _subcommand("flush", flush, -2, "write", "Forgets all scripts.", "O(N) where N is the number of scripts"),
-        server_row(
-            "script|kill",
-            kill,
-            2,
-            "noscript allow_busy",
-            "scripting",
-            "2.6.0",
-            "Ends the script that runs.",
-            group="scripting",
-        ),
-        refused_row(
-            "script|debug",
-            3,
-            "noscript",
-            "scripting",
-            "3.2.0",
-            "there is no debugger; let the script return what it has",
-            group="scripting",
-        ),
-    ],
-    "2.6.0",
-    "Keeps scripts and ends them.",
-    help_lines=HELP_LINES,
-    help_categories="scripting",
-    group="scripting",
+command.refuse(
+    "script|debug", "noscript", "there is no debugger; let the script return what it has", since="3.2.0", arity=3
 )
-
-ROWS: Final = [
-    script_row("eval", _evaluate(False), -3, "", "2.6.0", "Runs a Lua script."),
-    script_row("eval_ro", _evaluate(True), -3, "", "7.0.0", "Runs a Lua script that only reads."),
-    script_row(
-        "evalsha", _evaluate_known(False), -3, "", "2.6.0", "Runs a Lua script that is kept, by its SHA1 digest."
-    ),
-    script_row("evalsha_ro", _evaluate_known(True), -3, "", "7.0.0", "Runs a Lua script that is kept and only reads."),
-    replace(_CONTAINER, plane=Plane.DATA),
-]
-
-INTERNAL: Final = [CommandSpec("redan.script.keep", keep, 3, flags("write"), level=LEVEL)]

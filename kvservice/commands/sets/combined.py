@@ -16,8 +16,8 @@ from typing import Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least
 from kvservice.commands.base.collections import dropped, read
-from kvservice.commands.base.declare import Family, keys_counted_at, making_collection
-from kvservice.commands.base.sliced_reads import LONG_FROM, free, part_of, sliced
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import LONG_FROM, free, part_of
 from kvservice.commands.generic.scan_members import in_their_places
 from kvservice.commands.sets import long_combined
 from kvservice.commands.sets.encodings import HASHTABLE, INTSET, LISTPACK, are_numbers, arranged, is_short, shown
@@ -25,10 +25,9 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.keyspace.events import SET
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import Reply, SetReply
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, Args, Handler
+from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set
 
@@ -39,6 +38,10 @@ Begin = Callable[[EncodingLimits, Sequence[Set | None]], LongReply | None]
 """The same for large sets (long_combined); None where they are not."""
 TABLE_SHARE: Final = 4
 """A set that has at most so many times the members that are looked up in it is read as a whole: that is faster."""
+_OF_SMALLEST: Final = "O(N*M) where N is the size of the smallest set and M the number of sets"
+_OF_ALL: Final = "O(N) where N is the number of members of all sets"
+
+command = CommandGroup("set")
 
 
 def sets_at(ctx: Context, keys: Sequence[bytes]) -> list[Set | None]:
@@ -148,8 +151,19 @@ def _gathered(combine: Combine, limits: EncodingLimits, reply: LongReply) -> Set
     return _set_of(*combine(limits, [members])) if is_small else members
 
 
+command.add(
+    answering(intersection, long_combined.intersection), "sinter key:0+", "readonly", keys="RO access", since="1.0.0",
+    level=2, complexity=_OF_SMALLEST, tips="nondeterministic_output_order", sliced=True,
+    summary="Answers what sets share.",
+)  # fmt: skip
+
+
+@command(
+    "sintercard numkeys:integer key:0+ [LIMIT=limit:integer]", "readonly movablekeys", keys="RO access", since="7.0.0",
+    level=2, complexity=_OF_SMALLEST, sliced=True,
+)  # fmt: skip
 def sintercard(ctx: Context, args: Args) -> Reply:
-    """Answer how many members all sets have, or that there are at least as many as a limit."""
+    """Counts what sets share."""
     count = at_least(1, args[1], "numkeys should be greater than 0")
     if count > len(args) - 2:
         raise RequestError("Number of keys can't be greater than number of args")
@@ -167,37 +181,27 @@ def sintercard(ctx: Context, args: Args) -> Reply:
     return len(list(islice(names, limit) if limit else names))
 
 
-_row = Family("set", "set", COLLECTIONS_LEVEL).spec
-_OF_SMALLEST: Final = "O(N*M) where N is the size of the smallest set and M the number of sets"
-_OF_ALL: Final = "O(N) where N is the number of members of all sets"
-
-ROWS: Final = [
-    sliced(_row(
-        "sinter", answering(intersection, long_combined.intersection), -2, "readonly", ALL_KEYS, "1.0.0",
-        "Answers what sets share.", _OF_SMALLEST,
-    )),
-    sliced(_row(
-        "sintercard", sintercard, -3, "readonly movablekeys", NO_KEYS, "7.0.0", "Counts what sets share.", _OF_SMALLEST,
-        find_keys=keys_counted_at(1),
-    )),
-    making_collection(_row(
-        "sinterstore", storing(intersection, long_combined.intersection, b"sinterstore"), -3, "write denyoom",
-        ALL_KEYS, "1.0.0", "Stores what sets share.", _OF_SMALLEST,
-    )),
-    sliced(_row(
-        "sunion", answering(union, long_combined.union), -2, "readonly", ALL_KEYS, "1.0.0",
-        "Answers what is in any set.", _OF_ALL,
-    )),
-    making_collection(_row(
-        "sunionstore", storing(union, long_combined.union, b"sunionstore"), -3, "write denyoom",
-        ALL_KEYS, "1.0.0", "Stores what is in any set.", _OF_ALL,
-    )),
-    sliced(_row(
-        "sdiff", answering(difference, long_combined.difference), -2, "readonly", ALL_KEYS, "1.0.0",
-        "Answers what only one set has.", _OF_ALL,
-    )),
-    making_collection(_row(
-        "sdiffstore", storing(difference, long_combined.difference, b"sdiffstore"), -3, "write denyoom",
-        ALL_KEYS, "1.0.0", "Stores what only one set has.", _OF_ALL,
-    )),
-]  # fmt: skip
+command.add(
+    storing(intersection, long_combined.intersection, b"sinterstore"), "sinterstore destination:0 key:1+",
+    "write denyoom", keys="RW update, RO access", since="1.0.0", level=2, complexity=_OF_SMALLEST,
+    makes_collection=True, copies_to=0, summary="Stores what sets share.",
+)  # fmt: skip
+command.add(
+    answering(union, long_combined.union), "sunion key:0+", "readonly", keys="RO access", since="1.0.0", level=2,
+    complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True, summary="Answers what is in any set.",
+)  # fmt: skip
+command.add(
+    storing(union, long_combined.union, b"sunionstore"), "sunionstore destination:0 key:1+", "write denyoom",
+    keys="OW update, RO access", since="1.0.0", level=2, complexity=_OF_ALL, makes_collection=True, copies_to=0,
+    summary="Stores what is in any set.",
+)  # fmt: skip
+command.add(
+    answering(difference, long_combined.difference), "sdiff key:0+", "readonly", keys="RO access", since="1.0.0",
+    level=2, complexity=_OF_ALL, tips="nondeterministic_output_order", sliced=True,
+    summary="Answers what only one set has.",
+)  # fmt: skip
+command.add(
+    storing(difference, long_combined.difference, b"sdiffstore"), "sdiffstore destination:0 key:1+", "write denyoom",
+    keys="OW update, RO access", since="1.0.0", level=2, complexity=_OF_ALL, makes_collection=True, copies_to=0,
+    summary="Stores what only one set has.",
+)  # fmt: skip

@@ -11,27 +11,31 @@ from typing import Final
 from kvservice.commands.base import random_members
 from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
 from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members_sliced import are_many, picked_later, picked_with_pauses
-from kvservice.commands.base.sliced_reads import LONG_FROM, later, of_named, sliced
+from kvservice.commands.base.sliced_reads import LONG_FROM, later, of_named
 from kvservice.commands.generic.scan_members import scan_members
 from kvservice.commands.sets.encodings import HASHTABLE, add, shown, shown_in_pieces
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import GENERIC, SET
 from kvservice.keyspace.pausing import paced, summed
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply, SetReply
-from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, CommandSpec, flags
+from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set
 
 POPPED: Final = b"REDAN.SPOPPED"
 DRAINED: Final = b"REDAN.SDRAINED"
 """What stands in the log for the SPOP of a script: the members it has drawn, or that it took all."""
+_OF_NAMED: Final = "O(N) where N is the number of members named"
+_OF_ANSWERED: Final = "O(N) where N is the number of members answered"
+
+command = CommandGroup("set")
 
 
+@command("sadd key:0 member+", "write denyoom fast", keys="RW insert", since="1.0.0", level=2, complexity=_OF_NAMED)
 def sadd(ctx: Context, args: Args) -> Reply:
-    """Add members and answer how many are new."""
+    """Adds members to a set."""
     members = opened(ctx, args[1], Set)
     cost = members.cost
     added = add(ctx.thresholds, members, args, 2)
@@ -41,8 +45,9 @@ def sadd(ctx: Context, args: Args) -> Reply:
     return added
 
 
+@command("srem key:0 member+", "write fast", keys="RW delete", since="1.0.0", level=2, complexity=_OF_NAMED)
 def srem(ctx: Context, args: Args) -> Reply:
-    """Remove members and answer how many there were."""
+    """Removes members of a set."""
     return _removed(ctx, args, b"srem")
 
 
@@ -56,11 +61,13 @@ def _removed(ctx: Context, args: Args, event: bytes) -> int:
     return removed
 
 
+@command.internal(POPPED, -3, "write", level=2, positions=ONE_KEY)
 def popped(ctx: Context, args: Args) -> Reply:
     """Remove the members that an SPOP has drawn."""
     return _removed(ctx, args, b"spop")
 
 
+@command.internal(DRAINED, 2, "write", level=2, positions=ONE_KEY)
 def drain(ctx: Context, args: Args) -> Reply:
     """Remove all members for an SPOP; large sets are freed in slices."""
     key = args[1]
@@ -75,8 +82,11 @@ def drain(ctx: Context, args: Args) -> Reply:
     return len(members)
 
 
+@command(
+    "smove source:0 destination:1 member", "write fast", keys="RW access delete, RW insert", since="1.0.0", level=2
+)
 def smove(ctx: Context, args: Args) -> Reply:
-    """Move a member to another set; answer 1 if it was there."""
+    """Moves a member to another set."""
     _, source, target, member = args
     members = found(ctx, source, Set)
     if members is None:
@@ -90,8 +100,12 @@ def smove(ctx: Context, args: Args) -> Reply:
     return 1
 
 
+@command(
+    "spop key:0 [count:integer@3.2.0]", "write fast", keys="RW access delete", since="1.0.0", level=2,
+    complexity=_OF_ANSWERED, tips="nondeterministic_output",
+)  # fmt: skip
 def spop(ctx: Context, args: Args) -> Reply:
-    """Remove a random member, or several, and answer them."""
+    """Removes and answers random members."""
     if len(args) > 2:
         return _pop_several(ctx, args)
     key = args[1]
@@ -126,8 +140,12 @@ def _pop_several(ctx: Context, args: Args) -> Reply:
     return SetReply(names)
 
 
+@command(
+    "srandmember key:0 [count:integer@2.6.0]", "readonly", keys="RO access", since="1.0.0", level=2,
+    complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
+)  # fmt: skip
 def srandmember(ctx: Context, args: Args) -> Reply:
-    """Answer a random member, or several."""
+    """Answers random members."""
     if len(args) == 2:
         members = read(ctx, args[1], Set)
         return None if members is None else members.at(ctx.read_random_source.randrange(0, len(members)))
@@ -144,20 +162,26 @@ def srandmember(ctx: Context, args: Args) -> Reply:
     )
 
 
+@command("scard key:0", "readonly fast", keys="RO", since="1.0.0", level=2)
 def scard(ctx: Context, args: Args) -> Reply:
-    """Answer how many members there are."""
+    """Counts the members of a set."""
     members = read(ctx, args[1], Set)
     return 0 if members is None else len(members)
 
 
+@command("sismember key:0 member", "readonly fast", keys="RO", since="1.0.0", level=2)
 def sismember(ctx: Context, args: Args) -> Reply:
-    """Answer whether a member is there."""
+    """Tells whether a set has a member."""
     members = read(ctx, args[1], Set)
     return int(members is not None and members.get(args[2]))
 
 
+@command(
+    "smismember key:0 member+", "readonly fast", keys="RO access", since="6.2.0", level=2, complexity=_OF_NAMED,
+    sliced=True,
+)  # fmt: skip
 def smismember(ctx: Context, args: Args) -> Reply:
-    """Answer for each of several members whether it is there."""
+    """Tells which members a set has."""
     members = read(ctx, args[1], Set)
     return [0] * (len(args) - 2) if members is None else of_named(members, args, _which_of)
 
@@ -166,44 +190,22 @@ def _which_of(members: Set, names: Args) -> list[int]:
     return list(map(int, members.get_all(names, 0)))
 
 
+@command(
+    "smembers key:0", "readonly", keys="RO access", since="1.0.0", level=2,
+    complexity="O(N) where N is the number of members", tips="nondeterministic_output_order", sliced=True,
+)  # fmt: skip
 def smembers(ctx: Context, args: Args) -> Reply:
-    """Answer all members."""
+    """Answers all members of a set."""
     members = read(ctx, args[1], Set)
     if members is None:
         return SetReply()
     return SetReply(shown(members)) if len(members) < LONG_FROM else later(SetReply, members, shown_in_pieces)
 
 
+@command(
+    "sscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer]", "readonly", keys="RO access",
+    since="2.8.0", level=2, complexity=_OF_ANSWERED, tips="nondeterministic_output", sliced=True,
+)  # fmt: skip
 def sscan(ctx: Context, args: Args) -> Reply:
-    """Answer the next cursor and some members."""
+    """Walks the members of a set, some a call."""
     return scan_members(ctx, args, Set, lambda members: None if members.form == HASHTABLE else shown(members), list)
-
-
-_row = Family("set", "set", COLLECTIONS_LEVEL).spec
-_OF_NAMED: Final = "O(N) where N is the number of members named"
-_OF_ALL: Final = "O(N) where N is the number of members"
-_OF_ANSWERED: Final = "O(N) where N is the number of members answered"
-
-ROWS: Final = [
-    _row("sadd", sadd, -3, "write denyoom fast", ONE_KEY, "1.0.0", "Adds members to a set.", _OF_NAMED),
-    _row("srem", srem, -3, "write fast", ONE_KEY, "1.0.0", "Removes members of a set.", _OF_NAMED),
-    _row("smove", smove, 4, "write fast", TWO_KEYS, "1.0.0", "Moves a member to another set."),
-    _row("spop", spop, -2, "write fast", ONE_KEY, "1.0.0", "Removes and answers random members.", _OF_ANSWERED),
-    sliced(_row("srandmember", srandmember, -2, "readonly", ONE_KEY, "1.0.0", "Answers random members.", _OF_ANSWERED)),
-    _row("scard", scard, 2, "readonly fast", ONE_KEY, "1.0.0", "Counts the members of a set."),
-    _row("sismember", sismember, 3, "readonly fast", ONE_KEY, "1.0.0", "Tells whether a set has a member."),
-    sliced(
-        _row(
-            "smismember", smismember, -3, "readonly fast", ONE_KEY, "6.2.0", "Tells which members a set has.", _OF_NAMED
-        )
-    ),
-    sliced(_row("smembers", smembers, 2, "readonly", ONE_KEY, "1.0.0", "Answers all members of a set.", _OF_ALL)),
-    sliced(
-        _row("sscan", sscan, -3, "readonly", ONE_KEY, "2.8.0", "Walks the members of a set, some a call.", _OF_ANSWERED)
-    ),
-]
-
-INTERNAL: Final = [
-    CommandSpec(POPPED.decode().lower(), popped, -3, flags("write"), ONE_KEY, level=COLLECTIONS_LEVEL),
-    CommandSpec(DRAINED.decode().lower(), drain, 2, flags("write"), ONE_KEY, level=COLLECTIONS_LEVEL),
-]

@@ -9,16 +9,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, cast
 
-from kvservice.commands.base.blocking import blocking, timeout_ms_of
+from kvservice.commands.base.blocking import timeout_ms_of
 from kvservice.commands.base.collections import found
-from kvservice.commands.base.declare import Family, keys_counted_at
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.sorted_sets.members import zadd
 from kvservice.commands.sorted_sets.popping import choice_of, popped, popped_of_first
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, Reply
-from kvservice.protocol.table import NO_KEYS, Args, Blocking, KeySpec
+from kvservice.protocol.table import Args, Blocking
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
+
+_OF_KEYS: Final = "O(log(N)) where N is the number of members of the sorted set"
+
+command = CommandGroup("sorted-set")
 
 
 def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
@@ -29,45 +32,6 @@ def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
     return NULL_ARRAY
 
 
-def bzpopmin(ctx: Context, args: Args) -> Reply:
-    """Take away the member with the lowest score from the first sorted set that there is; answer key, it and score."""
-    return _pop(ctx, args, highest=False)
-
-
-def bzpopmax(ctx: Context, args: Args) -> Reply:
-    """Take away the member with the highest score from the first sorted set that there is; answer key, it and score."""
-    return _pop(ctx, args, highest=True)
-
-
-def bzmpop(ctx: Context, args: Args) -> Reply:
-    """Take members away from the first of some sorted sets that is there; answer its key and them."""
-    timeout_ms_of(args[1])
-    return popped_of_first(ctx, choice_of(args, 2))
-
-
-def _add_again(ctx: Context, key: bytes, pairs: Sequence[tuple[bytes, float]]) -> None:
-    """Add members that were taken away; one that has come again meanwhile keeps its score."""
-    words = [word for member, score in pairs for word in (repr(score).encode(), member)]
-    zadd(ctx, [b"ZADD", key, b"NX", *words])
-
-
-def _unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
-    key, member, score = cast("tuple[bytes, bytes, float]", reply)
-    _add_again(ctx, key, [(member, score)])
-
-
-def _all_unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
-    key, pairs = cast("tuple[bytes, list[tuple[bytes, float]]]", reply)
-    _add_again(ctx, key, pairs)
-
-
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
-_KEYS: Final = KeySpec(1, -2, 1)
-_OF_KEYS: Final = "O(log(N)) where N is the number of members of the sorted set"
-
-_FAST: Final = "write fast blocking"
-
-
 def _timeout_ms(args: Args) -> int:
     return timeout_ms_of(args[-1])
 
@@ -76,21 +40,49 @@ def _keys(args: Args) -> Sequence[bytes]:
     return args[1:-1]
 
 
-ROWS: Final = [
-    blocking(
-        _row("bzpopmin", bzpopmin, -3, _FAST, _KEYS, "5.0.0", "Removes a member of lowest score; may wait.", _OF_KEYS),
-        Blocking(b"zset", _timeout_ms, _keys, _unpopped),
+def _unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
+    key, member, score = cast("tuple[bytes, bytes, float]", reply)
+    _add_again(ctx, key, [(member, score)])
+
+
+@command(
+    "bzpopmin key:0+ timeout:double", "write blocking fast", keys="RW access delete", since="5.0.0", level=2,
+    complexity=_OF_KEYS, blocking=Blocking(b"zset", _timeout_ms, _keys, _unpopped),
+)  # fmt: skip
+def bzpopmin(ctx: Context, args: Args) -> Reply:
+    """Removes a member of lowest score; may wait."""
+    return _pop(ctx, args, highest=False)
+
+
+@command(
+    "bzpopmax key:0+ timeout:double", "write blocking fast", keys="RW access delete", since="5.0.0", level=2,
+    complexity=_OF_KEYS, blocking=Blocking(b"zset", _timeout_ms, _keys, _unpopped),
+)  # fmt: skip
+def bzpopmax(ctx: Context, args: Args) -> Reply:
+    """Removes a member of highest score; may wait."""
+    return _pop(ctx, args, highest=True)
+
+
+def _all_unpopped(ctx: Context, _args: Args, reply: Reply) -> None:
+    key, pairs = cast("tuple[bytes, list[tuple[bytes, float]]]", reply)
+    _add_again(ctx, key, pairs)
+
+
+@command(
+    "bzmpop timeout:double numkeys:integer key:0+ where<MIN | MAX> [COUNT=count:integer]", "write blocking",
+    keys="RW access delete", since="7.0.0", level=2,
+    complexity="O(K+M*log(N)) where K is the number of keys named, M that of members popped and N that of all",
+    blocking=Blocking(
+        b"zset", lambda args: timeout_ms_of(args[1]), lambda args: choice_of(args, 2).keys, _all_unpopped
     ),
-    blocking(
-        _row("bzpopmax", bzpopmax, -3, _FAST, _KEYS, "5.0.0", "Removes a member of highest score; may wait.", _OF_KEYS),
-        Blocking(b"zset", _timeout_ms, _keys, _unpopped),
-    ),
-    blocking(
-        _row(
-            "bzmpop", bzmpop, -5, "write blocking", NO_KEYS, "7.0.0", "Removes members of a sorted set; may wait.",
-            "O(K+M*log(N)) where K is the number of keys named, M that of members popped and N that of all",
-            find_keys=keys_counted_at(2),
-        ),
-        Blocking(b"zset", lambda args: timeout_ms_of(args[1]), lambda args: choice_of(args, 2).keys, _all_unpopped),
-    ),
-]  # fmt: skip
+)  # fmt: skip
+def bzmpop(ctx: Context, args: Args) -> Reply:
+    """Removes members of a sorted set; may wait."""
+    timeout_ms_of(args[1])
+    return popped_of_first(ctx, choice_of(args, 2))
+
+
+def _add_again(ctx: Context, key: bytes, pairs: Sequence[tuple[bytes, float]]) -> None:
+    """Add members that were taken away; one that has come again meanwhile keeps its score."""
+    words = [word for member, score in pairs for word in (repr(score).encode(), member)]
+    zadd(ctx, [b"ZADD", key, b"NX", *words])

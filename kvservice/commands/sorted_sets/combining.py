@@ -12,22 +12,26 @@ from operator import itemgetter
 from typing import Final, NamedTuple, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
-from kvservice.commands.base.declare import Family, keys_counted_at, making_collection
-from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later_of_all, part_of, sliced, spans
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later_of_all, part_of, spans
 from kvservice.commands.sorted_sets.encodings import Scored, store, told, told_in_pieces
 from kvservice.commands.sorted_sets.scores import score_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.pausing import paced
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.long_reply import LongReply, Pieces
 from kvservice.protocol.reply import PairsReply, Reply
-from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args, CommandSpec, Handler
+from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.context import Context
 from kvservice.structures import Set, SortedSet
 
 Join = Callable[[float, float], float]
 NO_MEMBERS: Final = SortedSet()
 """Stands for a missing key."""
+_OF_UNION: Final = "O(N+M*log(M)) where N is the number of members of all sources and M that of the result"
+_OF_INTERSECTION: Final = "O(N*K+M*log(M)) where N is the size of the smallest of K sources and M that of the result"
+_OF_DIFFERENCE: Final = "O(N*K+M*log(M)) where N is the size of the first of K sources and M that of the result"
+
+command = CommandGroup("sorted-set")
 
 
 class Source(NamedTuple):
@@ -250,8 +254,34 @@ def _storing(combination: Combination, words: frozenset[bytes], event: bytes) ->
     return run
 
 
+_JOINING: Final = frozenset({b"WEIGHTS", b"AGGREGATE"})
+_SCORES: Final = frozenset({b"WITHSCORES"})
+
+command.add(
+    _answering(UNION, _JOINING | _SCORES),
+    "zunion numkeys:integer key:0+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>] [WITHSCORES]",
+    "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_UNION, sliced=True,
+    summary="Answers the members of any of some sorted sets.",
+)  # fmt: skip
+command.add(
+    _answering(INTERSECTION, _JOINING | _SCORES),
+    "zinter numkeys:integer key:0+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>] [WITHSCORES]",
+    "readonly", keys="RO access", since="6.2.0", level=2, complexity=_OF_INTERSECTION, sliced=True,
+    summary="Answers the members that some sorted sets share.",
+)  # fmt: skip
+command.add(
+    _answering(DIFFERENCE, _SCORES), "zdiff numkeys:integer key:0+ [WITHSCORES]", "readonly", keys="RO access",
+    since="6.2.0", level=2, complexity=_OF_DIFFERENCE, sliced=True,
+    summary="Answers the members that only the first of some sorted sets has.",
+)  # fmt: skip
+
+
+@command(
+    "zintercard numkeys:integer key:0+ [LIMIT=limit:integer]", "readonly", keys="RO access", since="7.0.0", level=2,
+    complexity=_OF_INTERSECTION, sliced=True,
+)  # fmt: skip
 def zintercard(ctx: Context, args: Args) -> Reply:
-    """Answer how many members all sources have, or the limit if that is lower."""
+    """Counts the members that some sorted sets share."""
     values, options = _asked(ctx, args, 1, frozenset({b"LIMIT"}))
 
     def pieces_of(sources: list[Set | SortedSet]) -> Iterator[list[Scored]]:
@@ -263,66 +293,20 @@ def zintercard(ctx: Context, args: Args) -> Reply:
     return sum(map(len, pieces_of(values)))
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
-_JOINING: Final = frozenset({b"WEIGHTS", b"AGGREGATE"})
-_SCORES: Final = frozenset({b"WITHSCORES"})
-_OF_UNION: Final = "O(N+M*log(M)) where N is the number of members of all sources and M that of the result"
-_OF_INTERSECTION: Final = "O(N*K+M*log(M)) where N is the size of the smallest of K sources and M that of the result"
-_OF_DIFFERENCE: Final = "O(N*K+M*log(M)) where N is the size of the first of K sources and M that of the result"
-
-
-def _reading(name: str, run: Handler, since: str, summary: str, complexity: str) -> CommandSpec:
-    return sliced(_row(name, run, -3, "readonly", NO_KEYS, since, summary, complexity, find_keys=keys_counted_at(1)))
-
-
-def _writing(name: str, run: Handler, since: str, summary: str, complexity: str) -> CommandSpec:
-    sources = keys_counted_at(2)
-    keys = lambda args: [*args[1:2], *sources(args)]  # noqa: E731 - it says all
-    return making_collection(_row(name, run, -4, "write denyoom", ONE_KEY, since, summary, complexity, find_keys=keys))
-
-
-ROWS: Final = [
-    _reading(
-        "zunion",
-        _answering(UNION, _JOINING | _SCORES),
-        "6.2.0",
-        "Answers the members of any of some sorted sets.",
-        _OF_UNION,
-    ),
-    _reading(
-        "zinter",
-        _answering(INTERSECTION, _JOINING | _SCORES),
-        "6.2.0",
-        "Answers the members that some sorted sets share.",
-        _OF_INTERSECTION,
-    ),
-    _reading(
-        "zdiff",
-        _answering(DIFFERENCE, _SCORES),
-        "6.2.0",
-        "Answers the members that only the first of some sorted sets has.",
-        _OF_DIFFERENCE,
-    ),
-    _reading("zintercard", zintercard, "7.0.0", "Counts the members that some sorted sets share.", _OF_INTERSECTION),
-    _writing(
-        "zunionstore",
-        _storing(UNION, _JOINING, b"zunionstore"),
-        "2.0.0",
-        "Stores the members of any of some sorted sets.",
-        _OF_UNION,
-    ),
-    _writing(
-        "zinterstore",
-        _storing(INTERSECTION, _JOINING, b"zinterstore"),
-        "2.0.0",
-        "Stores the members that some sorted sets share.",
-        _OF_INTERSECTION,
-    ),
-    _writing(
-        "zdiffstore",
-        _storing(DIFFERENCE, frozenset(), b"zdiffstore"),
-        "6.2.0",
-        "Stores the members that only the first of some sorted sets has.",
-        _OF_DIFFERENCE,
-    ),
-]
+command.add(
+    _storing(UNION, _JOINING, b"zunionstore"),
+    "zunionstore destination:0 numkeys:integer key:1+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>]",
+    "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_UNION, makes_collection=True,
+    copies_to=0, summary="Stores the members of any of some sorted sets.",
+)  # fmt: skip
+command.add(
+    _storing(INTERSECTION, _JOINING, b"zinterstore"),
+    "zinterstore destination:0 numkeys:integer key:1+ [WEIGHTS=weight:integer+] [AGGREGATE=aggregate<SUM | MIN | MAX>]",
+    "write denyoom", keys="OW update, RO access", since="2.0.0", level=2, complexity=_OF_INTERSECTION,
+    makes_collection=True, copies_to=0, summary="Stores the members that some sorted sets share.",
+)  # fmt: skip
+command.add(
+    _storing(DIFFERENCE, frozenset(), b"zdiffstore"), "zdiffstore destination:0 numkeys:integer key:1+",
+    "write denyoom", keys="OW update, RO access", since="6.2.0", level=2, complexity=_OF_DIFFERENCE,
+    makes_collection=True, copies_to=0, summary="Stores the members that only the first of some sorted sets has.",
+)  # fmt: skip

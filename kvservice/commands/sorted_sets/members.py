@@ -11,25 +11,33 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
-from kvservice.commands.base.declare import Family
-from kvservice.commands.base.sliced_reads import of_named, sliced
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import of_named
 from kvservice.commands.sorted_sets.encodings import LISTPACK, as_stored, may_grow_large, put
 from kvservice.commands.sorted_sets.scores import NOT_A_NUMBER, score_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import SORTED_SET
 from kvservice.keyspace.pausing import each, pieces, summed
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
 WORDS: Final = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 NO_WORDS: Final[frozenset[bytes]] = frozenset()
+_LOG: Final = "O(log(N)) where N is the number of members"
+_EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N that of all"
+
+command = CommandGroup("sorted-set")
 
 
+@command(
+    "zadd key:0 [condition<NX | XX>@3.0.2] [comparison<GT | LT>@6.2.0] [CH=change:token@3.0.2] "
+    "[INCR=increment:token@3.0.2] score_member(score:double member)+", "write denyoom fast", keys="RW update",
+    since="1.2.0", level=2, complexity=_EACH_LOG,
+)  # fmt: skip
 def zadd(ctx: Context, args: Args) -> Reply:
-    """Set scores of members and answer how many are new; with INCR, add to a score and answer the sum."""
+    """Adds members with scores, or changes scores."""
     if len(args) == 4 and args[2].upper() not in WORDS:
         return _put_pair(ctx, args[1], args[3], score_of(args[2]))
     first = 2
@@ -155,13 +163,18 @@ def _increased(ctx: Context, key: bytes, member: bytes, amount: float, words: fr
     return score
 
 
+@command(
+    "zincrby key:0 increment:integer member", "write denyoom fast", keys="RW access update", since="1.2.0", level=2,
+    complexity=_LOG,
+)  # fmt: skip
 def zincrby(ctx: Context, args: Args) -> Reply:
-    """Add to the score of a member and answer the sum."""
+    """Adds a number to a member's score."""
     return _increased(ctx, args[1], args[3], score_of(args[2]), NO_WORDS)
 
 
+@command("zrem key:0 member+", "write fast", keys="RW delete", since="1.2.0", level=2, complexity=_EACH_LOG)
 def zrem(ctx: Context, args: Args) -> Reply:
-    """Remove members and answer how many there were."""
+    """Removes members of a sorted set."""
     key = args[1]
     if found(ctx, key, SortedSet) is None:
         return 0
@@ -174,20 +187,26 @@ def zrem(ctx: Context, args: Args) -> Reply:
     return removed
 
 
+@command("zcard key:0", "readonly fast", keys="RO", since="1.2.0", level=2)
 def zcard(ctx: Context, args: Args) -> Reply:
-    """Answer how many members there are."""
+    """Counts the members of a sorted set."""
     members = read(ctx, args[1], SortedSet)
     return 0 if members is None else len(members)
 
 
+@command("zscore key:0 member", "readonly fast", keys="RO access", since="1.2.0", level=2)
 def zscore(ctx: Context, args: Args) -> Reply:
-    """Answer the score of a member, or null."""
+    """Answers the score of a member."""
     members = read(ctx, args[1], SortedSet)
     return None if members is None else members.get(args[2])
 
 
+@command(
+    "zmscore key:0 member+", "readonly fast", keys="RO access", since="6.2.0", level=2,
+    complexity="O(N) where N is the number of members named", sliced=True,
+)  # fmt: skip
 def zmscore(ctx: Context, args: Args) -> Reply:
-    """Answer the scores of members, null for each that is missing."""
+    """Answers the scores of members."""
     members = read(ctx, args[1], SortedSet)
     return [None] * (len(args) - 2) if members is None else of_named(members, args, scores_of)
 
@@ -213,40 +232,15 @@ def _ranked(ctx: Context, args: Args, command: str, from_highest: bool) -> Reply
     return [rank, score] if with_score else rank
 
 
+@command("zrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG)
 def zrank(ctx: Context, args: Args) -> Reply:
-    """Answer how many members are in front of one, or null."""
+    """Answers the rank of a member, lowest first."""
     return _ranked(ctx, args, "zrank", from_highest=False)
 
 
+@command(
+    "zrevrank key:0 member [WITHSCORE]", "readonly fast", keys="RO access", since="2.0.0", level=2, complexity=_LOG
+)
 def zrevrank(ctx: Context, args: Args) -> Reply:
-    """Answer how many members are behind one, or null."""
+    """Answers the rank of a member, highest first."""
     return _ranked(ctx, args, "zrevrank", from_highest=True)
-
-
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
-_LOG: Final = "O(log(N)) where N is the number of members"
-_EACH_LOG: Final = "O(M*log(N)) where M is the number of members named and N that of all"
-_OF_NAMED: Final = "O(N) where N is the number of members named"
-_FLAGS: Final = "write denyoom fast"
-
-ROWS: Final = [
-    _row("zadd", zadd, -4, _FLAGS, ONE_KEY, "1.2.0", "Adds members with scores, or changes scores.", _EACH_LOG),
-    _row("zincrby", zincrby, 4, _FLAGS, ONE_KEY, "1.2.0", "Adds a number to a member's score.", _LOG),
-    _row("zrem", zrem, -3, "write fast", ONE_KEY, "1.2.0", "Removes members of a sorted set.", _EACH_LOG),
-    _row("zcard", zcard, 2, "readonly fast", ONE_KEY, "1.2.0", "Counts the members of a sorted set."),
-    _row("zscore", zscore, 3, "readonly fast", ONE_KEY, "1.2.0", "Answers the score of a member."),
-    sliced(
-        _row("zmscore", zmscore, -3, "readonly fast", ONE_KEY, "6.2.0", "Answers the scores of members.", _OF_NAMED)
-    ),
-    _row("zrank", zrank, -3, "readonly fast", ONE_KEY, "2.0.0", "Answers the rank of a member, lowest first.", _LOG),
-    _row(
-        "zrevrank",
-        zrevrank,
-        -3,
-        "readonly fast",
-        ONE_KEY,
-        "2.0.0",
-        "Answers the rank of a member, highest first.",
-        _LOG,
-    ),
-]

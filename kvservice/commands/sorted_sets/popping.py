@@ -14,19 +14,21 @@ from typing import Final, NamedTuple, cast
 
 from kvservice.commands.base.arguments import NOT_POSITIVE, SYNTAX_ERROR, at_least
 from kvservice.commands.base.collections import closed, found, opened, signal_modified
-from kvservice.commands.base.declare import Family, keys_counted_at
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import empty
 from kvservice.commands.sorted_sets.encodings import Scored, taken
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import SORTED_SET
 from kvservice.keyspace.pausing import each
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, PairsReply, Reply
-from kvservice.protocol.table import NO_KEYS, ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
 ENDS: Final = {b"MIN": False, b"MAX": True}
+_OF_POPPED: Final = "O(M*log(N)) where M is the number of members popped and N that of all"
+
+command = CommandGroup("sorted-set")
 
 
 def popped(ctx: Context, key: bytes, highest: bool, count: int = 1) -> list[Scored]:
@@ -62,13 +64,21 @@ def _pop(ctx: Context, args: Args, highest: bool) -> Reply:
     return reply
 
 
+@command(
+    "zpopmin key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0", level=2,
+    complexity=_OF_POPPED,
+)  # fmt: skip
 def zpopmin(ctx: Context, args: Args) -> Reply:
-    """Take away the member with the lowest score, or as many as asked for; answer them with their scores."""
+    """Removes the members with the lowest scores."""
     return _pop(ctx, args, highest=False)
 
 
+@command(
+    "zpopmax key:0 [count:integer]", "write fast", keys="RW access delete", since="5.0.0", level=2,
+    complexity=_OF_POPPED,
+)  # fmt: skip
 def zpopmax(ctx: Context, args: Args) -> Reply:
-    """Take away the member with the highest score, or as many as asked for; answer them with their scores."""
+    """Removes the members with the highest scores."""
     return _pop(ctx, args, highest=True)
 
 
@@ -107,37 +117,10 @@ def popped_of_first(ctx: Context, choice: Choice) -> Reply:
     return NULL_ARRAY
 
 
+@command(
+    "zmpop numkeys:integer key:0+ where<MIN | MAX> [COUNT=count:integer]", "write", keys="RW access delete",
+    since="7.0.0", level=2, complexity=_OF_POPPED,
+)  # fmt: skip
 def zmpop(ctx: Context, args: Args) -> Reply:
-    """Pop members from the first of several sorted sets that is there."""
+    """Removes members of the first sorted set that exists."""
     return popped_of_first(ctx, choice_of(args, 1))
-
-
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
-_OF_POPPED: Final = "O(M*log(N)) where M is the number of members popped and N that of all"
-
-ROWS: Final = [
-    _row(
-        "zpopmin",
-        zpopmin,
-        -2,
-        "write fast",
-        ONE_KEY,
-        "5.0.0",
-        "Removes the members with the lowest scores.",
-        _OF_POPPED,
-    ),
-    _row(
-        "zpopmax",
-        zpopmax,
-        -2,
-        "write fast",
-        ONE_KEY,
-        "5.0.0",
-        "Removes the members with the highest scores.",
-        _OF_POPPED,
-    ),
-    _row(
-        "zmpop", zmpop, -4, "write", NO_KEYS, "7.0.0", "Removes members of the first sorted set that exists.",
-        _OF_POPPED, find_keys=keys_counted_at(1),
-    ),
-]  # fmt: skip

@@ -7,28 +7,36 @@ Reference: the Redis command pages of ZRANDMEMBER and ZSCAN.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.collections import read
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.random_members import OUT_OF_RANGE, count_of, picked
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
-from kvservice.commands.base.sliced_reads import LONG_FROM, sliced
+from kvservice.commands.base.sliced_reads import LONG_FROM
 from kvservice.commands.generic.scan_members import scan_members
 from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, told, told_later
 from kvservice.errors import RequestError
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.encoding import format_double
 from kvservice.protocol.reply import PairsReply, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
+command = CommandGroup("sorted-set")
 
+
+@command(
+    "zrandmember key:0 [options(count:integer [WITHSCORES])]", "readonly", keys="RO access", since="6.2.0", level=2,
+    complexity="O(N) where N is the number of members returned", tips="nondeterministic_output", sliced=True,
+)  # fmt: skip
 def zrandmember(ctx: Context, args: Args) -> Reply:
-    """Answer a member at random, or as many as asked for; with a negative count one may come several times."""
+    """Answers members at random.
+
+    With a negative count, a member may be returned more than once.
+    """
     if len(args) == 2:
         members = read(ctx, args[1], SortedSet)
         return None if members is None else members.at(ctx.read_random_source.randrange(0, len(members)))[0]
@@ -51,8 +59,12 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
     return told(picked(ctx.read_random_source, members, count), with_scores)
 
 
+@command(
+    "zscan key:0 cursor:integer [MATCH=pattern:pattern] [COUNT=count:integer]", "readonly", keys="RO access",
+    since="2.8.0", level=2, complexity="O(N) where N is COUNT", tips="nondeterministic_output", sliced=True,
+)  # fmt: skip
 def zscan(ctx: Context, args: Args) -> Reply:
-    """Answer the next cursor and some members with their scores, which are texts."""
+    """Walks the members of a sorted set, some a call."""
     is_large = False
 
     def whole(members: SortedSet) -> list[Scored] | None:
@@ -66,33 +78,3 @@ def zscan(ctx: Context, args: Args) -> Reply:
         return [text for member, score in items for text in (member, printed(score))]
 
     return scan_members(ctx, args, SortedSet, whole, texts)
-
-
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
-
-ROWS: Final = [
-    sliced(
-        _row(
-            "zrandmember",
-            zrandmember,
-            -2,
-            "readonly",
-            ONE_KEY,
-            "6.2.0",
-            "Answers members at random.",
-            "O(N) where N is the number of members returned",
-        )
-    ),
-    sliced(
-        _row(
-            "zscan",
-            zscan,
-            -3,
-            "readonly",
-            ONE_KEY,
-            "2.8.0",
-            "Walks the members of a sorted set, some a call.",
-            "O(N) where N is COUNT",
-        )
-    ),
-]

@@ -10,16 +10,20 @@ from typing import Final, cast
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
-from kvservice.commands.base.declare import Family, making_collection
-from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, sliced, spans
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, spans
 from kvservice.commands.sorted_sets.encodings import gathered, store, taken, told, told_later
 from kvservice.commands.sorted_sets.ranges import SpanOf, by_rank, by_score, by_text, ranks_between, selection_of
 from kvservice.keyspace.events import SORTED_SET
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, TWO_KEYS, Args, Handler
+from kvservice.protocol.table import Args, Handler
 from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
+
+_LOG: Final = "O(log(N)) where N is the number of members"
+_PART: Final = "O(log(N)+M) where N is the number of members and M that of the range"
+
+command = CommandGroup("sorted-set")
 
 
 def _ranging(span_of: SpanOf | None = None, from_highest: bool | None = None) -> Handler:
@@ -45,8 +49,16 @@ def _ranging(span_of: SpanOf | None = None, from_highest: bool | None = None) ->
 _zrange_with_options: Final = _ranging()
 
 
+@command(
+    "zrange key:0 start stop [sortby<BYSCORE | BYLEX>@6.2.0] [REV@6.2.0] [LIMIT=offset_count(offset:integer "
+    "count:integer)@6.2.0] [WITHSCORES]", "readonly", keys="RO access", since="1.2.0", level=2, complexity=_PART,
+    sliced=True,
+)  # fmt: skip
 def zrange(ctx: Context, args: Args) -> Reply:
-    """Answer a range; hot without options."""
+    """Answers a range of members.
+
+    The case without options is hot.
+    """
     if len(args) > 4:
         return _zrange_with_options(ctx, args)
     start, stop = integer(args[2]), integer(args[3])
@@ -58,6 +70,34 @@ def zrange(ctx: Context, args: Args) -> Reply:
     if count >= LONG_FROM and is_long_part(count, len(members)):
         return told_later(members, begin, count, from_highest=False, with_scores=False)
     return cast("Reply", members.names(begin, count)) if count > 0 else []
+
+
+command.add(
+    _ranging(by_rank, True), "zrevrange key:0 start:integer stop:integer [WITHSCORES]", "readonly", keys="RO access",
+    since="1.2.0", level=2, complexity=_PART, sliced=True, summary="Answers members by rank, highest first.",
+)  # fmt: skip
+command.add(
+    _ranging(by_score, False),
+    "zrangebyscore key:0 min:double max:double [WITHSCORES@2.0.0] [LIMIT=offset_count(offset:integer count:integer)]",
+    "readonly", keys="RO access", since="1.0.5", level=2, complexity=_PART, sliced=True,
+    summary="Answers the members of a range of scores.",
+)  # fmt: skip
+command.add(
+    _ranging(by_score, True),
+    "zrevrangebyscore key:0 max:double min:double [WITHSCORES] [LIMIT=offset_count(offset:integer count:integer)]",
+    "readonly", keys="RO access", since="2.2.0", level=2, complexity=_PART, sliced=True,
+    summary="Answers the members of a range of scores, highest first.",
+)  # fmt: skip
+command.add(
+    _ranging(by_text, False), "zrangebylex key:0 min max [LIMIT=offset_count(offset:integer count:integer)]",
+    "readonly", keys="RO access", since="2.8.9", level=2, complexity=_PART, sliced=True,
+    summary="Answers the members of a range of texts.",
+)  # fmt: skip
+command.add(
+    _ranging(by_text, True), "zrevrangebylex key:0 max min [LIMIT=offset_count(offset:integer count:integer)]",
+    "readonly", keys="RO access", since="2.8.9", level=2, complexity=_PART, sliced=True,
+    summary="Answers the members of a range of texts, last first.",
+)  # fmt: skip
 
 
 def _counting(span_of: SpanOf) -> Handler:
@@ -97,8 +137,13 @@ def _removing(span_of: SpanOf, event: bytes) -> Handler:
     return run
 
 
+@command(
+    "zrangestore dst:0 src:1 min max [sortby<BYSCORE | BYLEX>] [REV] [LIMIT=offset_count(offset:integer "
+    "count:integer)]", "write denyoom", keys="OW update, RO access", since="6.2.0", level=2, complexity=_PART,
+    makes_collection=True, copies_to=0,
+)  # fmt: skip
 def zrangestore(ctx: Context, args: Args) -> Reply:
-    """Store a range as a sorted set of its own and answer how many members it has."""
+    """Stores a range of members at another key."""
     selection = selection_of(args, 3, is_stored=True)
     members = found(ctx, args[2], SortedSet) or SortedSet()
     first, count = selection.ranks(members) if len(members) else (0, 0)
@@ -106,49 +151,23 @@ def zrangestore(ctx: Context, args: Args) -> Reply:
     return store(ctx, args[1], gathered(members.range(*span) for span in spans(first, count)), b"zrangestore")
 
 
-_row = Family("sorted-set", "sortedset", COLLECTIONS_LEVEL).spec
-_LOG: Final = "O(log(N)) where N is the number of members"
-_PART: Final = "O(log(N)+M) where N is the number of members and M that of the range"
-_COUNTS: Final = "readonly fast"
-
-ROWS: Final = [
-    sliced(_row("zrange", zrange, -4, "readonly", ONE_KEY, "1.2.0", "Answers a range of members.", _PART)),
-    sliced(_row(
-        "zrevrange", _ranging(by_rank, True), -4, "readonly", ONE_KEY, "1.2.0",
-        "Answers members by rank, highest first.", _PART,
-    )),
-    sliced(_row(
-        "zrangebyscore", _ranging(by_score, False), -4, "readonly", ONE_KEY, "1.0.5",
-        "Answers the members of a range of scores.", _PART,
-    )),
-    sliced(_row(
-        "zrevrangebyscore", _ranging(by_score, True), -4, "readonly", ONE_KEY, "2.2.0",
-        "Answers the members of a range of scores, highest first.", _PART,
-    )),
-    sliced(_row(
-        "zrangebylex", _ranging(by_text, False), -4, "readonly", ONE_KEY, "2.8.9",
-        "Answers the members of a range of texts.", _PART,
-    )),
-    sliced(_row(
-        "zrevrangebylex", _ranging(by_text, True), -4, "readonly", ONE_KEY, "2.8.9",
-        "Answers the members of a range of texts, last first.", _PART,
-    )),
-    making_collection(_row(
-        "zrangestore", zrangestore, -5, "write denyoom", TWO_KEYS, "6.2.0",
-        "Stores a range of members at another key.", _PART,
-    )),
-    _row("zcount", _counting(by_score), 4, _COUNTS, ONE_KEY, "2.0.0", "Counts a range of scores.", _LOG),
-    _row("zlexcount", _counting(by_text), 4, _COUNTS, ONE_KEY, "2.8.9", "Counts a range of texts.", _LOG),
-    _row(
-        "zremrangebyrank", _removing(by_rank, b"zremrangebyrank"), 4, "write", ONE_KEY, "2.0.0",
-        "Removes members by rank.", _PART,
-    ),
-    _row(
-        "zremrangebyscore", _removing(by_score, b"zremrangebyscore"), 4, "write", ONE_KEY, "1.2.0",
-        "Removes a range of scores.", _PART,
-    ),
-    _row(
-        "zremrangebylex", _removing(by_text, b"zremrangebylex"), 4, "write", ONE_KEY, "2.8.9",
-        "Removes a range of texts.", _PART,
-    ),
-]  # fmt: skip
+command.add(
+    _counting(by_score), "zcount key:0 min:double max:double", "readonly fast", keys="RO access", since="2.0.0",
+    level=2, complexity=_LOG, summary="Counts a range of scores.",
+)  # fmt: skip
+command.add(
+    _counting(by_text), "zlexcount key:0 min max", "readonly fast", keys="RO access", since="2.8.9", level=2,
+    complexity=_LOG, summary="Counts a range of texts.",
+)  # fmt: skip
+command.add(
+    _removing(by_rank, b"zremrangebyrank"), "zremrangebyrank key:0 start:integer stop:integer", "write",
+    keys="RW delete", since="2.0.0", level=2, complexity=_PART, summary="Removes members by rank.",
+)  # fmt: skip
+command.add(
+    _removing(by_score, b"zremrangebyscore"), "zremrangebyscore key:0 min:double max:double", "write", keys="RW delete",
+    since="1.2.0", level=2, complexity=_PART, summary="Removes a range of scores.",
+)  # fmt: skip
+command.add(
+    _removing(by_text, b"zremrangebylex"), "zremrangebylex key:0 min max", "write", keys="RW delete", since="2.8.9",
+    level=2, complexity=_PART, summary="Removes a range of texts.",
+)  # fmt: skip

@@ -10,15 +10,14 @@ from typing import TYPE_CHECKING, Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import closed, found, opened, read
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.ids import id_of, shown
 from kvservice.commands.streams.trimming import Options, trimmed
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STREAM
 from kvservice.keyspace.pausing import each
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, SEQUENCE_BITS
@@ -31,9 +30,18 @@ EXHAUSTED: Final = "The stream has exhausted the last possible ID, unable to add
 NO_KEY: Final = "no such key"
 USUAL: Final = Options((b"XADD", b"", b"*"), adds=True)
 
+command = CommandGroup("stream")
 
+
+@command(
+    "xadd key:0 [NOMKSTREAM@6.2.0] [trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | "
+    "~=approximately:token>] threshold [LIMIT=count:integer@6.2.0])] id_or_auto<*=auto_id:token | id> "
+    "field_value(field value)+", "write denyoom fast", keys="RW update", since="5.0.0", level=2,
+    complexity="O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted",
+    tips="nondeterministic_output",
+)  # fmt: skip
 def xadd(ctx: Context, args: Args) -> Reply:
-    """Add an entry to a stream, and trim it if that is asked for; answer the entry's id."""
+    """Adds an entry to a stream."""
     key = args[1]
     options = USUAL if args[2] == b"*" else Options(args, adds=True)
     texts = args[options.id_at + 1 :]
@@ -72,17 +80,19 @@ def _next_id(last_id: int, options: Options, now_ms: int) -> int:
 
 if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.adding_compiled")):
     compiled.take_fallback(xadd)
-    xadd = compiled.xadd
+    xadd = command.use_compiled("xadd", compiled.xadd)
 
 
+@command("xlen key:0", "readonly fast", keys="RO", since="5.0.0", level=2)
 def xlen(ctx: Context, args: Args) -> Reply:
-    """Answer how many entries a stream has."""
+    """Counts the entries of a stream."""
     stream = read(ctx, args[1], Stream)
     return 0 if stream is None else len(stream.entries)
 
 
+@command("xdel key:0 id+", "write fast", keys="RW delete", since="5.0.0", level=2)
 def xdel(ctx: Context, args: Args) -> Reply:
-    """Delete entries; answer how many there were."""
+    """Removes entries from a stream."""
     key = args[1]
     if found(ctx, key, Stream) is None:
         return 0
@@ -97,8 +107,13 @@ def xdel(ctx: Context, args: Args) -> Reply:
     return count
 
 
+@command(
+    "xtrim key:0 trim(strategy<MAXLEN | MINID@6.2.0> [operator<==equal:token | ~=approximately:token>] threshold "
+    "[LIMIT=count:integer@6.2.0])", "write", keys="RW delete", since="5.0.0", level=2,
+    complexity="O(N) where N is the number of entries removed", tips="nondeterministic_output",
+)  # fmt: skip
 def xtrim(ctx: Context, args: Args) -> Reply:
-    """Take away the oldest entries; answer how many."""
+    """Removes the oldest entries of a stream."""
     key = args[1]
     options = Options(args, adds=False)
     if found(ctx, key, Stream) is None:
@@ -113,8 +128,12 @@ def xtrim(ctx: Context, args: Args) -> Reply:
     return count
 
 
+@command(
+    "xsetid key:0 last-id [ENTRIESADDED=entries_added:integer@7.0.0] [MAXDELETEDID=max_deleted_entry_id@7.0.0]",
+    "write denyoom fast", keys="RW update", since="5.0.0", level=2,
+)  # fmt: skip
 def xsetid(ctx: Context, args: Args) -> Reply:
-    """Set what a stream remembers: its last id, how many entries were added, and the highest id deleted."""
+    """Sets what a stream remembers of its entries."""
     key, last_id = args[1], id_of(args[2])
     added, deleted_id = _counters_of(args, last_id)
     stream = found(ctx, key, Stream)
@@ -158,20 +177,3 @@ def _counters_of(args: Args, last_id: int) -> tuple[int | None, int]:
             if last_id < deleted_id:
                 raise RequestError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
     return added, deleted_id
-
-
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
-
-ROWS: Final = [
-    _row(
-        "xadd", xadd, -5, "write denyoom fast", ONE_KEY, "5.0.0", "Adds an entry to a stream.",
-        "O(1) when adding a new entry, O(N) when trimming where N being the number of entries evicted",
-    ),
-    _row("xlen", xlen, 2, "readonly fast", ONE_KEY, "5.0.0", "Counts the entries of a stream."),
-    _row("xdel", xdel, -3, "write fast", ONE_KEY, "5.0.0", "Removes entries from a stream."),
-    _row(
-        "xtrim", xtrim, -4, "write", ONE_KEY, "5.0.0", "Removes the oldest entries of a stream.",
-        "O(N) where N is the number of entries removed",
-    ),
-    _row("xsetid", xsetid, -3, "write denyoom fast", ONE_KEY, "5.0.0", "Sets what a stream remembers of its entries."),
-]  # fmt: skip

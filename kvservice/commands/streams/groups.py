@@ -6,19 +6,17 @@ Reference: the Redis command pages of XGROUP; redis/src/t_stream.c, xgroupComman
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import closed, opened
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.consumers import added, bad_syntax, named_group, noted
 from kvservice.commands.streams.ids import id_of
 from kvservice.errors import GroupExists, RequestError
 from kvservice.keyspace.events import STREAM
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, CommandSpec, Handler, KeySpec, Plane
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Group
@@ -31,6 +29,22 @@ NOT_A_COUNT: Final = "value for ENTRIESREAD must be positive or -1"
 CREATE_ARGUMENTS_MAX: Final = 8
 SETID_ARGUMENTS: Final = (5, 7)
 """With the options as they are meant; Redis refuses those that are given twice by their number."""
+HELP_LINES: Final = """
+CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD <count>]
+    Add a group that gets the entries behind an id. MKSTREAM makes the stream if there is none;
+    ENTRIESREAD says how many entries the group counts as read.
+CREATECONSUMER <key> <groupname> <consumer>
+    Add a consumer to a group.
+DELCONSUMER <key> <groupname> <consumer>
+    Remove a consumer from a group, with its pending entries.
+DESTROY <key> <groupname>
+    Remove a group.
+SETID <key> <groupname> <id|$> [ENTRIESREAD <count>]
+    Let a group go on behind another id.
+"""
+_OF_PENDING: Final = "O(N) where N is the number of entries that are pending there"
+
+command = CommandGroup("stream")
 
 
 def _options_of(args: Args, *, may_make_stream: bool) -> tuple[bool, int | None]:
@@ -65,8 +79,17 @@ def _tell(ctx: Context, name: bytes, key: bytes) -> None:
         ctx.on_event(STREAM, name, key)
 
 
+command.container(
+    "xgroup", "Holds the commands that change the groups of a stream.", HELP_LINES, since="5.0.0", level=2, has_key=True
+)
+
+
+@command(
+    "xgroup|create key:0 groupname id<id | $=new_id:token> [MKSTREAM] [ENTRIESREAD=entries_read:integer]",
+    "write denyoom", keys="RW insert", since="5.0.0", level=2,
+)  # fmt: skip
 def create(ctx: Context, args: Args) -> Reply:
-    """Add a group that begins behind an id."""
+    """Adds a group of consumers to a stream."""
     key, name = args[2], args[3]
     makes_stream, read = _options_of(args, may_make_stream=True)
     stream = opened(ctx, key, Stream) if makes_stream else _stream_at(ctx, key)
@@ -85,24 +108,41 @@ def create(ctx: Context, args: Args) -> Reply:
     return OK
 
 
-def set_id(ctx: Context, args: Args) -> Reply:
-    """Let a group go on behind another id."""
-    key = args[2]
-    _, read = _options_of(args, may_make_stream=False)
+@command(
+    "xgroup|createconsumer key:0 groupname consumername", "write denyoom", keys="RW insert", since="6.2.0", level=2
+)
+def create_consumer(ctx: Context, args: Args) -> Reply:
+    """Adds a consumer to a group."""
+    key, name = args[2], args[4]
     stream = _stream_at(ctx, key)
     group = named_group(stream, key, args[3])
-    if len(args) not in SETID_ARGUMENTS:
-        raise bad_syntax("XGROUP", args)
-    places = {b"$": stream.last_id, b"-": 0, b"+": ID_MAX}
-    group.last_id = places[args[4]] if args[4] in places else id_of(args[4])
-    group.read = read
-    noted(ctx, stream, stream.cost)
-    _tell(ctx, b"xgroup-setid", key)
-    return OK
+    if name in group.consumers:
+        return 0
+    added(ctx, key, stream, group, name)
+    return 1
 
 
+@command(
+    "xgroup|delconsumer key:0 groupname consumername", "write", keys="RW delete", since="5.0.0", level=2,
+    complexity=_OF_PENDING,
+)  # fmt: skip
+def delete_consumer(ctx: Context, args: Args) -> Reply:
+    """Removes a consumer from a group."""
+    key, name = args[2], args[4]
+    stream = _stream_at(ctx, key)
+    group = named_group(stream, key, args[3])
+    if name not in group.consumers:
+        return 0
+    cost = stream.cost
+    unconfirmed = stream.remove_consumer(group, name)
+    noted(ctx, stream, cost)
+    _tell(ctx, b"xgroup-delconsumer", key)
+    return unconfirmed
+
+
+@command("xgroup|destroy key:0 groupname", "write", keys="RW delete", since="5.0.0", level=2, complexity=_OF_PENDING)
 def destroy(ctx: Context, args: Args) -> Reply:
-    """Take a group away; answer whether it was there."""
+    """Removes a group of consumers."""
     key = args[2]
     stream = _stream_at(ctx, key)
     cost = stream.cost
@@ -116,74 +156,21 @@ def destroy(ctx: Context, args: Args) -> Reply:
     return 1
 
 
-def create_consumer(ctx: Context, args: Args) -> Reply:
-    """Add a consumer to a group; answer whether it is new."""
-    key, name = args[2], args[4]
-    stream = _stream_at(ctx, key)
-    group = named_group(stream, key, args[3])
-    if name in group.consumers:
-        return 0
-    added(ctx, key, stream, group, name)
-    return 1
-
-
-def delete_consumer(ctx: Context, args: Args) -> Reply:
-    """Take a consumer away, with what it has not confirmed; answer how many entries that were."""
-    key, name = args[2], args[4]
-    stream = _stream_at(ctx, key)
-    group = named_group(stream, key, args[3])
-    if name not in group.consumers:
-        return 0
-    cost = stream.cost
-    unconfirmed = stream.remove_consumer(group, name)
-    noted(ctx, stream, cost)
-    _tell(ctx, b"xgroup-delconsumer", key)
-    return unconfirmed
-
-
-HELP_LINES: Final = """
-CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD <count>]
-    Add a group that gets the entries behind an id. MKSTREAM makes the stream if there is none;
-    ENTRIESREAD says how many entries the group counts as read.
-CREATECONSUMER <key> <groupname> <consumer>
-    Add a consumer to a group.
-DELCONSUMER <key> <groupname> <consumer>
-    Remove a consumer from a group, with its pending entries.
-DESTROY <key> <groupname>
-    Remove a group.
-SETID <key> <groupname> <id|$> [ENTRIESREAD <count>]
-    Let a group go on behind another id.
-"""
-
-KEY_AT_2: Final = KeySpec(2, 2, 1)
-
-
-def _subcommand(
-    name: str, run: Handler, arity: int, words: str, summary: str, since: str = "5.0.0", complexity: str = "O(1)"
-) -> CommandSpec:
-    return server_row(
-        f"xgroup|{name}", run, arity, words, "stream", since, summary,
-        group="stream", complexity=complexity, keys=KEY_AT_2, plane=Plane.DATA, level=COLLECTIONS_LEVEL,
-    )  # fmt: skip
-
-
-_OF_PENDING: Final = "O(N) where N is the number of entries that are pending there"
-
-_CONTAINER: Final = container(
-    "xgroup",
-    [
-        _subcommand("create", create, -5, "write denyoom", "Adds a group of consumers to a stream."),
-        _subcommand("createconsumer", create_consumer, 5, "write denyoom", "Adds a consumer to a group.", "6.2.0"),
-        _subcommand("delconsumer", delete_consumer, 5, "write", "Removes a consumer from a group.",
-                    complexity=_OF_PENDING),
-        _subcommand("destroy", destroy, 4, "write", "Removes a group of consumers.", complexity=_OF_PENDING),
-        _subcommand("setid", set_id, -5, "write", "Lets a group go on behind another ID."),
-    ],
-    "5.0.0",
-    "Holds the commands that change the groups of a stream.",
-    help_lines=HELP_LINES,
-    help_categories="stream",
-    group="stream",
+@command(
+    "xgroup|setid key:0 groupname id<id | $=new_id:token> [ENTRIESREAD=entries_read:integer]", "write",
+    keys="RW update", since="5.0.0", level=2,
 )  # fmt: skip
-
-ROWS: Final = [replace(_CONTAINER, plane=Plane.DATA, level=COLLECTIONS_LEVEL, find_keys=lambda args: args[2:3])]
+def set_id(ctx: Context, args: Args) -> Reply:
+    """Lets a group go on behind another ID."""
+    key = args[2]
+    _, read = _options_of(args, may_make_stream=False)
+    stream = _stream_at(ctx, key)
+    group = named_group(stream, key, args[3])
+    if len(args) not in SETID_ARGUMENTS:
+        raise bad_syntax("XGROUP", args)
+    places = {b"$": stream.last_id, b"-": 0, b"+": ID_MAX}
+    group.last_id = places[args[4]] if args[4] in places else id_of(args[4])
+    group.read = read
+    noted(ctx, stream, stream.cost)
+    _tell(ctx, b"xgroup-setid", key)
+    return OK

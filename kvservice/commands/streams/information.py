@@ -9,22 +9,19 @@ Reference: the Redis command pages of XINFO.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import read
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.consumers import bad_syntax, named_group
-from kvservice.commands.streams.groups import KEY_AT_2
 from kvservice.commands.streams.ids import entries_shown, shown
 from kvservice.commands.streams.progress import lag_of
 from kvservice.commands.streams.reading import entries_after
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import pieces
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, Handler, Plane
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL, Held, IdMap
@@ -32,6 +29,16 @@ from kvservice.structures.streams import ID_MAX, Consumer, Group
 
 SHOWN_COUNT: Final = 10
 NO_KEY: Final = "no such key"
+HELP_LINES: Final = """
+CONSUMERS <key> <groupname>
+    Tell who reads for a group.
+GROUPS <key>
+    Tell which groups a stream has, and how far they are.
+STREAM <key> [FULL [COUNT <count>]]
+    Tell what a stream has; with FULL also its groups and their consumers.
+"""
+
+command = CommandGroup("stream")
 
 
 def _stream_at(ctx: Context, key: bytes) -> Stream:
@@ -39,36 +46,6 @@ def _stream_at(ctx: Context, key: bytes) -> Stream:
     if stream is None:
         raise RequestError(NO_KEY)
     return stream
-
-
-def about_stream(ctx: Context, args: Args) -> Reply:
-    """Answer what a stream has; with FULL also its groups and their consumers, and the first entries of each."""
-    stream = _stream_at(ctx, args[2])
-    count = _count_of(args) if len(args) > 3 else None
-    entries = stream.entries
-    nodes = len(entries.nodes())
-    figures: dict[Reply, Reply] = {
-        b"length": len(entries),
-        b"radix-tree-keys": nodes,
-        b"radix-tree-nodes": nodes + 1,
-        b"last-generated-id": shown(stream.last_id),
-        b"max-deleted-entry-id": shown(stream.deleted_id),
-        b"entries-added": stream.added,
-        b"recorded-first-entry-id": shown(entries.first or 0),
-    }
-    if count is None:
-        first = entries_shown(stream.between(0, ID_MAX, 1))
-        last = entries_shown(stream.between_reversed(ID_MAX, 0, 1))
-        return figures | {
-            b"groups": len(stream.groups),
-            b"first-entry": first[0] if first else None,
-            b"last-entry": last[0] if last else None,
-        }
-    ctx.expect(min(count, sum([len(group.pending) for group in stream.groups.values()])))
-    return figures | {
-        b"entries": entries_after(ctx, stream, 0, count),
-        b"groups": [_whole_group(stream, name, group, count) for name, group in sorted(stream.groups.items())],
-    }
 
 
 def _count_of(args: Args) -> int:
@@ -115,8 +92,36 @@ def _whole_consumer(group: Group, name: bytes, consumer: Consumer, count: int) -
     }
 
 
+command.container(
+    "xinfo", "Holds the commands that tell about streams.", HELP_LINES, since="5.0.0", level=2, has_key=True
+)
+
+
+@command(
+    "xinfo|consumers key:0 groupname", "readonly", keys="RO access", since="5.0.0", level=2,
+    complexity="O(N) where N is the number of consumers", tips="nondeterministic_output",
+)  # fmt: skip
+def about_consumers(ctx: Context, args: Args) -> Reply:
+    """Tells who reads for a group."""
+    group = named_group(_stream_at(ctx, args[2]), args[2], args[3])
+    now_ms = ctx.clock.now_ms
+    return [
+        {
+            b"name": name,
+            b"pending": len(consumer.pending),
+            b"idle": max(0, now_ms - consumer.seen_ms),
+            b"inactive": -1 if consumer.active_ms == -1 else now_ms - consumer.active_ms,
+        }
+        for name, consumer in sorted(group.consumers.items())
+    ]
+
+
+@command(
+    "xinfo|groups key:0", "readonly", keys="RO access", since="5.0.0", level=2,
+    complexity="O(N) where N is the number of groups",
+)  # fmt: skip
 def about_groups(ctx: Context, args: Args) -> Reply:
-    """Answer how far each group of a stream is."""
+    """Tells how far the groups of a stream are."""
     stream = _stream_at(ctx, args[2])
     return [
         {
@@ -131,53 +136,35 @@ def about_groups(ctx: Context, args: Args) -> Reply:
     ]
 
 
-def about_consumers(ctx: Context, args: Args) -> Reply:
-    """Answer who reads for a group, and when each asked last and got something last."""
-    group = named_group(_stream_at(ctx, args[2]), args[2], args[3])
-    now_ms = ctx.clock.now_ms
-    return [
-        {
-            b"name": name,
-            b"pending": len(consumer.pending),
-            b"idle": max(0, now_ms - consumer.seen_ms),
-            b"inactive": -1 if consumer.active_ms == -1 else now_ms - consumer.active_ms,
-        }
-        for name, consumer in sorted(group.consumers.items())
-    ]
-
-
-HELP_LINES: Final = """
-CONSUMERS <key> <groupname>
-    Tell who reads for a group.
-GROUPS <key>
-    Tell which groups a stream has, and how far they are.
-STREAM <key> [FULL [COUNT <count>]]
-    Tell what a stream has; with FULL also its groups and their consumers.
-"""
-
-
-def _subcommand(name: str, run: Handler, arity: int, summary: str, complexity: str) -> CommandSpec:
-    return server_row(
-        f"xinfo|{name}", run, arity, "readonly", "stream", "5.0.0", summary,
-        group="stream", complexity=complexity, keys=KEY_AT_2, plane=Plane.DATA, level=COLLECTIONS_LEVEL,
-    )  # fmt: skip
-
-
-_CONTAINER: Final = container(
-    "xinfo",
-    [
-        _subcommand("consumers", about_consumers, 4, "Tells who reads for a group.",
-                    "O(N) where N is the number of consumers"),
-        _subcommand("groups", about_groups, 3, "Tells how far the groups of a stream are.",
-                    "O(N) where N is the number of groups"),
-        _subcommand("stream", about_stream, -3, "Tells what a stream has.",
-                    "O(N) where N is the number of groups, consumers and entries answered"),
-    ],
-    "5.0.0",
-    "Holds the commands that tell about streams.",
-    help_lines=HELP_LINES,
-    help_categories="stream",
-    group="stream",
+@command(
+    "xinfo|stream key:0 [FULL=full([COUNT=count:integer])]", "readonly", keys="RO access", since="5.0.0", level=2,
+    complexity="O(N) where N is the number of groups, consumers and entries answered",
 )  # fmt: skip
-
-ROWS: Final = [replace(_CONTAINER, plane=Plane.DATA, level=COLLECTIONS_LEVEL, find_keys=lambda args: args[2:3])]
+def about_stream(ctx: Context, args: Args) -> Reply:
+    """Tells what a stream has."""
+    stream = _stream_at(ctx, args[2])
+    count = _count_of(args) if len(args) > 3 else None
+    entries = stream.entries
+    nodes = len(entries.nodes())
+    figures: dict[Reply, Reply] = {
+        b"length": len(entries),
+        b"radix-tree-keys": nodes,
+        b"radix-tree-nodes": nodes + 1,
+        b"last-generated-id": shown(stream.last_id),
+        b"max-deleted-entry-id": shown(stream.deleted_id),
+        b"entries-added": stream.added,
+        b"recorded-first-entry-id": shown(entries.first or 0),
+    }
+    if count is None:
+        first = entries_shown(stream.between(0, ID_MAX, 1))
+        last = entries_shown(stream.between_reversed(ID_MAX, 0, 1))
+        return figures | {
+            b"groups": len(stream.groups),
+            b"first-entry": first[0] if first else None,
+            b"last-entry": last[0] if last else None,
+        }
+    ctx.expect(min(count, sum([len(group.pending) for group in stream.groups.values()])))
+    return figures | {
+        b"entries": entries_after(ctx, stream, 0, count),
+        b"groups": [_whole_group(stream, name, group, count) for name, group in sorted(stream.groups.items())],
+    }

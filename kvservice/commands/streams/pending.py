@@ -11,15 +11,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.collections import opened, read
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.consumers import group_of, noted, quoted, seen
 from kvservice.commands.streams.ids import entries_shown, first_of, id_of, last_of, shown
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import each, pause
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.reply import NULL_ARRAY, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Delivery, Group
@@ -32,10 +31,14 @@ LOOKED_AT_FACTOR: Final = 10
 """XAUTOCLAIM looks at so many times as many entries as it may claim."""
 COUNT_MAX: Final = INT64_MAX // 16
 BAD_COUNT: Final = "COUNT must be > 0"
+_OF_NAMED: Final = "O(N) where N is the number of IDs named"
+
+command = CommandGroup("stream")
 
 
+@command("xack key:0 group id+", "write fast", keys="RW update", since="5.0.0", level=2, complexity=_OF_NAMED)
 def xack(ctx: Context, args: Args) -> Reply:
-    """Confirm entries; answer how many were pending."""
+    """Confirms entries that a consumer got."""
     stream = opened(ctx, args[1], Stream)
     group = stream.groups.get(args[2])
     if group is None:
@@ -50,8 +53,7 @@ def xack(ctx: Context, args: Args) -> Reply:
 
 if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_compiled")):
     compiled.take_xack(xack)
-    xack = compiled.xack
-
+    xack = command.use_compiled("xack", compiled.xack)
 
 # -- looking ----------------------------------------------------------------------------------------------------------
 
@@ -80,8 +82,13 @@ def _range_of(args: Args) -> PendingRange:
     return PendingRange(first_of(args[at]), last_of(args[at + 1]), count, idle_ms, consumer)
 
 
+@command(
+    "xpending key:0 group [filters([IDLE=min-idle-time:integer@6.2.0] start end count:integer [consumer])]", "readonly",
+    keys="RO access", since="5.0.0", level=2,
+    complexity="O(N) where N is the number of entries looked at, or of consumers", tips="nondeterministic_output",
+)  # fmt: skip
 def xpending(ctx: Context, args: Args) -> Reply:
-    """Answer how many entries are pending, from which to which, and who has them; or some of them, one by one."""
+    """Tells which entries were not confirmed yet."""
     wanted = None if len(args) == 3 else _range_of(args)
     group = group_of(read(ctx, args[1], Stream), args[1], args[2])
     if wanted is not None:
@@ -189,8 +196,13 @@ class Claim:
         return changes
 
 
+@command(
+    "xclaim key:0 group consumer min-idle-time id+ [IDLE=ms:integer] [TIME=unix-time-milliseconds:unix-time] "
+    "[RETRYCOUNT=count:integer] [FORCE] [JUSTID] [LASTID=id]", "write fast", keys="RW update", since="5.0.0", level=2,
+    complexity=_OF_NAMED, tips="nondeterministic_output",
+)  # fmt: skip
 def xclaim(ctx: Context, args: Args) -> Reply:
-    """Give pending entries to a consumer; answer them."""
+    """Gives pending entries to another consumer."""
     stream = opened(ctx, args[1], Stream)
     group = group_of(stream, args[1], args[2])
     idle_ms = integer(args[4], "Invalid min-idle-time argument for XCLAIM")
@@ -251,8 +263,13 @@ def _options_of(args: Args, at: int, now_ms: int) -> ClaimOptions:
     return options
 
 
+@command(
+    "xautoclaim key:0 group consumer min-idle-time start [COUNT=count:integer] [JUSTID]", "write fast",
+    keys="RW delete", since="6.2.0", level=2, complexity="O(N) where N is the number of entries looked at",
+    tips="nondeterministic_output",
+)  # fmt: skip
 def xautoclaim(ctx: Context, args: Args) -> Reply:
-    """Give pending entries from an id on to a consumer; answer where to go on, them, and the ids of deleted ones."""
+    """Gives entries that are pending for long to another consumer."""
     idle_ms = integer(args[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first = first_of(args[5])
     count, wants_ids = CLAIMED_COUNT, False
@@ -278,17 +295,3 @@ def xautoclaim(ctx: Context, args: Args) -> Reply:
         claim.take(entry_id, delivery)
     claim.end()
     return [shown(next_id), claim.claimed, claim.deleted]
-
-
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
-_OF_NAMED: Final = "O(N) where N is the number of IDs named"
-
-ROWS: Final = [
-    _row("xack", xack, -4, "write fast", ONE_KEY, "5.0.0", "Confirms entries that a consumer got.", _OF_NAMED),
-    _row("xpending", xpending, -3, "readonly", ONE_KEY, "5.0.0", "Tells which entries were not confirmed yet.",
-         "O(N) where N is the number of entries looked at, or of consumers"),
-    _row("xclaim", xclaim, -6, "write fast", ONE_KEY, "5.0.0", "Gives pending entries to another consumer.", _OF_NAMED),
-    _row("xautoclaim", xautoclaim, -6, "write fast", ONE_KEY, "6.2.0",
-         "Gives entries that are pending for long to another consumer.",
-         "O(N) where N is the number of entries looked at"),
-]  # fmt: skip

@@ -11,14 +11,13 @@ from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
 from kvservice.commands.base.collections import read
-from kvservice.commands.base.declare import Family
-from kvservice.commands.base.sliced_reads import LONG_FROM, sliced
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.sliced_reads import LONG_FROM
 from kvservice.commands.streams.ids import answered, first_of, last_of
 from kvservice.errors import RequestError
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import NULL_ARRAY, Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL
@@ -26,6 +25,9 @@ from kvservice.structures.stream_nodes import Entries
 
 PIECE: Final = 100
 """Entries of a long reply that are made at a time. Each has several texts."""
+_OF_RETURNED: Final = "O(N) where N is the number of entries returned"
+
+command = CommandGroup("stream")
 
 
 def _count_of(args: Args) -> int:
@@ -38,8 +40,12 @@ def _count_of(args: Args) -> int:
     return count
 
 
+@command(
+    "xrange key:0 start end [COUNT=count:integer]", "readonly", keys="RO access", since="5.0.0", level=2,
+    complexity=_OF_RETURNED, sliced=True,
+)  # fmt: skip
 def xrange(ctx: Context, args: Args) -> Reply:
-    """Answer entries from one id to another."""
+    """Returns entries within a range of IDs."""
     first, last, count = first_of(args[2]), last_of(args[3]), _count_of(args)
     stream = read(ctx, args[1], Stream)
     if stream is None:
@@ -50,8 +56,12 @@ def xrange(ctx: Context, args: Args) -> Reply:
     return answered(found) if count else NULL_ARRAY
 
 
+@command(
+    "xrevrange key:0 end start [COUNT=count:integer]", "readonly", keys="RO access", since="5.0.0", level=2,
+    complexity=_OF_RETURNED, sliced=True,
+)  # fmt: skip
 def xrevrange(ctx: Context, args: Args) -> Reply:
-    """Answer entries from one id down to another."""
+    """Returns entries within a range of IDs, the newest first."""
     first, last, count = first_of(args[3]), last_of(args[2]), _count_of(args)
     stream = read(ctx, args[1], Stream)
     if stream is None:
@@ -79,17 +89,3 @@ def _pieces(entries: Entries, first: int, last: int, count: int, backwards: bool
         count -= len(found)
         first, last = (first, found[-1][0] - 1) if backwards else (found[-1][0] + 1, last)
         yield answered(found)
-
-
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
-_OF_RETURNED: Final = "O(N) where N is the number of entries returned"
-
-ROWS: Final = [
-    sliced(_row(
-        "xrange", xrange, -4, "readonly", ONE_KEY, "5.0.0", "Returns entries within a range of IDs.", _OF_RETURNED
-    )),
-    sliced(_row(
-        "xrevrange", xrevrange, -4, "readonly", ONE_KEY, "5.0.0",
-        "Returns entries within a range of IDs, the newest first.", _OF_RETURNED,
-    )),
-]  # fmt: skip

@@ -14,15 +14,14 @@ from functools import lru_cache, partial
 from typing import Final, cast
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.commands.base.blocking import TIMEOUT_MS_MAX, blocking
+from kvservice.commands.base.blocking import TIMEOUT_MS_MAX
 from kvservice.commands.base.collections import found, read
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.ids import answered_after, id_of, shown
 from kvservice.errors import RequestError
 from kvservice.keyspace.pausing import PIECE, pause
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
-from kvservice.protocol.table import NO_KEYS, Args, Blocking
+from kvservice.protocol.table import Args, Blocking, KeysAfter
 from kvservice.state_machine.context import Context
 from kvservice.structures import Stream
 from kvservice.structures.id_map import ALL
@@ -33,6 +32,8 @@ NEW_IN_GROUP: Final = (
 LAST: Final = b"$"
 BLOCK: Final = b"BLOCK"
 REMEMBERED_BYTES_MAX: Final = 512
+
+command = CommandGroup("stream")
 
 
 class Reading:
@@ -121,8 +122,50 @@ def _block_ms_of(text: bytes) -> int:
     return milliseconds
 
 
+def keys_behind_streams(args: Args) -> Sequence[bytes]:
+    """Return the keys of an XREAD or XREADGROUP; none if it has no proper ones."""
+    try:
+        return Reading(args).keys
+    except RequestError:
+        return ()
+
+
+def block_ms_of(args: Args) -> int:
+    """Return how long an XREAD or XREADGROUP waits; 0 = for ever."""
+    return Reading(args).block_ms or 0
+
+
+def waits(args: Args) -> bool:
+    """Tell whether an XREAD or XREADGROUP has BLOCK, and no error that shows before any key is looked at."""
+    # Most have no such word, and need no second look.
+    if BLOCK not in [word.upper() for word in args if len(word) == len(BLOCK)]:
+        return False
+    try:
+        return Reading(args).block_ms is not None
+    except RequestError:
+        return False
+
+
+def _with_ids(ctx: Context, args: Args) -> Args:
+    """Return an XREAD with the last id of each stream in place of ``$``."""
+    reading = Reading(args)
+    ids = [*args[reading.ids_at :]]
+    for position, key in enumerate(reading.keys):
+        if ids[position] == LAST:
+            stream = found(ctx, key, Stream)
+            ids[position] = b"0-0" if stream is None else shown(stream.last_id)
+    return [*args[: reading.ids_at], *ids]
+
+
+@command(
+    "xread [COUNT=count:integer] [BLOCK=milliseconds:integer] STREAMS=streams(key:0+ id+)", "readonly blocking",
+    keys="RO access", since="5.0.0", level=2, complexity="O(N) where N is the number of entries returned",
+    find_keys=keys_behind_streams,
+    blocking=Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, fixed=_with_ids),
+    more_keys=(KeysAfter("STREAMS", 1, last=-1, limit=2),),
+)  # fmt: skip
 def xread(ctx: Context, args: Args) -> Reply:
-    """Answer the entries of some streams behind given ids, or null if there are none."""
+    """Returns new entries of streams; may wait."""
     reading = reading_of(args)
     behind: list[tuple[bytes, Stream, int]] = []
     for key, text in zip(reading.keys, args[reading.ids_at :], strict=True):
@@ -161,51 +204,3 @@ def in_pieces(
         entries += piece
         got = len(piece)
     return entries
-
-
-def keys_behind_streams(args: Args) -> Sequence[bytes]:
-    """Return the keys of an XREAD or XREADGROUP; none if it has no proper ones."""
-    try:
-        return Reading(args).keys
-    except RequestError:
-        return ()
-
-
-def waits(args: Args) -> bool:
-    """Tell whether an XREAD or XREADGROUP has BLOCK, and no error that shows before any key is looked at."""
-    # Most have no such word, and need no second look.
-    if BLOCK not in [word.upper() for word in args if len(word) == len(BLOCK)]:
-        return False
-    try:
-        return Reading(args).block_ms is not None
-    except RequestError:
-        return False
-
-
-def block_ms_of(args: Args) -> int:
-    """Return how long an XREAD or XREADGROUP waits; 0 = for ever."""
-    return Reading(args).block_ms or 0
-
-
-def _with_ids(ctx: Context, args: Args) -> Args:
-    """Return an XREAD with the last id of each stream in place of ``$``."""
-    reading = Reading(args)
-    ids = [*args[reading.ids_at :]]
-    for position, key in enumerate(reading.keys):
-        if ids[position] == LAST:
-            stream = found(ctx, key, Stream)
-            ids[position] = b"0-0" if stream is None else shown(stream.last_id)
-    return [*args[: reading.ids_at], *ids]
-
-
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
-
-ROWS: Final = [
-    blocking(
-        _row(
-            "xread", xread, -4, "readonly blocking", NO_KEYS, "5.0.0", "Returns new entries of streams; may wait.",
-            "O(N) where N is the number of entries returned", find_keys=keys_behind_streams,
-        ),
-        Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, fixed=_with_ids),
-    ),
-]  # fmt: skip

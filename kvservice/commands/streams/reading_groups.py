@@ -13,17 +13,15 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvservice.commands.base.blocking import blocking
 from kvservice.commands.base.collections import found, opened
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.consumers import group_of, noted, seen
 from kvservice.commands.streams.ids import answered, id_of, shown
 from kvservice.commands.streams.progress import note_read
 from kvservice.commands.streams.reading import Reading, block_ms_of, in_pieces, keys_behind_streams, reading_of, waits
 from kvservice.errors import RequestError
-from kvservice.keyspace.value_types import COLLECTIONS_LEVEL
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
-from kvservice.protocol.table import NO_KEYS, Args, Blocking
+from kvservice.protocol.table import Args, Blocking, KeysAfter
 from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import Stream
 from kvservice.structures.streams import ID_MAX, Delivery, Group
@@ -36,9 +34,21 @@ NO_END: Final = (
 NEW: Final = ID_MAX
 """Stands for ``>``. In Redis it does so as well when it is written as an id."""
 
+command = CommandGroup("stream")
 
+
+@command(
+    "xreadgroup GROUP=group_consumer(group consumer) [COUNT=count:integer] [BLOCK=milliseconds:integer] [NOACK] "
+    "STREAMS=streams(key:0+ id+)", "write blocking", keys="RO access", since="5.0.0", level=2,
+    complexity="O(N) where N is the number of entries returned", find_keys=keys_behind_streams,
+    blocking=Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, needs_key=True), always_batched=True,
+    more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
+)  # fmt: skip
 def xreadgroup(ctx: Context, args: Args) -> Reply:
-    """Answer, for some streams, what is new to a group, or what a consumer has not confirmed behind an id."""
+    """Gives new entries of streams to a consumer of a group; may wait.
+
+    With an id in place of ``>``, it returns the consumer's pending entries after that id.
+    """
     reading = reading_of(args)
     name = reading.group
     assert name is not None, "an XREADGROUP without a group is refused"
@@ -64,7 +74,7 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
 
 if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_compiled")):
     compiled.take_xreadgroup(xreadgroup)
-    xreadgroup = compiled.xreadgroup
+    xreadgroup = command.use_compiled("xreadgroup", compiled.xreadgroup)
 
 
 def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
@@ -112,17 +122,3 @@ def _again(ctx: Context, stream: Stream, group: Group, name: bytes, behind: int,
         [shown(entry_id), NULL_ARRAY] if body is None else next(answers)
         for entry_id, body in zip(ids, bodies, strict=True)
     ]
-
-
-_row = Family("stream", "stream", COLLECTIONS_LEVEL).spec
-
-ROWS: Final = [
-    blocking(
-        _row(
-            "xreadgroup", xreadgroup, -7, "write blocking", NO_KEYS, "5.0.0",
-            "Gives new entries of streams to a consumer of a group; may wait.",
-            "O(N) where N is the number of entries returned", find_keys=keys_behind_streams,
-        ),
-        Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, needs_key=True),
-    ),
-]  # fmt: skip

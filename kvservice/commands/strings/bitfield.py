@@ -10,14 +10,14 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
 from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import current_string, raw_of, read_string, writable_bits
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STRING, UNTOLD
 from kvservice.keyspace.values import INT64_MAX, compact
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
@@ -29,6 +29,9 @@ BAD_TYPE: Final = "Invalid bitfield type. Use something like i16 u8. Note that u
 UINT64_MAX: Final = (1 << 64) - 1
 ARGUMENTS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
 """What follows each word, at least."""
+_COST: Final = "O(N) where N is the number of integers named"
+
+command = CommandGroup("bitmap")
 
 
 class Width(NamedTuple):
@@ -152,8 +155,35 @@ def read_only(ctx: Context, key: bytes, operations: list[Operation]) -> Reply:
     return [field_at(raw, operation.offset, operation.width) for operation in operations]
 
 
+def check_bitfield(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
+    """Raise RequestError if BITFIELD would make a string too long, or is no BITFIELD."""
+    if length_written(args) > bytes_max:
+        raise RequestError(BAD_BIT_OFFSET)
+
+
+def _key_access(args: Args) -> str:
+    """BITFIELD writes only with SET or INCRBY."""
+    return "RW access update" if {b"SET", b"INCRBY"} & {arg.upper() for arg in args[2:]} else "RO access"
+
+
+def length_written(args: Args) -> int:
+    """Return the number of bytes up to the end of the last integer that BITFIELD writes. Raise RequestError."""
+    compiled = compiled_of(args)
+    if compiled is not None:
+        return int(compiled.bits_min + 7) >> 3
+    ends = [operation.offset + operation.width.bits for operation in operations_of(args) if operation.word != b"GET"]
+    return (max(ends, default=0) + 7) >> 3
+
+
+@command(
+    "bitfield key:0 [operation<GET=encoding_offset(encoding offset:integer) | write([OVERFLOW=wrap_sat_fail<WRAP | "
+    "SAT | FAIL>] write_operation<SET=encoding_offset_value(encoding offset:integer value:integer) | "
+    "INCRBY=encoding_offset_increment(encoding offset:integer increment:integer)>)>+]", "write denyoom",
+    keys="RW access update variable_flags", since="3.2.0", level=1, complexity=_COST, check_growth=check_bitfield,
+    sizes_after=extending(length_written), key_access_of=_key_access,
+)  # fmt: skip
 def bitfield(ctx: Context, args: Args) -> Reply:
-    """Read, set and add to integers within a string, in order; answer one number or null for each."""
+    """Reads and changes integers within a string."""
     key = args[1]
     compiled = compiled_of(args)
     if compiled is not None:
@@ -207,23 +237,12 @@ def run_compiled(ctx: Context, key: bytes, operations: Any) -> Reply:
     return cast("Reply", replies)
 
 
-def check_bitfield(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if BITFIELD would make a string too long, or is no BITFIELD."""
-    if length_written(args) > bytes_max:
-        raise RequestError(BAD_BIT_OFFSET)
-
-
-def length_written(args: Args) -> int:
-    """Return the number of bytes up to the end of the last integer that BITFIELD writes. Raise RequestError."""
-    compiled = compiled_of(args)
-    if compiled is not None:
-        return int(compiled.bits_min + 7) >> 3
-    ends = [operation.offset + operation.width.bits for operation in operations_of(args) if operation.word != b"GET"]
-    return (max(ends, default=0) + 7) >> 3
-
-
+@command(
+    "bitfield_ro key:0 [GET=encoding_offset(encoding offset:integer)++]", "readonly fast", keys="RO access",
+    since="6.0.0", level=1, complexity=_COST,
+)  # fmt: skip
 def bitfield_ro(ctx: Context, args: Args) -> Reply:
-    """Read integers within a string."""
+    """Reads integers within a string."""
     compiled = compiled_of(args)
     if compiled is not None and not compiled.bits_min:
         return run_compiled(ctx, args[1], compiled)
@@ -231,35 +250,3 @@ def bitfield_ro(ctx: Context, args: Args) -> Reply:
     if any(operation.word != b"GET" for operation in operations):
         raise RequestError("BITFIELD_RO only supports the GET subcommand")
     return read_only(ctx, args[1], operations)
-
-
-_row = Family("bitmap", "bitmap").spec
-_COST: Final = "O(N) where N is the number of integers named"
-
-ROWS: Final = [
-    extending(
-        _row(
-            "bitfield",
-            bitfield,
-            -2,
-            "write denyoom",
-            ONE_KEY,
-            "3.2.0",
-            "Reads and changes integers within a string.",
-            _COST,
-            check_growth=check_bitfield,
-        ),
-        length_written,
-    ),
-    _row(
-        "bitfield_ro",
-        bitfield_ro,
-        -2,
-        "readonly fast",
-        ONE_KEY,
-        "6.0.0",
-        "Reads integers within a string.",
-        _COST,
-        quick=False,
-    ),
-]

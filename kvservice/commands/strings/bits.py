@@ -12,13 +12,13 @@ from typing import Final, cast
 
 from kvservice.commands.base.arguments import BAD_BIT_OFFSET, SYNTAX_ERROR, bit_offset, integer
 from kvservice.commands.base.collections import dropped
-from kvservice.commands.base.declare import Family
-from kvservice.commands.base.growth import copying, extending
+from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import current_string, raw_of, read_string, writable_bits
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STRING
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args, KeySpec
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
@@ -33,10 +33,23 @@ PIECE_BYTES: Final = 64 * 1024
 ZEROS: Final = bytes(PIECE_BYTES)
 ONES: Final = b"\xff" * PIECE_BYTES
 INVERTED: Final = bytes(255 - byte for byte in range(256))
+_OF_READ: Final = "O(N) where N is the number of bytes looked at"
+
+command = CommandGroup("bitmap")
 
 
+def check_setbit(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
+    """Raise RequestError if SETBIT would make a string too long, or is no SETBIT."""
+    if bit_offset(args[2]) >= bytes_max * 8:
+        raise RequestError(BAD_BIT_OFFSET)
+
+
+@command(
+    "setbit key:0 offset:integer value:integer", "write denyoom", keys="RW access update", since="2.2.0", level=1,
+    check_growth=check_setbit, sizes_after=extending(lambda args: bit_offset(args[2]) // 8 + 1),
+)  # fmt: skip
 def setbit(ctx: Context, args: Args) -> Reply:
-    """Set or clear one bit; answer what it was."""
+    """Sets or clears one bit of a string."""
     offset = bit_offset(args[2])
     bit = integer(args[3], BAD_BIT)
     if bit not in (0, 1):
@@ -61,14 +74,9 @@ def setbit(ctx: Context, args: Args) -> Reply:
     return 1 if was_set else 0
 
 
-def check_setbit(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if SETBIT would make a string too long, or is no SETBIT."""
-    if bit_offset(args[2]) >= bytes_max * 8:
-        raise RequestError(BAD_BIT_OFFSET)
-
-
+@command("getbit key:0 offset:integer", "readonly fast", keys="RO access", since="2.2.0", level=1)
 def getbit(ctx: Context, args: Args) -> Reply:
-    """Answer one bit; bits after the end are 0."""
+    """Returns one bit of a string."""
     offset = bit_offset(args[2])
     raw = raw_of(read_string(ctx, args[1]))
     byte = offset >> 3
@@ -95,8 +103,12 @@ def bit_range(first: int, last: int, size_bytes: int, by_bits: bool) -> tuple[in
     return (first, last + 1) if by_bits else (first * 8, (last + 1) * 8)
 
 
+@command(
+    "bitcount key:0 [index(start:integer end:integer [index_unit<BYTE | BIT>@7.0.0])]", "readonly", keys="RO access",
+    since="2.6.0", level=1, complexity=_OF_READ,
+)  # fmt: skip
 def bitcount(ctx: Context, args: Args) -> Reply:
-    """Count the set bits of a string or of a range of it."""
+    """Counts the set bits of a string."""
     count = len(args)
     if count not in (2, 4, 5):
         raise RequestError(SYNTAX_ERROR)
@@ -143,8 +155,12 @@ def first_bit(raw: bytes | bytearray, bit: int, start: int, stop: int) -> int:
     return -1
 
 
+@command(
+    "bitpos key:0 bit:integer [index(start:integer [end_index(end:integer [index_unit<BYTE | BIT>@7.0.0])])]",
+    "readonly", keys="RO access", since="2.8.7", level=1, complexity=_OF_READ,
+)  # fmt: skip
 def bitpos(ctx: Context, args: Args) -> Reply:
-    """Find the first set or clear bit of a string or of a range of it."""
+    """Finds the first set or clear bit."""
     bit = integer(args[2])
     if bit not in (0, 1):
         raise RequestError("The bit argument must be 1 or 0.")
@@ -166,8 +182,24 @@ def bitpos(ctx: Context, args: Args) -> Reply:
     return stop if position < 0 and not bit and count < 5 else position
 
 
+def check_bitop(args: Args, length_of: Callable[[bytes], int], _bytes_max: int) -> None:
+    """Raise RequestError if BITOP would read too much."""
+    size = 0
+    for key in args[3:]:
+        size += length_of(key)
+        if size > COMBINED_BYTES_MAX:
+            raise RequestError(f"BITOP of strings of more than {COMBINED_BYTES_MAX} bytes together")
+
+
+@command(
+    "bitop operation destkey:0 key:1+", "write denyoom", keys="OW update, RO access", since="2.6.0", level=1,
+    complexity="O(N) where N is the number of bytes of all strings", check_growth=check_bitop, copies_to=0,
+)  # fmt: skip
 def bitop(ctx: Context, args: Args) -> Reply:
-    """Combine strings bit by bit and store the result; shorter ones are padded with zero bytes. Answer its length."""
+    """Combines strings bit by bit.
+
+    Shorter strings are padded with zero bytes. The reply is the length of the result.
+    """
     operation = args[1].upper()
     if operation not in (b"AND", b"OR", b"XOR", b"NOT"):
         raise RequestError(SYNTAX_ERROR)
@@ -182,15 +214,6 @@ def bitop(ctx: Context, args: Args) -> Reply:
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"set", args[2])
     return size
-
-
-def check_bitop(args: Args, length_of: Callable[[bytes], int], _bytes_max: int) -> None:
-    """Raise RequestError if BITOP would read too much."""
-    size = 0
-    for key in args[3:]:
-        size += length_of(key)
-        if size > COMBINED_BYTES_MAX:
-            raise RequestError(f"BITOP of strings of more than {COMBINED_BYTES_MAX} bytes together")
 
 
 def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> bytearray:
@@ -222,40 +245,3 @@ def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> b
                 total ^= number
         result[position:stop] = total.to_bytes(stop - position, "little")
     return result
-
-
-_row = Family("bitmap", "bitmap").spec
-_OF_READ: Final = "O(N) where N is the number of bytes looked at"
-_OF_ALL: Final = "O(N) where N is the number of bytes of all strings"
-
-ROWS: Final = [
-    extending(
-        _row(
-            "setbit",
-            setbit,
-            4,
-            "write denyoom",
-            ONE_KEY,
-            "2.2.0",
-            "Sets or clears one bit of a string.",
-            check_growth=check_setbit,
-        ),
-        lambda args: bit_offset(args[2]) // 8 + 1,
-    ),
-    _row("getbit", getbit, 3, "readonly fast", ONE_KEY, "2.2.0", "Returns one bit of a string."),
-    _row("bitcount", bitcount, -2, "readonly", ONE_KEY, "2.6.0", "Counts the set bits of a string.", _OF_READ),
-    _row("bitpos", bitpos, -3, "readonly", ONE_KEY, "2.8.7", "Finds the first set or clear bit.", _OF_READ),
-    copying(
-        _row(
-            "bitop",
-            bitop,
-            -4,
-            "write denyoom",
-            KeySpec(2, -1),
-            "2.6.0",
-            "Combines strings bit by bit.",
-            _OF_ALL,
-            check_growth=check_bitop,
-        )
-    ),
-]

@@ -7,18 +7,18 @@ Reference: the Redis command pages of INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT
 
 from __future__ import annotations
 
-from typing import Final
-
 from kvservice.commands.base import long_double
 from kvservice.commands.base.arguments import NOT_A_FLOAT, integer
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import current_string, raw_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import STRING
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import ONE_KEY, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
+
+command = CommandGroup("string")
 
 
 def add_integer(ctx: Context, key: bytes, amount: int) -> int:
@@ -38,23 +38,27 @@ def add_integer(ctx: Context, key: bytes, amount: int) -> int:
     return total
 
 
+@command("incr key:0", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
 def incr(ctx: Context, args: Args) -> Reply:
-    """Add one."""
+    """Adds one to the integer at a key."""
     return add_integer(ctx, args[1], 1)
 
 
+@command("decr key:0", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
 def decr(ctx: Context, args: Args) -> Reply:
-    """Take one away."""
+    """Takes one away from the integer at a key."""
     return add_integer(ctx, args[1], -1)
 
 
+@command("incrby key:0 increment:integer", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
 def incrby(ctx: Context, args: Args) -> Reply:
-    """Add a number."""
+    """Adds a number to the integer at a key."""
     return add_integer(ctx, args[1], integer(args[2]))
 
 
+@command("decrby key:0 decrement:integer", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
 def decrby(ctx: Context, args: Args) -> Reply:
-    """Take a number away."""
+    """Takes a number away from the integer at a key."""
     amount = integer(args[2])
     if amount == INT64_MIN:
         raise RequestError("decrement would overflow")
@@ -69,8 +73,12 @@ def long_double_of(text: bytes) -> long_double.LongDouble | None:
         raise RequestError(NOT_A_FLOAT) from None
 
 
+@command("incrbyfloat key:0 increment:double", "write denyoom fast", keys="RW access update", since="2.6.0", level=1)
 def incrbyfloat(ctx: Context, args: Args) -> Reply:
-    """Add a fraction; the sum is stored and answered as text."""
+    """Adds a fraction to the number at a key.
+
+    The sum is stored and returned as a string.
+    """
     key = args[1]
     value = current_string(ctx, key)
     current = long_double_of(b"0" if value is None else bytes(raw_of(value)))
@@ -83,15 +91,3 @@ def incrbyfloat(ctx: Context, args: Args) -> Reply:
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"incrbyfloat", key)
     return text
-
-
-_row = Family("string", "string").spec
-_FLAGS: Final = "write denyoom fast"
-
-ROWS: Final = [
-    _row("incr", incr, 2, _FLAGS, ONE_KEY, "1.0.0", "Adds one to the integer at a key."),
-    _row("decr", decr, 2, _FLAGS, ONE_KEY, "1.0.0", "Takes one away from the integer at a key."),
-    _row("incrby", incrby, 3, _FLAGS, ONE_KEY, "1.0.0", "Adds a number to the integer at a key."),
-    _row("decrby", decrby, 3, _FLAGS, ONE_KEY, "1.0.0", "Takes a number away from the integer at a key."),
-    _row("incrbyfloat", incrbyfloat, 3, _FLAGS, ONE_KEY, "2.6.0", "Adds a fraction to the number at a key."),
-]

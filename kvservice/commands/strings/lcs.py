@@ -19,11 +19,11 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.commands.base.declare import Family
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import STRING_BYTES_MAX, STRING_TYPES, text_of
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import TWO_KEYS, Args
+from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 
 CELL_BYTES: Final = 4
@@ -31,6 +31,8 @@ CELL_BYTES: Final = 4
 
 Run = tuple[int, int, int]
 """A common run of bytes: start in the first string, start in the second, length."""
+
+command = CommandGroup("string")
 
 
 def steps_along(text: bytes, across: bytes) -> list[int]:
@@ -117,8 +119,12 @@ def string_of(ctx: Context, key: bytes) -> bytes:
     return text_of(value)
 
 
+@command(
+    "lcs key1:0 key2:0 [LEN] [IDX] [MINMATCHLEN=len:integer] [WITHMATCHLEN]", "readonly", keys="RO access",
+    since="7.0.0", level=1, complexity="O(N*M) where N and M are the lengths of the strings",
+)  # fmt: skip
 def lcs(ctx: Context, args: Args) -> Reply:
-    """Answer the longest common subsequence, its length (LEN), or its ranges in both strings (IDX)."""
+    """Finds the longest common subsequence."""
     first, second = string_of(ctx, args[1]), string_of(ctx, args[2])
     words: list[bytes] = []
     shortest = 0
@@ -152,11 +158,3 @@ def ranges_reply(runs: list[Run], shortest: int, with_length: bool) -> Reply:
             ranges: list[Reply] = [[i, i + size - 1], [j, j + size - 1]]
             matches.append([*ranges, size] if with_length else ranges)
     return {b"matches": matches, b"len": sum(size for _, _, size in runs)}
-
-
-_row = Family("string", "string").spec
-_OF_BOTH: Final = "O(N*M) where N and M are the lengths of the strings"
-
-ROWS: Final = [
-    _row("lcs", lcs, -3, "readonly", TWO_KEYS, "7.0.0", "Finds the longest common subsequence.", _OF_BOTH),
-]

@@ -17,7 +17,7 @@ from kvservice.commands.base.arguments import (
     integer,
     string_options,
 )
-from kvservice.commands.base.declare import OF_KEYS, Family
+from kvservice.commands.base.declare import OF_KEYS, CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import SharedTexts, current_string, raw_of, read_string, writable
 from kvservice.commands.generic.many_keys import ManyKeys
@@ -28,27 +28,15 @@ from kvservice.keyspace.pausing import each, pieces
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import STRING_TYPES, Value, compact, text_of
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import ALL_KEYS, ONE_KEY, PAIRS, Args
+from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
 plain: Final = load("kvservice.state_machine.fast_path")
 """The compiled loops over a database; None where Python does it."""
+_OF_PART: Final = "O(N) where N is the number of bytes returned"
 
-
-def get(ctx: Context, args: Args) -> Reply:
-    """Answer the string at a key; hot."""
-    value = ctx.db.get(args[1])
-    if type(value) is bytes:
-        ctx.hits += 1
-        return value
-    if value is None:
-        ctx.missed(args[1])
-        return None
-    ctx.hits += 1
-    if type(value) not in STRING_TYPES:
-        raise WrongType
-    return text_of(value)
+command = CommandGroup("string")
 
 
 def get_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
@@ -64,6 +52,22 @@ def get_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
         ctx.misses += len(commands) - hits
         return cast("list[Reply]", replies)
     return get_each(ctx, commands)
+
+
+@command("get key:0", "readonly fast", keys="RO access", since="1.0.0", level=1, run_group=get_group)
+def get(ctx: Context, args: Args) -> Reply:
+    """Returns the string at a key."""
+    value = ctx.db.get(args[1])
+    if type(value) is bytes:
+        ctx.hits += 1
+        return value
+    if value is None:
+        ctx.missed(args[1])
+        return None
+    ctx.hits += 1
+    if type(value) not in STRING_TYPES:
+        raise WrongType
+    return text_of(value)
 
 
 def get_each(ctx: Context, commands: list[Args]) -> list[Reply] | None:
@@ -110,8 +114,20 @@ def _set_all(ctx: Context, commands: Sequence[Args]) -> None:
             _store(ctx, key, text)
 
 
+def _set_key_access(args: Args) -> str:
+    """SET reads the old value only with the GET option."""
+    return "RW access update" if b"GET" in {arg.upper() for arg in args[2:]} else "OW update"
+
+
+@command(
+    "set key:0 value [condition<NX | XX>@2.6.12] [GET@6.2.0] [expiration<EX=seconds:integer@2.6.12 | "
+    "PX=milliseconds:integer@2.6.12 | EXAT=unix-time-seconds:unix-time@6.2.0 | "
+    "PXAT=unix-time-milliseconds:unix-time@6.2.0 | KEEPTTL@6.0.0>]", "write denyoom",
+    keys="RW access update variable_flags", since="1.0.0", level=1, quick=True, run_group=set_group,
+    key_access_of=_set_key_access,
+)  # fmt: skip
 def set_(ctx: Context, args: Args) -> Reply:
-    """Store a string; hot without options."""
+    """Stores a string, with a condition or deadline if asked."""
     if len(args) == 3:
         _store(ctx, args[1], args[2])
         return OK
@@ -164,36 +180,43 @@ def set_until(ctx: Context, key: bytes, value: Value, deadline_ms: int | None) -
                 ctx.on_event(EXPIRED, b"expired", key)
 
 
+@command("setnx key:0 value", "write denyoom fast", keys="OW insert", since="1.0.0", level=1)
 def setnx(ctx: Context, args: Args) -> Reply:
-    """Store a string if the key does not exist; answer 1 if it was stored."""
+    """Stores a string if the key does not exist."""
     if ctx.db.get(args[1]) is not None:
         return 0
     _store(ctx, args[1], args[2])
     return 1
 
 
+@command("setex key:0 seconds:integer value", "write denyoom", keys="OW update", since="2.0.0", level=1, quick=True)
 def setex(ctx: Context, args: Args) -> Reply:
-    """Store a string with a time to live in seconds."""
+    """Stores a string that expires after some seconds."""
     set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"EX", args[2], ctx.clock.now_ms, "setex"))
     return OK
 
 
+@command(
+    "psetex key:0 milliseconds:integer value", "write denyoom", keys="OW update", since="2.6.0", level=1, quick=True
+)
 def psetex(ctx: Context, args: Args) -> Reply:
-    """Store a string with a time to live in ms."""
+    """Stores a string that expires after some ms."""
     set_until(ctx, args[1], compact(args[3]), expiry_of_option(b"PX", args[2], ctx.clock.now_ms, "psetex"))
     return OK
 
 
+@command("getset key:0 value", "write denyoom fast", keys="RW access update", since="1.0.0", level=1)
 def getset(ctx: Context, args: Args) -> Reply:
-    """Store a string and answer the old one."""
+    """Stores a string and returns the old one."""
     old = read_string(ctx, args[1])
     reply = None if old is None else text_of(old)
     _store(ctx, args[1], args[2])
     return reply
 
 
+@command("getdel key:0", "write fast", keys="RW access delete", since="6.2.0", level=1)
 def getdel(ctx: Context, args: Args) -> Reply:
-    """Remove a key and answer the string that it held."""
+    """Removes a key and returns the string it held."""
     old = read_string(ctx, args[1])
     if old is None:
         return None
@@ -204,8 +227,12 @@ def getdel(ctx: Context, args: Args) -> Reply:
     return reply
 
 
+@command(
+    "getex key:0 [expiration<EX=seconds:integer | PX=milliseconds:integer | EXAT=unix-time-seconds:unix-time | "
+    "PXAT=unix-time-milliseconds:unix-time | PERSIST>]", "write fast", keys="RW access update", since="6.2.0", level=1,
+)  # fmt: skip
 def getex(ctx: Context, args: Args) -> Reply:
-    """Answer the string at a key and change its time to live."""
+    """Returns a string and changes when it expires."""
     key = args[1]
     options = string_options(args, 2, GETEX_WORDS)
     value = read_string(ctx, key)
@@ -228,23 +255,6 @@ def getex(ctx: Context, args: Args) -> Reply:
     return reply
 
 
-def mget(ctx: Context, args: Args) -> Reply:
-    """Answer the strings at several keys, null where there is none."""
-    find = ctx.db.get
-    reply: list[Reply] = []
-    texts = SharedTexts()
-    ctx.expect(len(args))
-    for key in each(args[1:]):
-        value = find(key)
-        if value is None:
-            ctx.missed(key)
-            reply.append(None)
-            continue
-        ctx.hits += 1
-        reply.append(value if type(value) is bytes else texts.of(key, value))
-    return reply
-
-
 class ManyStrings(ManyKeys):
     """MGET of very many keys."""
 
@@ -262,6 +272,27 @@ class ManyStrings(ManyKeys):
         return self._answers
 
 
+@command(
+    "mget key:0+", "readonly fast", keys="RO access", since="1.0.0", level=1, complexity=OF_KEYS,
+    tips="request_policy:multi_shard", begin=ManyStrings, begins_from=MANY_ARGUMENTS,
+)  # fmt: skip
+def mget(ctx: Context, args: Args) -> Reply:
+    """Returns the strings at several keys."""
+    find = ctx.db.get
+    reply: list[Reply] = []
+    texts = SharedTexts()
+    ctx.expect(len(args))
+    for key in each(args[1:]):
+        value = find(key)
+        if value is None:
+            ctx.missed(key)
+            reply.append(None)
+            continue
+        ctx.hits += 1
+        reply.append(value if type(value) is bytes else texts.of(key, value))
+    return reply
+
+
 def pairs_of(args: Args, command: str) -> range:
     """Return the positions of the keys in ``key value …`` arguments. Raise RequestError if a value is missing."""
     if len(args) % 2 == 0:
@@ -269,8 +300,12 @@ def pairs_of(args: Args, command: str) -> range:
     return range(1, len(args), 2)
 
 
+@command(
+    "mset key_value(key:0 value)+", "write denyoom", keys="OW update", since="1.0.1", level=1, complexity=OF_KEYS,
+    tips="request_policy:multi_shard response_policy:all_succeeded",
+)  # fmt: skip
 def mset(ctx: Context, args: Args) -> Reply:
-    """Store several strings."""
+    """Stores several strings at once."""
     pairs_of(args, "mset")
     _set_pairs(ctx, args)
     return OK
@@ -282,8 +317,12 @@ def _set_pairs(ctx: Context, args: Args) -> None:
         _set_all(ctx, list(zip(texts, texts[::2], texts[1::2], strict=False)))
 
 
+@command(
+    "msetnx key_value(key:0 value)+", "write denyoom", keys="OW insert", since="1.0.1", level=1, complexity=OF_KEYS,
+    tips="request_policy:multi_shard response_policy:agg_min",
+)  # fmt: skip
 def msetnx(ctx: Context, args: Args) -> Reply:
-    """Store several strings if none of the keys exists; answer 1 if they were stored."""
+    """Stores several strings if no key exists."""
     positions = pairs_of(args, "msetnx")
     if any(ctx.db.get(args[position]) is not None for position in each(positions)):
         return 0
@@ -291,8 +330,18 @@ def msetnx(ctx: Context, args: Args) -> Reply:
     return 1
 
 
+def check_append(args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
+    """Raise RequestError if APPEND would make a string too long."""
+    check_length(length_of(args[1]), len(args[2]), bytes_max)
+
+
+# Not quick: the first APPEND copies the whole string into a buffer that can grow.
+@command(
+    "append key:0 value", "write denyoom fast", keys="RW insert", since="2.0.0", level=1, quick=False,
+    check_growth=check_append,
+)  # fmt: skip
 def append(ctx: Context, args: Args) -> Reply:
-    """Append to a string; answer the new length in bytes."""
+    """Appends to a string."""
     key, text = args[1], args[2]
     value = current_string(ctx, key)
     if value is None:
@@ -307,13 +356,21 @@ def append(ctx: Context, args: Args) -> Reply:
     return size + len(text)
 
 
+@command("strlen key:0", "readonly fast", keys="RO", since="2.2.0", level=1)
 def strlen(ctx: Context, args: Args) -> Reply:
-    """Answer the length of a string in bytes."""
+    """Returns the length of a string in bytes."""
     return len(raw_of(read_string(ctx, args[1])))
 
 
+@command(
+    "getrange key:0 start:integer end:integer", "readonly", keys="RO access", since="2.4.0", level=1,
+    complexity=_OF_PART,
+)  # fmt: skip
 def getrange(ctx: Context, args: Args) -> Reply:
-    """Answer the bytes from a first to a last position, both included; negative ones count from the end."""
+    """Returns part of a string.
+
+    Both ends are inclusive, and negative offsets count from the end.
+    """
     first = integer(args[2])
     last = integer(args[3])
     raw = raw_of(read_string(ctx, args[1]))
@@ -325,9 +382,10 @@ def getrange(ctx: Context, args: Args) -> Reply:
     return bytes(raw[first : last + 1])
 
 
-def check_append(args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if APPEND would make a string too long."""
-    check_length(length_of(args[1]), len(args[2]), bytes_max)
+command.add(
+    getrange, "substr key:0 start:integer end:integer", "readonly", keys="RO access", since="1.0.0", level=1,
+    complexity=_OF_PART, summary="Returns part of a string (GETRANGE's old name).",
+)  # fmt: skip
 
 
 def check_setrange(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
@@ -336,8 +394,16 @@ def check_setrange(args: Args, _length_of: Callable[[bytes], int], bytes_max: in
         check_length(offset, len(args[3]), bytes_max)
 
 
+@command(
+    "setrange key:0 offset:integer value", "write denyoom", keys="RW update", since="2.2.0", level=1,
+    complexity="O(N) where N is the number of bytes written", check_growth=check_setrange,
+    sizes_after=extending(lambda args: integer(args[2]) + len(args[3]) if args[3] else 0),
+)  # fmt: skip
 def setrange(ctx: Context, args: Args) -> Reply:
-    """Overwrite part of a string from an offset on, with zero bytes before it where needed; answer the new length."""
+    """Overwrites part of a string.
+
+    A string shorter than the offset is padded with zero bytes. The reply is the new length.
+    """
     key, text = args[1], args[3]
     offset = integer(args[2])
     if offset < 0:
@@ -351,92 +417,3 @@ def setrange(ctx: Context, args: Args) -> Reply:
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"setrange", key)
     return len(buffer)
-
-
-_row = Family("string", "string").spec
-_OF_PART: Final = "O(N) where N is the number of bytes returned"
-_OF_WRITTEN: Final = "O(N) where N is the number of bytes written"
-
-ROWS: Final = [
-    _row("get", get, 2, "readonly fast", ONE_KEY, "1.0.0", "Returns the string at a key.", run_group=get_group),
-    _row(
-        "set",
-        set_,
-        -3,
-        "write denyoom",
-        ONE_KEY,
-        "1.0.0",
-        "Stores a string, with a condition or deadline if asked.",
-        run_group=set_group,
-        quick=True,
-    ),
-    _row("setnx", setnx, 3, "write denyoom fast", ONE_KEY, "1.0.0", "Stores a string if the key does not exist."),
-    _row(
-        "setex",
-        setex,
-        4,
-        "write denyoom",
-        ONE_KEY,
-        "2.0.0",
-        "Stores a string that expires after some seconds.",
-        quick=True,
-    ),
-    _row(
-        "psetex",
-        psetex,
-        4,
-        "write denyoom",
-        ONE_KEY,
-        "2.6.0",
-        "Stores a string that expires after some ms.",
-        quick=True,
-    ),
-    _row("getset", getset, 3, "write denyoom fast", ONE_KEY, "1.0.0", "Stores a string and returns the old one."),
-    _row("getdel", getdel, 2, "write fast", ONE_KEY, "6.2.0", "Removes a key and returns the string it held."),
-    _row("getex", getex, -2, "write fast", ONE_KEY, "6.2.0", "Returns a string and changes when it expires."),
-    _row(
-        "mget",
-        mget,
-        -2,
-        "readonly fast",
-        ALL_KEYS,
-        "1.0.0",
-        "Returns the strings at several keys.",
-        OF_KEYS,
-        quick=False,
-        begin_many=ManyStrings,
-    ),
-    _row("mset", mset, -3, "write denyoom", PAIRS, "1.0.1", "Stores several strings at once.", OF_KEYS),
-    _row("msetnx", msetnx, -3, "write denyoom", PAIRS, "1.0.1", "Stores several strings if no key exists.", OF_KEYS),
-    # The first time, the string is copied to where it can grow: as much work as it is long.
-    _row(
-        "append",
-        append,
-        3,
-        "write denyoom fast",
-        ONE_KEY,
-        "2.0.0",
-        "Appends to a string.",
-        quick=False,
-        check_growth=check_append,
-    ),
-    _row("strlen", strlen, 2, "readonly fast", ONE_KEY, "2.2.0", "Returns the length of a string in bytes."),
-    _row("getrange", getrange, 4, "readonly", ONE_KEY, "2.4.0", "Returns part of a string.", _OF_PART),
-    _row(
-        "substr", getrange, 4, "readonly", ONE_KEY, "1.0.0", "Returns part of a string (GETRANGE's old name).", _OF_PART
-    ),
-    extending(
-        _row(
-            "setrange",
-            setrange,
-            4,
-            "write denyoom",
-            ONE_KEY,
-            "2.2.0",
-            "Overwrites part of a string.",
-            _OF_WRITTEN,
-            check_growth=check_setrange,
-        ),
-        lambda args: integer(args[2]) + len(args[3]) if args[3] else 0,
-    ),
-]

@@ -21,37 +21,17 @@ from kvservice.commands.internal.txn import compared_reads
 from kvservice.errors import NoPermission, RequestError
 from kvservice.node.acl.key_specs import words_of_call
 from kvservice.node.acl.rules import BOTH, READ, WRITE, Selector, User
-from kvservice.protocol.table import Args, CommandSpec, CommandTable
+from kvservice.protocol.table import AS_CALL, EVERY_KEY, KEY_RANGE, Args, CheckedAs, CommandSpec, CommandTable
 
 COMMAND: Final = "command"
 KEY: Final = "key"
 CHANNEL: Final = "channel"
 FURTHEST: Final = (COMMAND, KEY, CHANNEL)
 
-CHANNELS: Final = {
-    "publish": 1, "spublish": 1, "subscribe": 0, "ssubscribe": 0, "psubscribe": 0,
-}  # fmt: skip
-"""How many arguments of a command are channels; 0 for all."""
-OF_PATTERNS: Final = "psubscribe"
 ONCE: Final = "redan.once"
 TXN: Final = "redan.txn"
 COMMAND_AT: Final = 2
 """The position of the wrapped command, after its request id."""
-RANGE: Final = -1
-EVERY_KEY: Final = -2
-STANDS_FOR: Final = {
-    "redan.range": ("get", RANGE), "redan.deleterange": ("del", RANGE),
-    "redan.inorder": ("del", RANGE), "redan.ordered": ("del", RANGE), "redan.lease.set": ("set", 2),
-    **dict.fromkeys(("redan.lease.grant", "redan.lease.keep", "redan.lease.revoke"), ("set", 0)),
-    **dict.fromkeys(("redan.lock", "redan.lock.wait", "redan.unlock"), ("set", 0)),
-    **dict.fromkeys(("redan.lease.get", "redan.lease.list", "redan.lock.get"), ("get", 0)),
-    **dict.fromkeys(("redan.import.keys", "redan.import.piece", "redan.import.release"), ("restore", EVERY_KEY)),
-}  # fmt: skip
-"""For the internal command of each typed gRPC call: the Redis command whose permission it needs, and the position of
-its key (or RANGE, EVERY_KEY, or 0 for no key).
-"""
-VERSIONS: Final = ("redan.version", "redan.version.give")
-"""These need permission to GET their key, whatever its type is. So does a comparison in a Txn."""
 ACCESS: Final = {"access": READ, "insert": WRITE, "delete": WRITE, "update": WRITE}
 
 
@@ -94,11 +74,14 @@ def denial(user: User, table: CommandTable, spec: CommandSpec, args: Args) -> De
     """Return why a user may not run an unwrapped command, or None if the user may."""
     if "no_auth" in spec.flags:
         return None
-    if spec.name in VERSIONS:
-        return denial(user, table, table.by_name[b"GET"], [b"GET", args[1]])
+    if (checked_as := spec.checked_as) is not None:
+        if checked_as.key_at == AS_CALL:
+            name = checked_as.command.encode()
+            return denial(user, table, table.by_name[name], [name, args[1]])
+        return _denial_of_call(user, checked_as, args)
     if table.is_internal(spec.name.upper().encode()):
         # Other internal commands are built from client commands that have been checked already.
-        return _denial_of_call(user, spec.name, args) if spec.name in STANDS_FOR else None
+        return None
     furthest: Denial | None = None
     for selector in user.selectors:
         found = _denial_of(selector, spec, args)
@@ -131,12 +114,12 @@ def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> boo
     return False
 
 
-def _denial_of_call(user: User, name: str, args: Args) -> Denial | None:
+def _denial_of_call(user: User, checked_as: CheckedAs, args: Args) -> Denial | None:
     """Return why a user may not make a typed gRPC call that has no Redis command, or None."""
-    command, place = STANDS_FOR[name]
+    command, place = checked_as
     if place == EVERY_KEY:
         return range_denial(user, command, b"", b"")
-    if place == RANGE:
+    if place == KEY_RANGE:
         return range_denial(user, command, bytes(args[1]), bytes(args[2]))
     key = bytes(args[place]) if place else b""
     allowing = [each for each in user.selectors if command in each.allowed]
@@ -155,10 +138,9 @@ def _denial_of(selector: Selector, spec: CommandSpec, args: Args) -> Denial | No
         for position, key in enumerate(spec.keys_of(args)):
             if not may_access(selector, key, _access_of(spec, args, position)):
                 return Denial(KEY, bytes(key))
-    if spec.name in CHANNELS and not selector.has_all_channels:
-        count = CHANNELS[spec.name] or len(args)
-        for channel in args[1 : 1 + count]:
-            if not _may_use(selector, channel, is_pattern=spec.name == OF_PATTERNS):
+    if spec.channels is not None and not selector.has_all_channels:
+        for channel in args[spec.channels]:
+            if not _may_use(selector, channel, is_pattern=spec.has_channel_patterns):
                 return Denial(CHANNEL, bytes(channel))
     return None
 

@@ -14,8 +14,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from kvservice.commands.base.glob import is_literal
-from kvservice.node.acl.checks import ACCESS, CHANNELS
-from kvservice.node.acl.key_specs import VARIABLE, words_of
+from kvservice.node.acl.checks import ACCESS
+from kvservice.node.acl.key_specs import VARIABLE
 from kvservice.node.acl.rules import BOTH, Selector, User
 from kvservice.protocol.table import CommandSpec
 
@@ -30,7 +30,7 @@ def prefixes_by_spec(user: User, specs: Sequence[CommandSpec]) -> list[Prefixes]
 
 
 def _prefixes(selector: Selector, spec: CommandSpec) -> Prefixes:
-    if spec.name not in selector.allowed or spec.name in CHANNELS:
+    if spec.name not in selector.allowed or spec.channels is not None:
         return NO_KEY
     if selector.has_all_keys or not spec.needs_leader:
         return EVERY_KEY
@@ -47,6 +47,6 @@ def _prefixes(selector: Selector, spec: CommandSpec) -> Prefixes:
 def _most_access(spec: CommandSpec) -> int:
     """Return the widest access that a command can need to one of its keys, whatever its options are."""
     access = 0
-    for word in " ".join(words_of(spec)).split():
+    for word in " ".join(spec.key_access).split():
         access |= BOTH if word == VARIABLE else ACCESS.get(word, 0)
     return access

@@ -10,20 +10,20 @@ Reference: the Redis command pages of ACL; texts of redis-server 7.2.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from time import time
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.users import USER
 from kvservice.errors import Overloaded, RequestError
 from kvservice.node.acl.checks import denial
 from kvservice.node.acl.rules import CATEGORIES, BadRule, User, digest_of, joined
 from kvservice.node.acl.users import DEFAULT
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
-from kvservice.protocol.table import Args, CommandSpec, leaf
+from kvservice.protocol.table import Args, Plane, leaf
 
 LOOK_SECONDS: Final = 0.005
 LOOKS_MAX: Final = 400
@@ -58,6 +58,8 @@ USERS
 WHOAMI
     Return the user of this connection.
 """
+
+command = CommandGroup("server", plane=Plane.SERVER)
 
 
 class Change:
@@ -123,19 +125,6 @@ class Change:
         self.pending.resolve(1)
 
 
-def setuser(call: ServerCall, args: Args) -> Reply | Pending:
-    """Make or change a user."""
-    name = bytes(args[2])
-    if not name or any(byte in b" \0\t\n\r\v\f" for byte in name):
-        raise RequestError("Usernames can't contain spaces or null characters")
-    rules = [_without_password(bytes(rule)) for rule in joined(args[3:])]
-    pending = Pending()
-    Change(call, name, lambda user: user.follow(rules)).begin().then(
-        lambda reply: pending.resolve(reply if isinstance(reply, ErrorReply) else OK)
-    )
-    return pending
-
-
 def _without_password(rule: bytes) -> bytes:
     """Return a rule with the digest in place of a password."""
     if rule[:1] not in (b">", b"<"):
@@ -143,8 +132,25 @@ def _without_password(rule: bytes) -> bytes:
     return (b"#" if rule[:1] == b">" else b"!") + digest_of(rule[1:])
 
 
+command.container("acl", "Commands about users.", HELP, since="6.0.0")
+
+
+@command("acl|cat [categoryname]", "noscript loading stale", since="6.0.0")
+def cat(call: ServerCall, args: Args) -> Reply:
+    """Lists the categories of commands, or the commands of one."""
+    if len(args) > 3:
+        raise _wrong_count(args)
+    if len(args) == 2:
+        return [category.encode() for category in CATEGORIES]
+    category = args[2].decode("utf-8", "surrogateescape").lower()
+    if category not in CATEGORIES:
+        raise RequestError(f"Unknown category '{args[2].decode('utf-8', 'surrogateescape')[:128]}'")
+    return [spec.name.encode() for spec in call.node.table.with_subcommands() if category in spec.categories]
+
+
+@command("acl|deluser username+", "admin noscript loading stale", since="6.0.0")
 def deluser(call: ServerCall, args: Args) -> Reply | Pending:
-    """Remove users, and answer how many there were."""
+    """Removes users, and ends their connections."""
     if DEFAULT in args[2:]:
         raise RequestError("The 'default' user cannot be removed")
     pending, names = Pending(), [*dict.fromkeys(map(bytes, args[2:]))]
@@ -159,63 +165,9 @@ def deluser(call: ServerCall, args: Args) -> Reply | Pending:
     return pending
 
 
-def getuser(call: ServerCall, args: Args) -> Reply:
-    """Answer the rules of a user, null if there is none."""
-    user = call.node.rights.find(bytes(args[2]))
-    if user is None:
-        return None
-    selectors: list[dict[Reply, Reply]] = [
-        {b"commands": each.commands_text, b"keys": each.keys_text, b"channels": each.channels_text}
-        for each in user.selectors
-    ]
-    flags: Reply = SetReply(user.flags)
-    return {b"flags": flags, b"passwords": [*user.passwords], **selectors[0], b"selectors": [*selectors[1:]]}
-
-
-def list_(call: ServerCall, _args: Args) -> Reply:
-    """Answer all users with their rules."""
-    rights = call.node.rights
-    return [b"user %b %b" % (name, user.text()) for name in rights.names if (user := rights.find(name)) is not None]
-
-
-def users(call: ServerCall, _args: Args) -> Reply:
-    """Answer the names of all users."""
-    return [*call.node.rights.names]
-
-
-def whoami(call: ServerCall, _args: Args) -> Reply:
-    """Answer the user that the connection authenticated as."""
-    return call.session.user
-
-
-def cat(call: ServerCall, args: Args) -> Reply:
-    """Answer all categories, or the commands of one."""
-    if len(args) > 3:
-        raise _wrong_count(args)
-    if len(args) == 2:
-        return [category.encode() for category in CATEGORIES]
-    category = args[2].decode("utf-8", "surrogateescape").lower()
-    if category not in CATEGORIES:
-        raise RequestError(f"Unknown category '{args[2].decode('utf-8', 'surrogateescape')[:128]}'")
-    return [spec.name.encode() for spec in call.node.table.with_subcommands() if category in spec.categories]
-
-
-def genpass(_call: ServerCall, args: Args) -> Reply:
-    """Answer a random password in hexadecimal digits."""
-    if len(args) > 3:
-        raise _wrong_count(args)
-    bits = integer(args[2]) if len(args) == 3 else BITS
-    if not 0 < bits <= BITS_MAX:
-        raise RequestError(
-            "ACL GENPASS argument must be the number of bits for the output password, a positive number up to "
-            f"{BITS_MAX}"
-        )
-    digits = (bits + 3) // 4
-    return secrets.token_hex((digits + 1) // 2)[:digits].encode()
-
-
+@command("acl|dryrun username command [arg+]", "admin noscript loading stale", since="7.0.0")
 def dryrun(call: ServerCall, args: Args) -> Reply:
-    """Answer OK, or why a user might not run a command."""
+    """Tells whether a user might run a command."""
     name, command = bytes(args[2]), args[3:]
     user = call.node.rights.find(name)
     if user is None:
@@ -228,8 +180,56 @@ def dryrun(call: ServerCall, args: Args) -> Reply:
     return OK if found is None else found.text(name, is_open=True).encode("utf-8", "surrogateescape")
 
 
+@command("acl|genpass [bits:integer]", "noscript loading stale", since="6.0.0")
+def genpass(_call: ServerCall, args: Args) -> Reply:
+    """Returns a random password."""
+    if len(args) > 3:
+        raise _wrong_count(args)
+    bits = integer(args[2]) if len(args) == 3 else BITS
+    if not 0 < bits <= BITS_MAX:
+        raise RequestError(
+            "ACL GENPASS argument must be the number of bits for the output password, a positive number up to "
+            f"{BITS_MAX}"
+        )
+    digits = (bits + 3) // 4
+    return secrets.token_hex((digits + 1) // 2)[:digits].encode()
+
+
+@command("acl|getuser username", "admin noscript loading stale", since="6.0.0")
+def getuser(call: ServerCall, args: Args) -> Reply:
+    """Returns the rules of a user."""
+    user = call.node.rights.find(bytes(args[2]))
+    if user is None:
+        return None
+    selectors: list[dict[Reply, Reply]] = [
+        {b"commands": each.commands_text, b"keys": each.keys_text, b"channels": each.channels_text}
+        for each in user.selectors
+    ]
+    flags: Reply = SetReply(user.flags)
+    return {b"flags": flags, b"passwords": [*user.passwords], **selectors[0], b"selectors": [*selectors[1:]]}
+
+
+@command("acl|list", "admin noscript loading stale", since="6.0.0")
+def list_(call: ServerCall, _args: Args) -> Reply:
+    """Returns all users with their rules."""
+    rights = call.node.rights
+    return [b"user %b %b" % (name, user.text()) for name in rights.names if (user := rights.find(name)) is not None]
+
+
+@command("acl|load", "admin noscript loading stale", since="6.0.0")
+def load(call: ServerCall, _args: Args) -> Pending:
+    """Replaces all users by those of the aclfile."""
+    if call.node.rights.file is None:
+        raise RequestError(
+            "This Redis instance is not configured to use an ACL file. Name one with the setting aclfile, or use ACL "
+            "SETUSER: its users are kept without a file."
+        )
+    return call.node.rights.file.load()
+
+
+@command("acl|log [operation<count:integer | RESET>]", "admin noscript loading stale", since="6.0.0")
 def log(call: ServerCall, args: Args) -> Reply:
-    """Answer what was refused, the newest first, or forget it."""
+    """Returns what users were refused."""
     if len(args) > 3:
         raise _wrong_count(args)
     noted = call.node.rights.log
@@ -254,19 +254,39 @@ def log(call: ServerCall, args: Args) -> Reply:
     ]
 
 
-def load(call: ServerCall, _args: Args) -> Pending:
-    """Replace all users by those of the aclfile."""
-    if call.node.rights.file is None:
-        raise RequestError(
-            "This Redis instance is not configured to use an ACL file. Name one with the setting aclfile, or use ACL "
-            "SETUSER: its users are kept without a file."
-        )
-    return call.node.rights.file.load()
-
-
+@command("acl|save", "admin noscript loading stale", since="6.0.0")
 def save(call: ServerCall, _args: Args) -> Reply | Pending:
-    """Write all users to the aclfile. Without one answer OK: users are on the disks of a majority already."""
+    """Writes all users to the aclfile.
+
+    Without an aclfile it answers OK, because a majority of the members has the users on disk already.
+    """
     return OK if call.node.rights.file is None else call.node.rights.file.save()
+
+
+@command("acl|setuser username [rule+]", "admin noscript loading stale", since="6.0.0")
+def setuser(call: ServerCall, args: Args) -> Reply | Pending:
+    """Makes a user, or changes one."""
+    name = bytes(args[2])
+    if not name or any(byte in b" \0\t\n\r\v\f" for byte in name):
+        raise RequestError("Usernames can't contain spaces or null characters")
+    rules = [_without_password(bytes(rule)) for rule in joined(args[3:])]
+    pending = Pending()
+    Change(call, name, lambda user: user.follow(rules)).begin().then(
+        lambda reply: pending.resolve(reply if isinstance(reply, ErrorReply) else OK)
+    )
+    return pending
+
+
+@command("acl|users", "admin noscript loading stale", since="6.0.0")
+def users(call: ServerCall, _args: Args) -> Reply:
+    """Returns the names of all users."""
+    return [*call.node.rights.names]
+
+
+@command("acl|whoami", "noscript loading stale", since="6.0.0")
+def whoami(call: ServerCall, _args: Args) -> Reply:
+    """Returns the connection's user."""
+    return call.session.user
 
 
 def _shown(name: bytes) -> str:
@@ -275,25 +295,3 @@ def _shown(name: bytes) -> str:
 
 def _wrong_count(args: Args) -> RequestError:
     return RequestError(f"unknown subcommand or wrong number of arguments for '{_shown(args[1])}'. Try ACL HELP.")
-
-
-def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
-    return server_row(f"acl|{name}", run, arity, f"{words} noscript loading stale", "", since, summary)
-
-
-_ROWS: Final[Sequence[CommandSpec]] = [
-    _row("cat", cat, -2, "", "6.0.0", "Lists the categories of commands, or the commands of one."),
-    _row("deluser", deluser, -3, "admin", "6.0.0", "Removes users, and ends their connections."),
-    _row("dryrun", dryrun, -4, "admin", "7.0.0", "Tells whether a user might run a command."),
-    _row("genpass", genpass, -2, "", "6.0.0", "Returns a random password."),
-    _row("getuser", getuser, 3, "admin", "6.0.0", "Returns the rules of a user."),
-    _row("list", list_, 2, "admin", "6.0.0", "Returns all users with their rules."),
-    _row("load", load, 2, "admin", "6.0.0", "Replaces all users by those of the aclfile."),
-    _row("log", log, -2, "admin", "6.0.0", "Returns what users were refused."),
-    _row("save", save, 2, "admin", "6.0.0", "Writes all users to the aclfile."),
-    _row("setuser", setuser, -3, "admin", "6.0.0", "Makes a user, or changes one."),
-    _row("users", users, 2, "admin", "6.0.0", "Returns the names of all users."),
-    _row("whoami", whoami, 2, "", "6.0.0", "Returns the connection's user."),
-]
-
-ROWS: Final = [container("acl", _ROWS, "6.0.0", "Commands about users.", help_lines=HELP)]

@@ -12,16 +12,16 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.node.client_line import describe, shown
 from kvservice.node.commands.client_kill import client_type, kill, kind_of
 from kvservice.node.commands.connection import checked_name, is_printable
 from kvservice.node.commands.tracking import caching, getredir, tracking, trackinginfo
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, Plane
 
 HELP: Final = """
 CACHING (YES|NO)
@@ -68,6 +68,10 @@ UNBLOCK <clientid> [TIMEOUT|ERROR]
 UNPAUSE
     Let held commands go.
 """
+_OPEN = "noscript loading stale"
+_ADMIN = "admin noscript loading stale"
+
+command = CommandGroup("connection", plane=Plane.SERVER)
 
 
 def _lines(call: ServerCall, args: Args, sessions: Iterable[Session]) -> Reply:
@@ -77,8 +81,52 @@ def _lines(call: ServerCall, args: Args, sessions: Iterable[Session]) -> Reply:
     return Verbatim("".join(lines).encode("utf-8", "surrogateescape"))
 
 
+command.container("client", "Commands about connections.", HELP, since="2.4.0")
+command.add(
+    caching, "client|caching mode<YES | NO>", _OPEN, since="6.0.0",
+    summary="Chooses whether the next reads are remembered.",
+)  # fmt: skip
+
+
+@command("client|getname", _OPEN, since="2.6.9")
+def getname(call: ServerCall, _args: Args) -> Reply:
+    """Returns the connection's name."""
+    return call.session.name or None
+
+
+command.add(
+    getredir, "client|getredir", _OPEN, since="6.0.0", summary="Returns which connection hears of changes instead."
+)
+
+
+@command("client|id", _OPEN, since="5.0.0")
+def id_(call: ServerCall, _args: Args) -> Reply:
+    """Returns the connection's id."""
+    return call.session.id
+
+
+@command("client|info", _OPEN, since="6.2.0", tips="nondeterministic_output")
+def info(call: ServerCall, args: Args) -> Reply:
+    """Describes the connection."""
+    return _lines(call, args, [call.session])
+
+
+command.add(
+    kill,
+    "client|kill filter<ip:port~2.8.12 | new-format<[ID=client-id:integer@2.8.12] | "
+    "[TYPE=normal_master_slave_pubsub<NORMAL | MASTER@3.2.0 | SLAVE | REPLICA@5.0.0 | PUBSUB>@2.8.12] | "
+    "[USER=username] | [ADDR=ip:port] | [LADDR=ip:port@6.2.0] | [SKIPME=yes/no] | [MAXAGE=maxage:integer]>+>", _ADMIN,
+    since="2.4.0", arity=-3, complexity="O(N) where N is the number of connections", summary="Closes connections.",
+)  # fmt: skip
+
+
+@command(
+    "client|list [TYPE=normal_master_replica_pubsub<NORMAL | MASTER | REPLICA | PUBSUB>@5.0.0] "
+    "[ID=id(client-id:integer+)@6.2.0]", _ADMIN, since="2.4.0", complexity="O(N) where N is the number of connections",
+    tips="nondeterministic_output",
+)  # fmt: skip
 def list_(call: ServerCall, args: Args) -> Reply:
-    """Answer a line for each connection, of one type or with certain ids if asked."""
+    """Describes the open connections."""
     sessions = call.node.sessions
     if len(args) == 2:
         return _lines(call, args, sessions.values())
@@ -92,61 +140,45 @@ def list_(call: ServerCall, args: Args) -> Reply:
     raise RequestError(SYNTAX_ERROR)
 
 
-def info(call: ServerCall, args: Args) -> Reply:
-    """Answer this connection's line."""
-    return _lines(call, args, [call.session])
-
-
-def id_(call: ServerCall, _args: Args) -> Reply:
-    """Answer this connection's id; ids only grow while the node runs."""
-    return call.session.id
-
-
-def getname(call: ServerCall, _args: Args) -> Reply:
-    """Answer this connection's name, or null."""
-    return call.session.name or None
-
-
-def setname(call: ServerCall, args: Args) -> Reply:
-    """Name this connection; an empty name removes it."""
-    call.session.name = checked_name(args[2])
-    return OK
-
-
-def setinfo(call: ServerCall, args: Args) -> Reply:
-    """Record the library behind this connection."""
-    attribute = args[2].upper()
-    if attribute not in (b"LIB-NAME", b"LIB-VER"):
-        raise RequestError(f"Unrecognized option '{shown(args[2])}'")
-    if not is_printable(args[3]):
-        raise RequestError(f"{shown(args[2])} cannot contain spaces, newlines or special characters.")
-    if attribute == b"LIB-NAME":
-        call.session.lib_name = args[3]
-    else:
-        call.session.lib_version = args[3]
-    return OK
-
-
 def _switch(word: bytes) -> bool:
     if word.upper() not in (b"ON", b"OFF"):
         raise RequestError(SYNTAX_ERROR)
     return word.upper() == b"ON"
 
 
+@command("client|no-evict enabled<ON | OFF>", _ADMIN, since="7.0.0")
 def no_evict(call: ServerCall, args: Args) -> Reply:
-    """Spare this connection when memory is short, or not."""
+    """Spares the connection when memory is short."""
     call.session.no_evict = _switch(args[2])
     return OK
 
 
+@command("client|no-touch enabled<ON | OFF>", _OPEN, since="7.2.0")
 def no_touch(call: ServerCall, args: Args) -> Reply:
-    """Let this connection's reads not count as uses of a key, or count them again."""
+    """Lets reads not count as uses of a key."""
     call.session.no_touch = _switch(args[2])
     return OK
 
 
+@command("client|pause timeout:integer [mode<WRITE | ALL>@6.2.0]", _ADMIN, since="3.0.0")
+def pause(call: ServerCall, args: Args) -> Reply:
+    """Holds commands for a time."""
+    timeout_ms = integer(args[2], "timeout is not an integer or out of range")
+    if timeout_ms < 0:
+        raise RequestError("timeout is negative")
+    if len(args) > 4:
+        name = args[1].decode()
+        raise RequestError(f"unknown subcommand or wrong number of arguments for '{name}'. Try CLIENT HELP.")
+    mode = args[3].upper() if len(args) == 4 else b"ALL"
+    if mode not in (b"WRITE", b"ALL"):
+        raise RequestError("CLIENT PAUSE mode must be WRITE or ALL")
+    call.service.pause(int(time.time() * 1000) + timeout_ms, mode == b"WRITE")
+    return OK
+
+
+@command("client|reply on_off_skip<ON | OFF | SKIP>", _OPEN, since="3.2.0")
 def reply(call: ServerCall, args: Args) -> Reply:
-    """Turn replies on or off, or leave out the next one."""
+    """Chooses whether replies are sent."""
     session, mode = call.session, args[2].upper()
     if mode == b"ON":
         session.reply_mode = "on"
@@ -161,29 +193,44 @@ def reply(call: ServerCall, args: Args) -> Reply:
     return OK
 
 
-def pause(call: ServerCall, args: Args) -> Reply:
-    """Hold the commands of all connections for some milliseconds."""
-    timeout_ms = integer(args[2], "timeout is not an integer or out of range")
-    if timeout_ms < 0:
-        raise RequestError("timeout is negative")
-    if len(args) > 4:
-        name = args[1].decode()
-        raise RequestError(f"unknown subcommand or wrong number of arguments for '{name}'. Try CLIENT HELP.")
-    mode = args[3].upper() if len(args) == 4 else b"ALL"
-    if mode not in (b"WRITE", b"ALL"):
-        raise RequestError("CLIENT PAUSE mode must be WRITE or ALL")
-    call.service.pause(int(time.time() * 1000) + timeout_ms, mode == b"WRITE")
+@command(
+    "client|setinfo attr<LIB-NAME=libname | LIB-VER=libver>", _OPEN, since="7.2.0",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)  # fmt: skip
+def setinfo(call: ServerCall, args: Args) -> Reply:
+    """Records the client library."""
+    attribute = args[2].upper()
+    if attribute not in (b"LIB-NAME", b"LIB-VER"):
+        raise RequestError(f"Unrecognized option '{shown(args[2])}'")
+    if not is_printable(args[3]):
+        raise RequestError(f"{shown(args[2])} cannot contain spaces, newlines or special characters.")
+    if attribute == b"LIB-NAME":
+        call.session.lib_name = args[3]
+    else:
+        call.session.lib_version = args[3]
     return OK
 
 
-def unpause(call: ServerCall, _args: Args) -> Reply:
-    """Let held commands go."""
-    call.service.unpause()
+@command("client|setname connection-name", _OPEN, since="2.6.9")
+def setname(call: ServerCall, args: Args) -> Reply:
+    """Names the connection."""
+    call.session.name = checked_name(args[2])
     return OK
 
 
+command.add(
+    tracking,
+    "client|tracking status<ON | OFF> [REDIRECT=client-id:integer] [PREFIX=prefix++] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
+    _OPEN, since="6.0.0", summary="Tells the connection of changes to what it has read.",
+)  # fmt: skip
+command.add(
+    trackinginfo, "client|trackinginfo", _OPEN, since="6.2.0", summary="Says how the connection hears of changes."
+)
+
+
+@command("client|unblock client-id:integer [timeout_error<TIMEOUT | ERROR>]", _ADMIN, since="5.0.0")
 def unblock(call: ServerCall, args: Args) -> Reply | Pending:
-    """End the wait of a connection, and answer whether it waited."""
+    """Ends the wait of a blocked connection."""
     if len(args) > 4:
         raise RequestError(SYNTAX_ERROR)
     reason = args[3].upper() if len(args) == 4 else b"TIMEOUT"
@@ -193,43 +240,8 @@ def unblock(call: ServerCall, args: Args) -> Reply | Pending:
     return 0 if session is None else call.service.unblock(session, by_error=reason == b"ERROR")
 
 
-_OPEN = "noscript loading stale"
-_ADMIN = "admin noscript loading stale"
-
-
-def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
-    complexity = "O(N) where N is the number of connections" if name in ("list", "kill") else "O(1)"
-    return server_row(
-        f"client|{name}", run, arity, words, "connection", since, summary, group="connection", complexity=complexity
-    )
-
-
-ROWS: Final = [
-    container(
-        "client",
-        [
-            _row("caching", caching, 3, _OPEN, "6.0.0", "Chooses whether the next reads are remembered."),
-            _row("getname", getname, 2, _OPEN, "2.6.9", "Returns the connection's name."),
-            _row("getredir", getredir, 2, _OPEN, "6.0.0", "Returns which connection hears of changes instead."),
-            _row("id", id_, 2, _OPEN, "5.0.0", "Returns the connection's id."),
-            _row("info", info, 2, _OPEN, "6.2.0", "Describes the connection."),
-            _row("kill", kill, -3, _ADMIN, "2.4.0", "Closes connections."),
-            _row("list", list_, -2, _ADMIN, "2.4.0", "Describes the open connections."),
-            _row("no-evict", no_evict, 3, _ADMIN, "7.0.0", "Spares the connection when memory is short."),
-            _row("no-touch", no_touch, 3, _OPEN, "7.2.0", "Lets reads not count as uses of a key."),
-            _row("pause", pause, -3, _ADMIN, "3.0.0", "Holds commands for a time."),
-            _row("reply", reply, 3, _OPEN, "3.2.0", "Chooses whether replies are sent."),
-            _row("setinfo", setinfo, 4, _OPEN, "7.2.0", "Records the client library."),
-            _row("setname", setname, 3, _OPEN, "2.6.9", "Names the connection."),
-            _row("tracking", tracking, -3, _OPEN, "6.0.0", "Tells the connection of changes to what it has read."),
-            _row("trackinginfo", trackinginfo, 2, _OPEN, "6.2.0", "Says how the connection hears of changes."),
-            _row("unblock", unblock, -3, _ADMIN, "5.0.0", "Ends the wait of a blocked connection."),
-            _row("unpause", unpause, 2, _ADMIN, "6.2.0", "Lets held commands go."),
-        ],
-        "2.4.0",
-        "Commands about connections.",
-        help_lines=HELP,
-        help_categories="connection",
-        group="connection",
-    )
-]
+@command("client|unpause", _ADMIN, since="6.2.0")
+def unpause(call: ServerCall, _args: Args) -> Reply:
+    """Lets held commands go."""
+    call.service.unpause()
+    return OK

@@ -14,15 +14,15 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.cluster_reads import COUNT_IN_SLOT, KEYS_IN_SLOT
 from kvservice.errors import RequestError
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.node.cluster_shape import Shape, endpoint_of, is_clustered, node_id, shape_of, shard_id
-from kvservice.node.ports import MemberView, ServerCall, ServerHandler, Sighting
+from kvservice.node.ports import MemberView, ServerCall, Sighting
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, Plane
 
 DISABLED: Final = "This instance has cluster support disabled"
 UNCHANGEABLE: Final = "members are changed with `redan ctl`, and slots are not split"
@@ -31,6 +31,32 @@ _REASONS: Final = {
     "LINKS": "links between nodes are not listed, CLUSTER NODES says who is connected",
 }
 """Why a subcommand is refused that would change nothing."""
+_CHANGE: Final = "admin stale no_async_loading"
+_OF_MEMBERS: Final = "O(N) where N is the number of members"
+HELP: Final = """
+COUNTKEYSINSLOT <slot>
+    Return the number of keys in <slot>.
+GETKEYSINSLOT <slot> <count>
+    Return at most <count> keys of <slot>.
+INFO
+    Return whether all slots are served, and by how many members.
+KEYSLOT <key>
+    Return the hash slot of <key>.
+MYID
+    Return the id of the node.
+MYSHARDID
+    Return the id of the shard.
+NODES
+    Return a line for each member.
+REPLICAS <node-id>
+    Return a line for each replica of a master.
+SHARDS
+    Return the one shard and its members.
+SLOTS
+    Return who serves the slots.
+"""
+
+command = CommandGroup("cluster", plane=Plane.SERVER)
 
 
 def _shape(call: ServerCall) -> Shape:
@@ -39,8 +65,12 @@ def _shape(call: ServerCall) -> Shape:
     return shape_of(call.node, is_tls=call.session.is_tls)
 
 
+command.container("cluster", "Commands about the members, as Redis Cluster has them.", HELP, since="3.0.0")
+
+
+@command("cluster|info", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def info(call: ServerCall, _args: Args) -> Reply:
-    """Answer whether all slots are served, which a leader decides, and how many members there are."""
+    """Tells whether all slots are served."""
     node = call.node
     _shape(call)
     consensus = node.consensus
@@ -64,15 +94,19 @@ def info(call: ServerCall, _args: Args) -> Reply:
     return Verbatim("".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode())
 
 
+@command("cluster|nodes", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def nodes(call: ServerCall, _args: Args) -> Reply:
-    """Answer a line for each member, in the form of Redis's nodes.conf."""
+    """Lists the members, as Redis keeps them in a file."""
     node = call.node
     shape = _shape(call)
     return Verbatim("".join(_line(node, shape, member) + "\n" for member in [shape.master, *shape.replicas]).encode())
 
 
+@command(
+    "cluster|replicas node-id", "admin stale", since="5.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output"
+)
 def replicas(call: ServerCall, args: Args) -> Reply:
-    """Answer a line for each replica of a master."""
+    """Lists the replicas of a master."""
     node = call.node
     shape = _shape(call)
     ids = {node_id(node.group, member.name) for member in (shape.master, *shape.replicas)}
@@ -82,6 +116,12 @@ def replicas(call: ServerCall, args: Args) -> Reply:
     if wanted != node_id(node.group, shape.master.name):
         raise RequestError("The specified node is not a master")
     return [_line(node, shape, member).encode() for member in shape.replicas]
+
+
+command.add(
+    replicas, "cluster|slaves node-id", "admin stale", since="3.0.0", complexity=_OF_MEMBERS,
+    tips="nondeterministic_output", summary="Lists the replicas of a master.",
+)  # fmt: skip
 
 
 def _line(node: ThisNode, shape: Shape, member: MemberView) -> str:
@@ -112,8 +152,9 @@ def _sighting(node: ThisNode, member: MemberView) -> Sighting:
     return node.group.sighting(member.name)
 
 
+@command("cluster|slots", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def slots(call: ServerCall, _args: Args) -> Reply:
-    """Answer one range with all slots: master first, then the replicas that can be reached."""
+    """Tells who serves the slots: one shard has all."""
     node = call.node
     shape = _shape(call)
     members: list[Reply] = []
@@ -124,8 +165,9 @@ def slots(call: ServerCall, _args: Args) -> Reply:
     return [[0, SLOTS - 1, *members]]
 
 
+@command("cluster|shards", "stale", since="7.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
 def shards(call: ServerCall, _args: Args) -> Reply:
-    """Answer the one shard: its slots and its members.
+    """Describes the one shard.
 
     The offset of another member is what this node knows that it has: exactly on the leader; on others what the leader
     has said that it committed, and what the rest say of themselves once a second; 0 if nothing is known.
@@ -152,14 +194,16 @@ def shards(call: ServerCall, _args: Args) -> Reply:
     return [{b"slots": [0, SLOTS - 1], b"nodes": members}]
 
 
+@command("cluster|myid", "stale", since="3.0.0")
 def myid(call: ServerCall, _args: Args) -> Reply:
-    """Answer the id of this node."""
+    """Returns the id of the node."""
     _shape(call)
     return node_id(call.node.group, call.node.config.name).encode()
 
 
+@command("cluster|myshardid", "stale", since="7.2.0", tips="nondeterministic_output")
 def myshardid(call: ServerCall, _args: Args) -> Reply:
-    """Answer the id of the shard."""
+    """Returns the id of the shard."""
     _shape(call)
     return shard_id(call.node.group).encode()
 
@@ -177,13 +221,12 @@ def refused(call: ServerCall, args: Args) -> Reply:
     raise RequestError(f"CLUSTER {name} is not supported: {_REASONS.get(name, UNCHANGEABLE)}")
 
 
-def keyslot(_call: ServerCall, args: Args) -> Reply:
-    """Answer the hash slot of a key."""
-    return slot_of(args[2])
-
-
+@command(
+    "cluster|countkeysinslot slot:integer", "stale", since="3.0.0",
+    complexity="O(N) where N is the number of keys in the slot that have a deadline",
+)  # fmt: skip
 def count_keys_in_slot(call: ServerCall, args: Args) -> Pending:
-    """Answer how many keys of the database a slot has."""
+    """Counts the keys of a slot."""
     _shape(call)
     slot = integer(args[2])
     if not 0 <= slot < SLOTS:
@@ -191,8 +234,12 @@ def count_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     return _asked(call, [COUNT_IN_SLOT, b"%d" % slot])
 
 
+@command(
+    "cluster|getkeysinslot slot:integer count:integer", "stale", since="3.0.0",
+    complexity="O(N) where N is the number of keys asked for", tips="nondeterministic_output",
+)  # fmt: skip
 def get_keys_in_slot(call: ServerCall, args: Args) -> Pending:
-    """Answer keys of the database that a slot has, at most so many."""
+    """Lists keys of a slot."""
     _shape(call)
     slot, count = integer(args[2]), integer(args[3])
     if not 0 <= slot < SLOTS or count < 0:
@@ -200,78 +247,63 @@ def get_keys_in_slot(call: ServerCall, args: Args) -> Pending:
     return _asked(call, [KEYS_IN_SLOT, b"%d" % slot, b"%d" % count])
 
 
+command.add(refused, "cluster|addslots slot:integer+", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(
+    refused, "cluster|addslotsrange start-slot_end-slot(start-slot:integer end-slot:integer)+", _CHANGE, since="3.0.0",
+    summary="Is refused.",
+)  # fmt: skip
+command.add(refused, "cluster|bumpepoch", _CHANGE, since="3.0.0", tips="nondeterministic_output", summary="Is refused.")
+command.add(
+    refused, "cluster|count-failure-reports node-id", "admin stale", since="3.0.0", tips="nondeterministic_output",
+    summary="Is refused.",
+)  # fmt: skip
+command.add(refused, "cluster|delslots slot:integer+", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(
+    refused, "cluster|delslotsrange start-slot_end-slot(start-slot:integer end-slot:integer)+", _CHANGE, since="3.0.0",
+    summary="Is refused.",
+)  # fmt: skip
+command.add(refused, "cluster|failover [options<FORCE | TAKEOVER>]", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(refused, "cluster|flushslots", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(refused, "cluster|forget node-id", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(refused, "cluster|links", "stale", since="3.0.0", tips="nondeterministic_output", summary="Is refused.")
+command.add(
+    refused, "cluster|meet ip port:integer [cluster_bus_port:integer@4.0.0]", _CHANGE, since="3.0.0",
+    summary="Is refused.",
+)  # fmt: skip
+command.add(refused, "cluster|replicate node-id", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(
+    refused, "cluster|reset [hard_soft<HARD | SOFT>]", "admin noscript stale", since="3.0.0", summary="Is refused."
+)
+command.add(refused, "cluster|saveconfig", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(refused, "cluster|set-config-epoch config-epoch:integer", _CHANGE, since="3.0.0", summary="Is refused.")
+command.add(
+    refused, "cluster|setslot slot:integer subcommand<IMPORTING=node-id | MIGRATING=node-id | NODE=node-id | STABLE>",
+    _CHANGE, since="3.0.0", summary="Is refused.",
+)  # fmt: skip
+
+
+@command("cluster|keyslot key", "stale", since="3.0.0", complexity="O(N) where N is the number of bytes in the key")
+def keyslot(_call: ServerCall, args: Args) -> Reply:
+    """Returns the slot of a key."""
+    return slot_of(args[2])
+
+
+command.add(
+    accepted, "asking", "fast", since="3.0.0", categories="connection", needs_connection=True,
+    summary="Is accepted, and changes nothing.",
+)  # fmt: skip
+command.add(
+    accepted, "readonly", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True,
+    summary="Is accepted, and changes nothing.",
+)  # fmt: skip
+command.add(
+    accepted, "readwrite", "loading stale fast", since="3.0.0", categories="connection", needs_connection=True,
+    summary="Is accepted, and changes nothing.",
+)  # fmt: skip
+
+
 def _asked(call: ServerCall, command: Args) -> Pending:
     """Answer what the data plane does, wherever this read has to run."""
     pending = Pending()
     call.service.ask(call.session.db, [command], lambda replies: pending.resolve(replies[0]))
     return pending
-
-
-_ADMIN: Final = "admin stale"
-_CHANGE: Final = "admin stale no_async_loading"
-_REFUSED: Final = (
-    ("addslots", -3, _CHANGE), ("addslotsrange", -4, _CHANGE), ("bumpepoch", 2, _CHANGE),
-    ("count-failure-reports", 3, _ADMIN), ("delslots", -3, _CHANGE), ("delslotsrange", -4, _CHANGE),
-    ("failover", -2, _CHANGE), ("flushslots", 2, _CHANGE), ("forget", 3, _CHANGE), ("links", 2, "stale"),
-    ("meet", -4, _CHANGE), ("replicate", 3, _CHANGE), ("reset", -2, "admin noscript stale"),
-    ("saveconfig", 2, _CHANGE), ("set-config-epoch", 3, _CHANGE), ("setslot", -4, _CHANGE),
-)  # fmt: skip
-
-_COMPANIONS: Final = (("asking", "fast"), ("readonly", "loading stale fast"), ("readwrite", "loading stale fast"))
-
-_OF_MEMBERS: Final = "O(N) where N is the number of members"
-
-
-def _row(
-    name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str, complexity: str = _OF_MEMBERS
-) -> CommandSpec:
-    return server_row(f"cluster|{name}", run, arity, words, "", since, summary, group="cluster", complexity=complexity)
-
-
-ROWS: Final = [
-    container(
-        "cluster",
-        [
-            _row("info", info, 2, "stale", "3.0.0", "Tells whether all slots are served."),
-            _row("nodes", nodes, 2, "stale", "3.0.0", "Lists the members, as Redis keeps them in a file."),
-            _row("replicas", replicas, 3, _ADMIN, "5.0.0", "Lists the replicas of a master."),
-            _row("slaves", replicas, 3, _ADMIN, "3.0.0", "Lists the replicas of a master."),
-            _row("slots", slots, 2, "stale", "3.0.0", "Tells who serves the slots: one shard has all."),
-            _row("shards", shards, 2, "stale", "7.0.0", "Describes the one shard."),
-            _row("myid", myid, 2, "stale", "3.0.0", "Returns the id of the node.", "O(1)"),
-            _row("myshardid", myshardid, 2, "stale", "7.2.0", "Returns the id of the shard.", "O(1)"),
-            _row(
-                "countkeysinslot", count_keys_in_slot, 3, "stale", "3.0.0", "Counts the keys of a slot.",
-                "O(N) where N is the number of keys in the slot that have a deadline",
-            ),
-            _row(
-                "getkeysinslot", get_keys_in_slot, 4, "stale", "3.0.0", "Lists keys of a slot.",
-                "O(N) where N is the number of keys asked for",
-            ),
-            *(_row(name, refused, arity, words, "3.0.0", "Is refused.", "O(1)") for name, arity, words in _REFUSED),
-            _row(
-                "keyslot", keyslot, 3, "stale", "3.0.0", "Returns the slot of a key.",
-                "O(N) where N is the number of bytes in the key",
-            ),
-        ],
-        "3.0.0",
-        "Commands about the members, as Redis Cluster has them.",
-        help_lines="COUNTKEYSINSLOT <slot>\n    Return the number of keys in <slot>.\n"
-        "GETKEYSINSLOT <slot> <count>\n    Return at most <count> keys of <slot>.\n"
-        "INFO\n    Return whether all slots are served, and by how many members.\n"
-        "KEYSLOT <key>\n    Return the hash slot of <key>.\n"
-        "MYID\n    Return the id of the node.\n"
-        "MYSHARDID\n    Return the id of the shard.\n"
-        "NODES\n    Return a line for each member.\n"
-        "REPLICAS <node-id>\n    Return a line for each replica of a master.\n"
-        "SHARDS\n    Return the one shard and its members.\n"
-        "SLOTS\n    Return who serves the slots.",
-        group="cluster",
-    ),
-    *(
-        server_row(
-            name, accepted, 1, words, "connection", "3.0.0", "Is accepted, and changes nothing.", group="cluster"
-        )
-        for name, words in _COMPANIONS
-    ),
-]  # fmt: skip

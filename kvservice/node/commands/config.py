@@ -17,7 +17,7 @@ from itertools import chain
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.glob import matcher
 from kvservice.commands.internal.settings import CHANGE
 from kvservice.errors import NewerVersionNeeded, RequestError
@@ -25,11 +25,11 @@ from kvservice.keyspace.encoding_limits import THRESHOLDS
 from kvservice.keyspace.events import NOTIFY, letters_of, shown
 from kvservice.keyspace.lazy_free import waiting_keys
 from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, TUNING, WHY
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, Plane
 from kvservice.settings.redis_names import (
     NO_NAMES,
     REDIS_SETTINGS,
@@ -62,10 +62,17 @@ RESETSTAT
 REWRITE
     Not in this version: settings come from flags, environment and a TOML file.
 """
+_ADMIN = "admin noscript loading stale"
+_OF_SETTINGS: Final = "O(N) where N is the number of settings"
+
+command = CommandGroup("server", plane=Plane.SERVER)
+
+command.container("config", "Commands about settings.", HELP, since="2.0.0")
 
 
+@command("config|get parameter(parameter)+", _ADMIN, since="2.0.0", complexity=_OF_SETTINGS)
 def get(call: ServerCall, args: Args) -> Reply:
-    """Answer the settings whose names match one of the patterns."""
+    """Returns settings by name or pattern."""
     values = current_settings(call.node)
     found: dict[Reply, Reply] = {}
     for pattern in args[2:]:
@@ -168,34 +175,6 @@ LOOKS_MAX: Final = 500
 """A node that is so far behind the leader answers before it has the new values."""
 
 
-def set_(call: ServerCall, args: Args) -> Reply | Pending:
-    """Change settings: all of them or none. Those of the whole cluster go first, through the log."""
-    if len(args) % 2:
-        raise RequestError(SYNTAX_ERROR)
-    texts = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
-    wanted = _Wanted(call.node, [(name.lower(), value) for name, value in zip(texts[::2], texts[1::2], strict=True)])
-    if not wanted.of_cluster:
-        return wanted.change_node()
-    pending = Pending()
-
-    def answered(replies: list[Reply]) -> None:
-        if isinstance(replies[0], ErrorReply):
-            pending.resolve(replies[0])
-        else:
-            settle(LOOKS_MAX)
-
-    def settle(looks: int) -> None:
-        """Answer once this node has the values, or somebody has changed them again: CONFIG GET may be next."""
-        here = call.node.cluster_settings.values
-        if looks and any(here.get(name, "") != value for name, value in wanted.of_cluster.items()):
-            call.service.after(LOOK_SECONDS, partial(settle, looks - 1))
-        else:
-            pending.resolve(wanted.change_node())
-
-    call.service.ask(0, [[CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))]], answered)
-    return pending
-
-
 def _read_threshold(name: str, value: str) -> str:
     """Return a threshold as Redis prints it. An empty value ends what was set before."""
     if not value:
@@ -253,8 +232,9 @@ def _read_percentiles(text: str) -> tuple[float, ...]:
     return percentiles[:8]
 
 
+@command("config|resetstat", _ADMIN, since="2.0.0")
 def resetstat(call: ServerCall, _args: Args) -> Reply:
-    """Set the counters of INFO to zero."""
+    """Sets counters to zero."""
     call.node.stats.reset()
     context = call.node.machine.context
     context.hits = 0
@@ -264,30 +244,42 @@ def resetstat(call: ServerCall, _args: Args) -> Reply:
     return OK
 
 
+@command("config|rewrite", _ADMIN, since="2.8.0")
 def rewrite(_call: ServerCall, _args: Args) -> Reply:
-    """Refuse: there is no file that this server may write."""
+    """Is refused: no configuration file is ever written."""
     raise RequestError("The server is running without a config file")
 
 
-_ADMIN = "admin noscript loading stale"
-_OF_SETTINGS: Final = "O(N) where N is the number of settings"
+@command(
+    "config|set parameter_value(parameter value)+", _ADMIN, since="2.0.0", complexity=_OF_SETTINGS,
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)  # fmt: skip
+def set_(call: ServerCall, args: Args) -> Reply | Pending:
+    """Changes settings while the node runs.
 
+    It changes all of them or none. Cluster-wide settings go first, through the log.
+    """
+    if len(args) % 2:
+        raise RequestError(SYNTAX_ERROR)
+    texts = [arg.decode("utf-8", "surrogateescape") for arg in args[2:]]
+    wanted = _Wanted(call.node, [(name.lower(), value) for name, value in zip(texts[::2], texts[1::2], strict=True)])
+    if not wanted.of_cluster:
+        return wanted.change_node()
+    pending = Pending()
 
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
-    return server_row(f"config|{name}", run, arity, _ADMIN, "", since, summary, complexity=complexity)
+    def answered(replies: list[Reply]) -> None:
+        if isinstance(replies[0], ErrorReply):
+            pending.resolve(replies[0])
+        else:
+            settle(LOOKS_MAX)
 
+    def settle(looks: int) -> None:
+        """Answer once this node has the values, or somebody has changed them again: CONFIG GET may be next."""
+        here = call.node.cluster_settings.values
+        if looks and any(here.get(name, "") != value for name, value in wanted.of_cluster.items()):
+            call.service.after(LOOK_SECONDS, partial(settle, looks - 1))
+        else:
+            pending.resolve(wanted.change_node())
 
-ROWS: Final = [
-    container(
-        "config",
-        [
-            _row("get", get, -3, "2.0.0", "Returns settings by name or pattern.", _OF_SETTINGS),
-            _row("resetstat", resetstat, 2, "2.0.0", "Sets counters to zero."),
-            _row("rewrite", rewrite, 2, "2.8.0", "Is refused: no configuration file is ever written."),
-            _row("set", set_, -4, "2.0.0", "Changes settings while the node runs.", _OF_SETTINGS),
-        ],
-        "2.0.0",
-        "Commands about settings.",
-        help_lines=HELP,
-    )
-]
+    call.service.ask(0, [[CHANGE, *map(_encode, chain.from_iterable(wanted.of_cluster.items()))]], answered)
+    return pending

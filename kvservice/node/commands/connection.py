@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.arguments import NOT_AN_INTEGER, SYNTAX_ERROR, integer
-from kvservice.commands.base.containers import server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import NoAuthentication, RequestError, UnknownProtocol, WrongPassword
 from kvservice.node.acl.users import DEFAULT
 from kvservice.node.cluster_shape import is_clustered
@@ -21,28 +21,44 @@ from kvservice.state_machine.context import Context
 
 REDIS_VERSION: Final = "7.2.5"
 """The version whose behaviour we follow; clients and libraries decide by it what they may send."""
+_AT_ANY_TIME = "noscript loading stale fast no_auth allow_busy"
+
+command = CommandGroup("connection", plane=Plane.SERVER)
 
 
+@command(
+    "ping [message]", "fast", since="1.0.0", level=1, plane=Plane.DATA,
+    tips="request_policy:all_shards response_policy:all_succeeded", while_subscribed=True,
+)  # fmt: skip
 def ping(_ctx: Context, args: Args) -> Reply:
-    """Answer PONG, or the argument."""
+    """Answers PONG, or the text it is given."""
     if len(args) > 2:
         raise RequestError("wrong number of arguments for 'ping' command")
     return PONG if len(args) == 1 else args[1]
 
 
+@command("echo message", "loading stale fast", since="1.0.0", level=1, plane=Plane.DATA)
 def echo(_ctx: Context, args: Args) -> Reply:
-    """Answer the argument."""
+    """Answers the text it is given."""
     return args[1]
 
 
+@command(
+    "time", "loading stale fast", since="2.6.0", level=1, group="server", plane=Plane.DATA,
+    tips="nondeterministic_output",
+)  # fmt: skip
 def time(ctx: Context, _args: Args) -> Reply:
-    """Answer seconds since the epoch and microseconds within the second, as precise as the log's stamps: 1 ms."""
+    """Returns the server's time.
+
+    Its precision is that of the log's timestamps: 1 ms.
+    """
     seconds, milliseconds = divmod(ctx.clock.now_ms, 1000)
     return [b"%d" % seconds, b"%d" % (milliseconds * 1000)]
 
 
+@command("auth [username@6.0.0] password", _AT_ANY_TIME, since="1.0.0", needs_connection=True)
 def auth(call: ServerCall, args: Args) -> Reply | Pending:
-    """Authenticate with a password, or a user name and a password."""
+    """Authenticates."""
     if len(args) > 3:
         raise RequestError(SYNTAX_ERROR)
     if len(args) == 2 and call.node.rights.default.needs_no_password:
@@ -64,8 +80,12 @@ def refused(call: ServerCall) -> Reply | Pending:
     return pending
 
 
+@command(
+    "hello [arguments(protover:integer [AUTH=username_password(username password)] [SETNAME=clientname])]",
+    _AT_ANY_TIME, since="6.0.0", needs_connection=True,
+)  # fmt: skip
 def hello(call: ServerCall, args: Args) -> Reply | Pending:
-    """Choose the protocol version, authenticate and name the connection on the way; answer who serves."""
+    """Chooses the protocol version and authenticates."""
     session = call.session
     protocol = session.protocol
     if len(args) > 1:
@@ -120,8 +140,9 @@ def is_printable(text: bytes) -> bool:
     return all(33 <= byte <= 126 for byte in text)
 
 
+@command("select index:integer", "loading stale fast", since="1.0.0", needs_connection=True)
 def select(call: ServerCall, args: Args) -> Reply:
-    """Choose the database of the connection's next commands."""
+    """Chooses the database."""
     number = integer(args[1], NOT_AN_INTEGER)
     if not 0 <= number < len(call.node.machine.databases):
         raise RequestError("DB index is out of range")
@@ -129,14 +150,16 @@ def select(call: ServerCall, args: Args) -> Reply:
     return OK
 
 
+@command("quit", _AT_ANY_TIME, since="1.0.0", arity=-1, while_subscribed=True, never_queued=True, needs_connection=True)
 def quit_(call: ServerCall, _args: Args) -> Reply:
-    """Close the connection after the reply."""
+    """Closes the connection."""
     call.ends_session = True
     return OK
 
 
+@command("reset", _AT_ANY_TIME, since="6.2.0", while_subscribed=True, never_queued=True, needs_connection=True)
 def reset(call: ServerCall, _args: Args) -> Reply:
-    """Make the connection as new."""
+    """Makes the connection as new."""
     session = call.session
     call.service.end_feeds(session)
     forget_settings(session)
@@ -153,30 +176,3 @@ def forget_settings(session: Session) -> None:
     session.reply_mode = "on"
     session.no_evict = False
     session.no_touch = False
-
-
-_AT_ANY_TIME = "noscript loading stale fast no_auth allow_busy"
-
-ROWS: Final = [
-    server_row(
-        "ping", ping, -1, "fast", "connection", "1.0.0", "Answers PONG, or the text it is given.",
-        group="connection", plane=Plane.DATA,
-    ),
-    server_row(
-        "echo", echo, 2, "loading stale fast", "connection", "1.0.0", "Answers the text it is given.",
-        group="connection", plane=Plane.DATA,
-    ),
-    server_row("time", time, 1, "loading stale fast", "", "2.6.0", "Returns the server's time.", plane=Plane.DATA),
-    server_row("auth", auth, -2, _AT_ANY_TIME, "connection", "1.0.0", "Authenticates.", group="connection"),
-    server_row(
-        "hello", hello, -1, _AT_ANY_TIME, "connection", "6.0.0", "Chooses the protocol version and authenticates.",
-        group="connection",
-    ),
-    server_row(
-        "select", select, 2, "loading stale fast", "connection", "1.0.0", "Chooses the database.", group="connection"
-    ),
-    server_row("quit", quit_, -1, _AT_ANY_TIME, "connection", "1.0.0", "Closes the connection.", group="connection"),
-    server_row(
-        "reset", reset, 1, _AT_ANY_TIME, "connection", "6.2.0", "Makes the connection as new.", group="connection"
-    ),
-]  # fmt: skip

@@ -16,14 +16,14 @@ import time
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
-from kvservice.commands.base.containers import help_reply, server_row
+from kvservice.commands.base.declare import CommandGroup, help_reply
 from kvservice.commands.internal.debug_reads import INSPECT, POSITION, VALUE_DIGESTS
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply, Status, Verbatim
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, Plane
 from kvservice.settings.values import parse_size
 
 SLEEP_SECONDS_MAX: Final = 3600
@@ -78,6 +78,8 @@ REFUSED: Final = (
     "connection, otherwise you need to set this option in the configuration file, and then restart the server."
 )
 
+command = CommandGroup("server", plane=Plane.SERVER)
+
 
 def is_local(session: Session) -> bool:
     """Tell whether a caller is on this machine."""
@@ -90,8 +92,9 @@ def is_local(session: Session) -> bool:
         return False
 
 
+@command("debug", "admin noscript loading stale", since="1.0.0", arity=-2)
 def debug(call: ServerCall, args: Args) -> Reply | Pending:
-    """Run a subcommand if this caller may."""
+    """Commands for tests of clients."""
     allowed = call.node.config.enable_debug_command
     if allowed == "no" or (allowed == "local" and not is_local(call.session)):
         raise RequestError(REFUSED)
@@ -308,7 +311,3 @@ SUBCOMMANDS: Final[dict[bytes, tuple[ServerHandler, int, int]]] = {
     b"SLEEP": (sleep, 3, 3),
 }
 """Function, and the least and largest number of words."""
-
-ROWS: Final = [
-    server_row("debug", debug, -2, "admin noscript loading stale", "", "1.0.0", "Commands for tests of clients."),
-]

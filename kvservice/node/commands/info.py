@@ -8,15 +8,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from kvservice.commands.base.containers import server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.node.info_fields import FIGURES, told
 from kvservice.node.info_sample import Parts, Reading, Value
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import Reply, Verbatim
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, Plane
 
 NOT_BY_DEFAULT: Final = frozenset({"commandstats", "latencystats"})
+
+command = CommandGroup("server", plane=Plane.SERVER)
 
 
 def chosen_sections(words: Iterable[bytes]) -> set[str]:
@@ -53,11 +55,10 @@ def render(node: ThisNode, words: Iterable[bytes]) -> str:
     )
 
 
+@command(
+    "info [section+]", "loading stale", since="1.0.0", categories="dangerous",
+    tips="nondeterministic_output request_policy:all_shards response_policy:special",
+)  # fmt: skip
 def info(call: ServerCall, args: Args) -> Reply:
-    """Answer the sections that are named, the usual ones without a name."""
+    """Describes the node."""
     return Verbatim(render(call.node, args[1:] or [b"default"]).encode("utf-8", "surrogateescape"))
-
-
-ROWS: Final = [
-    server_row("info", info, -1, "loading stale", "dangerous", "1.0.0", "Describes the node.", complexity="O(1)"),
-]

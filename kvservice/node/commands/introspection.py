@@ -9,16 +9,14 @@ from __future__ import annotations
 from typing import Any, Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
-from kvservice.commands.base.containers import help_reply, server_row
+from kvservice.commands.base.declare import CommandGroup, help_reply
 from kvservice.commands.base.glob import matcher
 from kvservice.errors import RedanError, RequestError
-from kvservice.node.acl.key_specs import key_specifications, keys_min_of, statuses, words_of, words_of_call
-from kvservice.node.commands.arguments import arguments_of
-from kvservice.node.commands.notation import documented
-from kvservice.node.commands.tips import TIPS
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.acl.key_specs import key_specifications, keys_min_of, statuses, words_of_call
+from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args, CommandSpec, leaf
+from kvservice.protocol.syntax import Argument
+from kvservice.protocol.table import Args, CommandSpec, Plane, leaf
 
 # The order in which Redis lists flags and categories; what is not named here comes last, by name.
 FLAG_ORDER: Final = (
@@ -46,6 +44,10 @@ INFO [<command-name> ...]
 LIST [FILTERBY (MODULE <name>|ACLCAT <category>|PATTERN <pattern>)]
     Return the names of commands.
 """
+_OF_COMMANDS: Final = "O(N) where N is the number of commands"
+_OF_ARGUMENTS: Final = "O(N) where N is the number of arguments"
+
+command = CommandGroup("server", plane=Plane.SERVER)
 
 
 def _ordered(words: frozenset[str], order: tuple[str, ...]) -> list[str]:
@@ -55,7 +57,7 @@ def _ordered(words: frozenset[str], order: tuple[str, ...]) -> list[str]:
 def details(spec: CommandSpec) -> Reply:
     """Return COMMAND INFO's ten fields of a row."""
     # Where a container's keys are depends on the subcommand, and that has a row of its own.
-    moves = spec.find_keys is not None and not spec.subcommands and words_of(spec) != ("not_key",)
+    moves = spec.find_keys is not None and not spec.subcommands and spec.key_access != ("not_key",)
     shown = spec.flags | {"movablekeys"} if moves else spec.flags
     categories = [f"@{category}" for category in _ordered(spec.categories, CATEGORY_ORDER)]
     return [
@@ -66,7 +68,7 @@ def details(spec: CommandSpec) -> Reply:
         spec.keys.last,
         spec.keys.step,
         statuses(categories),
-        [*TIPS.get(spec.name, ())],
+        [*spec.tips],
         key_specifications(spec),
         [details(subcommand) for subcommand in spec.subcommands.values()],
     ]
@@ -80,12 +82,35 @@ def documentation(spec: CommandSpec) -> Reply:
         b"group": spec.group.encode(),
         b"complexity": spec.complexity.encode(),
     }
-    if arguments := arguments_of(spec.name):
-        fields[b"arguments"] = documented(arguments)
+    if spec.arguments:
+        fields[b"arguments"] = documented(spec.arguments)
     if spec.subcommands:
         fields[b"subcommands"] = {
             subcommand.name.encode(): documentation(subcommand) for subcommand in spec.subcommands.values()
         }
+    return fields
+
+
+def documented(arguments: tuple[Argument, ...]) -> list[Reply]:
+    """Return arguments in the form of COMMAND DOCS."""
+    return [_fields(argument) for argument in arguments]
+
+
+def _fields(argument: Argument) -> Reply:
+    fields: dict[Reply, Reply] = {b"name": argument.name.encode(), b"type": argument.kind.encode()}
+    if not argument.parts:
+        fields[b"display_text"] = argument.name.encode()
+    if argument.key_spec is not None:
+        fields[b"key_spec_index"] = argument.key_spec
+    for name, text in (
+        (b"token", argument.token), (b"since", argument.since), (b"deprecated_since", argument.deprecated_since)
+    ):  # fmt: skip
+        if text:
+            fields[name] = text.encode()
+    if argument.flags:
+        fields[b"flags"] = statuses(argument.flags)
+    if argument.parts:
+        fields[b"arguments"] = documented(argument.parts)
     return fields
 
 
@@ -94,43 +119,32 @@ def all_details(call: ServerCall, _args: Args) -> Reply:
     return [details(spec) for spec in call.node.table.specs]
 
 
+@command(
+    "command", "loading stale", since="2.8.13", arity=-1, categories="connection", complexity=_OF_COMMANDS,
+    tips="nondeterministic_output_order",
+)  # fmt: skip
+def command_(call: Any, args: Args) -> Reply:
+    """Describes all commands."""
+    if len(args) == 1:
+        return all_details(call, args)
+    return leaf(command.specs["command"], args).run(call, args)
+
+
+@command("command|count", "loading stale", since="2.8.13", categories="connection")
 def count(call: ServerCall, _args: Args) -> Reply:
-    """Answer the number of commands, subcommands not counted."""
+    """Counts the commands."""
     return len(call.node.table.specs)
 
 
-def info(call: ServerCall, args: Args) -> Reply:
-    """Answer the details of the named commands, null for unknown ones."""
-    if len(args) == 2:
-        return all_details(call, args)
-    specs = [call.node.table.named(name) for name in args[2:]]
-    return [None if spec is None else details(spec) for spec in specs]
-
-
+@command(
+    "command|docs [command-name+]", "loading stale", since="7.0.0", categories="connection", complexity=_OF_COMMANDS,
+    tips="nondeterministic_output_order",
+)  # fmt: skip
 def docs(call: ServerCall, args: Args) -> Reply:
-    """Answer the documentation of the named commands, or of all; unknown ones are left out."""
+    """Documents commands."""
     table = call.node.table
     specs = [table.named(name) for name in args[2:]] if len(args) > 2 else [*table.specs]
     return {spec.name.encode(): documentation(spec) for spec in specs if spec is not None}
-
-
-def list_(call: ServerCall, args: Args) -> Reply:
-    """Answer the names of commands and subcommands that pass a filter."""
-    if len(args) == 2:
-        return [spec.name.encode() for spec in call.node.table.with_subcommands()]
-    if len(args) != 5 or args[2].upper() != b"FILTERBY":
-        raise RequestError(SYNTAX_ERROR)
-    wanted = args[4].lower()
-    word = wanted.decode("utf-8", "replace")
-    match args[3].upper():
-        case b"MODULE":
-            return []
-        case b"ACLCAT":
-            return [spec.name.encode() for spec in call.node.table.with_subcommands() if word in spec.categories]
-        case b"PATTERN":
-            matches = matcher(wanted)
-            return [name for spec in call.node.table.with_subcommands() if matches(name := spec.name.encode())]
-    raise RequestError(SYNTAX_ERROR)
 
 
 def _keys(call: ServerCall, args: Args) -> tuple[CommandSpec, Args, list[bytes]]:
@@ -154,58 +168,60 @@ def _keys(call: ServerCall, args: Args) -> tuple[CommandSpec, Args, list[bytes]]
     return spec, inner, keys
 
 
+@command(
+    "command|getkeys command [arg+]", "loading stale", since="2.8.13", categories="connection", complexity=_OF_ARGUMENTS
+)
 def getkeys(call: ServerCall, args: Args) -> Reply:
-    """Answer the keys that a command names."""
+    """Returns the keys that a command names."""
     return [*_keys(call, args)[2]]
 
 
+@command(
+    "command|getkeysandflags command [arg+]", "loading stale", since="7.0.0", categories="connection",
+    complexity=_OF_ARGUMENTS,
+)  # fmt: skip
 def getkeysandflags(call: ServerCall, args: Args) -> Reply:
-    """Answer the keys that a command names, each with what is done to it."""
+    """Returns the keys of a command and what is done to them."""
     spec, inner, keys = _keys(call, args)
     return [[key, statuses(words_of_call(spec, inner, at))] for at, key in enumerate(keys)]
 
 
+@command("command|help", "loading stale", since="5.0.0", categories="connection")
 def _help(_call: ServerCall, _args: Args) -> Reply:
+    """Lists the subcommands."""
     return help_reply("command", HELP)
 
 
-def command(call: Any, args: Args) -> Reply:
-    """Answer the details of every command, or run the subcommand that is named."""
-    if len(args) == 1:
-        return all_details(call, args)
-    return leaf(_COMMAND, args).run(call, args)
-
-
-_OF_COMMANDS: Final = "O(N) where N is the number of commands"
-_OF_ARGUMENTS: Final = "O(N) where N is the number of arguments"
-
-
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
-    return server_row(
-        f"command|{name}", run, arity, "loading stale", "connection", since, summary, complexity=complexity
-    )
-
-
-_SUBCOMMANDS: Final = [
-    _row("count", count, 2, "2.8.13", "Counts the commands."),
-    _row("docs", docs, -2, "7.0.0", "Documents commands.", _OF_COMMANDS),
-    _row("getkeys", getkeys, -3, "2.8.13", "Returns the keys that a command names.", _OF_ARGUMENTS),
-    _row(
-        "getkeysandflags",
-        getkeysandflags,
-        -3,
-        "7.0.0",
-        "Returns the keys of a command and what is done to them.",
-        _OF_ARGUMENTS,
-    ),
-    _row("help", _help, 2, "5.0.0", "Lists the subcommands."),
-    _row("info", info, -2, "2.8.13", "Describes commands.", _OF_COMMANDS),
-    _row("list", list_, -2, "7.0.0", "Lists the names of commands.", _OF_COMMANDS),
-]
-_COMMAND: Final = server_row(
-    "command", command, -1, "loading stale", "connection", "2.8.13", "Describes all commands.",
-    complexity=_OF_COMMANDS,
+@command(
+    "command|info [command-name+]", "loading stale", since="2.8.13", categories="connection", complexity=_OF_COMMANDS,
+    tips="nondeterministic_output_order",
 )  # fmt: skip
-_COMMAND.subcommands.update({spec.name.partition("|")[2].upper().encode(): spec for spec in _SUBCOMMANDS})
+def info(call: ServerCall, args: Args) -> Reply:
+    """Describes commands."""
+    if len(args) == 2:
+        return all_details(call, args)
+    specs = [call.node.table.named(name) for name in args[2:]]
+    return [None if spec is None else details(spec) for spec in specs]
 
-ROWS: Final = [_COMMAND]
+
+@command(
+    "command|list [FILTERBY=filterby<MODULE=module-name | ACLCAT=category | PATTERN=pattern:pattern>]", "loading stale",
+    since="7.0.0", categories="connection", complexity=_OF_COMMANDS, tips="nondeterministic_output_order",
+)  # fmt: skip
+def list_(call: ServerCall, args: Args) -> Reply:
+    """Lists the names of commands."""
+    if len(args) == 2:
+        return [spec.name.encode() for spec in call.node.table.with_subcommands()]
+    if len(args) != 5 or args[2].upper() != b"FILTERBY":
+        raise RequestError(SYNTAX_ERROR)
+    wanted = args[4].lower()
+    word = wanted.decode("utf-8", "replace")
+    match args[3].upper():
+        case b"MODULE":
+            return []
+        case b"ACLCAT":
+            return [spec.name.encode() for spec in call.node.table.with_subcommands() if word in spec.categories]
+        case b"PATTERN":
+            matches = matcher(wanted)
+            return [name for spec in call.node.table.with_subcommands() if matches(name := spec.name.encode())]
+    raise RequestError(SYNTAX_ERROR)

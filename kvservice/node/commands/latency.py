@@ -12,14 +12,14 @@ from collections.abc import Iterable
 from statistics import mean
 from typing import Final
 
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.ports import ServerCall
 from kvservice.observability.latency_buckets import doublings
 from kvservice.observability.latency_monitor import LatencyEvent, LatencyMonitor
 from kvservice.observability.stats import CommandStats
 from kvservice.protocol.reply import Reply, Verbatim
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, CommandSpec, Plane
 
 GRAPH_COLUMNS: Final = 80
 GRAPH_ROWS: Final = 4
@@ -50,28 +50,43 @@ ADVICE: Final = {
     "event-loop": "The process did not get to run in time: look at the CPU of the machine, and at SLOWLOG.",
 }
 
+command = CommandGroup("server", plane=Plane.SERVER)
 
-def latest(call: ServerCall, _args: Args) -> Reply:
-    """Answer the newest and the longest sample of every event."""
-    return [
-        [name.encode(), event.samples[-1].unix_s, event.samples[-1].milliseconds, event.max_ms]
-        for name, event in call.node.stats.latency.events.items()
-    ]
+command.container("latency", "Commands about latency.", HELP, since="2.8.13")
 
 
-def history(call: ServerCall, args: Args) -> Reply:
-    """Answer the samples of an event, oldest first; none for one that never took long."""
-    event = call.node.stats.latency.events.get(_text(args[2]))
-    return [] if event is None else [[sample.unix_s, sample.milliseconds] for sample in event.samples]
+@command(
+    "latency|doctor", "admin noscript loading stale", since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)  # fmt: skip
+def doctor(call: ServerCall, _args: Args) -> Reply:
+    """Reports what took too long, in words."""
+    return Verbatim(report(call.node.stats.latency).encode("utf-8", "surrogateescape"))
 
 
-def reset(call: ServerCall, args: Args) -> Reply:
-    """Remove the samples of some events, or of all; answer how many events had samples."""
-    return call.node.stats.latency.forget([_text(name) for name in args[2:]])
+@command(
+    "latency|graph event", "admin noscript loading stale", since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)  # fmt: skip
+def graph(call: ServerCall, args: Args) -> Reply:
+    """Draws the samples of an event."""
+    name = _text(args[2])
+    event = call.node.stats.latency.events.get(name)
+    if event is None:
+        raise RequestError(f"No samples available for event '{name}'")
+    return Verbatim(drawing(name, event, int(time.time())).encode("utf-8", "surrogateescape"))
 
 
+@command(
+    "latency|histogram [command+]", "admin noscript loading stale", since="7.0.0",
+    complexity="O(N) where N is the number of commands that ran",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)  # fmt: skip
 def histogram(call: ServerCall, args: Args) -> Reply:
-    """Answer, by command, the number of answers and their cumulated times; a container means its subcommands."""
+    """Returns how long commands took.
+
+    The name of a container stands for its subcommands.
+    """
     counted = call.node.stats.commands
     rows: Iterable[CommandSpec] = [row for row, _stats in call.node.stats.told()]
     if len(args) > 2:
@@ -85,18 +100,40 @@ def histogram(call: ServerCall, args: Args) -> Reply:
     return reply
 
 
+@command(
+    "latency|history event", "admin noscript loading stale", since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)  # fmt: skip
+def history(call: ServerCall, args: Args) -> Reply:
+    """Returns the samples of an event."""
+    event = call.node.stats.latency.events.get(_text(args[2]))
+    return [] if event is None else [[sample.unix_s, sample.milliseconds] for sample in event.samples]
+
+
+@command(
+    "latency|latest", "admin noscript loading stale", since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)  # fmt: skip
+def latest(call: ServerCall, _args: Args) -> Reply:
+    """Returns the newest sample of every event."""
+    return [
+        [name.encode(), event.samples[-1].unix_s, event.samples[-1].milliseconds, event.max_ms]
+        for name, event in call.node.stats.latency.events.items()
+    ]
+
+
+@command(
+    "latency|reset [event+]", "admin noscript loading stale", since="2.8.13",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)  # fmt: skip
+def reset(call: ServerCall, args: Args) -> Reply:
+    """Removes samples."""
+    return call.node.stats.latency.forget([_text(name) for name in args[2:]])
+
+
 def _distribution(stats: CommandStats) -> Reply:
     steps: dict[Reply, Reply] = dict(doublings(stats.buckets))
     return {b"calls": sum(stats.buckets), b"histogram_usec": steps}
-
-
-def graph(call: ServerCall, args: Args) -> Reply:
-    """Answer the samples of an event as columns, the newest at the right."""
-    name = _text(args[2])
-    event = call.node.stats.latency.events.get(name)
-    if event is None:
-        raise RequestError(f"No samples available for event '{name}'")
-    return Verbatim(drawing(name, event, int(time.time())).encode("utf-8", "surrogateescape"))
 
 
 def drawing(name: str, event: LatencyEvent, now_s: int) -> str:
@@ -127,11 +164,6 @@ def short_age(seconds: int) -> str:
     return f"{max(0, seconds)}s"
 
 
-def doctor(call: ServerCall, _args: Args) -> Reply:
-    """Answer a report in words."""
-    return Verbatim(report(call.node.stats.latency).encode("utf-8", "surrogateescape"))
-
-
 def report(monitor: LatencyMonitor) -> str:
     """Return what took too long, with advice."""
     if not monitor.threshold_ms and not monitor.events:
@@ -156,29 +188,3 @@ def report(monitor: LatencyMonitor) -> str:
 
 def _text(name: bytes) -> str:
     return name.decode("utf-8", "surrogateescape")
-
-
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, complexity: str = "O(1)") -> CommandSpec:
-    return server_row(
-        f"latency|{name}", run, arity, "admin noscript loading stale", "", since, summary, complexity=complexity
-    )
-
-
-_OF_COMMANDS: Final = "O(N) where N is the number of commands that ran"
-
-ROWS: Final = [
-    container(
-        "latency",
-        [
-            _row("doctor", doctor, 2, "2.8.13", "Reports what took too long, in words."),
-            _row("graph", graph, 3, "2.8.13", "Draws the samples of an event."),
-            _row("histogram", histogram, -2, "7.0.0", "Returns how long commands took.", _OF_COMMANDS),
-            _row("history", history, 3, "2.8.13", "Returns the samples of an event."),
-            _row("latest", latest, 2, "2.8.13", "Returns the newest sample of every event."),
-            _row("reset", reset, -2, "2.8.13", "Removes samples."),
-        ],
-        "2.8.13",
-        "Commands about latency.",
-        help_lines=HELP,
-    )
-]

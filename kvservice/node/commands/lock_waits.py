@@ -6,21 +6,19 @@ Leaves to the caller: giving up, when its time is over (``Pending.give_up``).
 
 from __future__ import annotations
 
-from typing import Final, cast
+from typing import Final
 
-from kvservice.commands.internal.leases import LEVEL
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import Pending
-from kvservice.protocol.table import Args, CommandSpec, Handler, Plane, flags
+from kvservice.protocol.table import Args, CheckedAs, Plane
 
 WAIT: Final = b"REDAN.LOCK.WAIT"
 
+command = CommandGroup(plane=Plane.SERVER)
 
+
+@command.internal(WAIT, 3, "blocking", level=2, checked_as=CheckedAs("set"))
 def wait_for_lock(call: ServerCall, args: Args) -> Pending:
     """Take a lock, now or when it is the caller's turn."""
     return call.service.wait_for_lock(call.session, args[1], args[2])
-
-
-ROW: Final = CommandSpec(
-    WAIT.decode().lower(), cast(Handler, wait_for_lock), 3, flags("blocking"), plane=Plane.SERVER, level=LEVEL
-)

@@ -16,11 +16,11 @@ from math import cos, pi, sin, sqrt
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
-from kvservice.commands.base.containers import server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.node.commands.connection import REDIS_VERSION
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import Reply, Verbatim
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, Plane
 
 SQUARES: Final = ((66, 160), (8, 30), (12, 30))
 """Columns of text, squares beside each other, and squares below each other: what is usual, and at most."""
@@ -30,6 +30,8 @@ DOTS: Final = ((0x01, 0x02, 0x04, 0x40), (0x08, 0x10, 0x20, 0x80))
 """Bits of the dots of a Braille letter, by column and line."""
 BRAILLE: Final = 0x2800
 FAR, NEAR, WINDOW = "░", "█", "▒"
+
+command = CommandGroup("server", plane=Plane.SERVER)
 
 
 def _sizes(texts: Sequence[bytes], sizes: Sequence[tuple[int, int]]) -> list[int]:
@@ -81,8 +83,9 @@ def town(columns: int, specs: int) -> str:
     return "\n".join(map("".join, lines))
 
 
+@command("lolwut [VERSION=version:integer]", "readonly fast", since="5.0.0")
 def lolwut(_call: ServerCall, args: Args) -> Reply:
-    """Answer the version, below the drawing of an earlier version if it is asked for."""
+    """Shows the version, or draws something."""
     drawing = ""
     if len(args) > 2 and args[1].upper() == b"VERSION":
         version = integer(args[2])
@@ -91,6 +94,3 @@ def lolwut(_call: ServerCall, args: Args) -> Reply:
         elif version == 6:
             drawing = town(*_sizes(args[3:], TOWN)) + "\n\n"
     return Verbatim(f"{drawing}Redis ver. {REDIS_VERSION}\n".encode())
-
-
-ROWS: Final = [server_row("lolwut", lolwut, -1, "readonly fast", "", "5.0.0", "Shows the version, or draws something.")]

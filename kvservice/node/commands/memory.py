@@ -12,19 +12,19 @@ import time
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import EMPTY_SLOT, Database
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.node.info_fields import told
 from kvservice.node.info_sample import Reading, human_size, ratio
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.observability import allocator
 from kvservice.observability.stats import resident_bytes
 from kvservice.protocol.reply import OK, Reply, Verbatim
-from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, KeySpec
+from kvservice.protocol.table import Args, Plane
 
 SMALL_BYTES: Final = 5 * 1024 * 1024
 """Below this the interpreter outweighs the data and ratios say nothing; Redis uses the same bound."""
@@ -69,16 +69,7 @@ USAGE <key> [SAMPLES <count>]
     Return the memory in bytes of <key> and its value, or null.
 """
 
-
-def usage(call: ServerCall, args: Args) -> Reply:
-    """Answer the memory of a key and its value in bytes, the share of the slot's dict included, or null."""
-    for at in range(3, len(args), 2):
-        if args[at].upper() != b"SAMPLES" or at + 1 == len(args):
-            raise RequestError(SYNTAX_ERROR)
-        if integer(args[at + 1]) < 0:
-            raise RequestError(SYNTAX_ERROR)
-    database = call.node.machine.databases[call.session.db]
-    return key_bytes(database, args[2], int(time.time() * 1000))
+command = CommandGroup("server", plane=Plane.SERVER)
 
 
 def key_bytes(database: Database, key: bytes, now_ms: int) -> int | None:
@@ -94,21 +85,6 @@ def key_bytes(database: Database, key: bytes, now_ms: int) -> int | None:
     return key_cost(key) + cost_of(value) + share + (EXPIRY_BYTES if deadline_ms is not None else 0)
 
 
-def stats(call: ServerCall, _args: Args) -> Reply:
-    """Answer where memory goes: the figures of INFO under the names that they have here."""
-    reading = Reading(call.node)
-    known = dict(told("Memory", reading))
-    fields: dict[Reply, Reply] = {name.encode(): known[field] for name, field in STATS.items()}  # type: ignore[misc]
-    used, keys = reading.used_bytes, reading.key_count
-    return fields | {
-        b"keys.count": keys,
-        b"keys.bytes-per-key": used // keys if keys else 0,
-        b"dataset.percentage": 100 * ratio(reading.dataset_bytes, used),
-        b"peak.percentage": 100 * ratio(used, reading.peak_bytes),
-        **{b"db.%d" % each.index: _database_overhead(each) for each in reading.databases if each.key_count},
-    }
-
-
 def _database_overhead(database: Database) -> Reply:
     return {
         b"overhead.hashtable.main": sum(sys.getsizeof(keys) for keys in database.values if keys is not EMPTY_SLOT),
@@ -117,8 +93,14 @@ def _database_overhead(database: Database) -> Reply:
     }
 
 
+command.container("memory", "Commands about memory.", HELP, since="4.0.0")
+
+
+@command(
+    "memory|doctor", "", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
+)
 def doctor(call: ServerCall, _args: Args) -> Reply:
-    """Answer a report in words."""
+    """Reports memory problems, in words."""
     return Verbatim(report(call.node, resident_bytes()).encode())
 
 
@@ -147,35 +129,55 @@ def report(node: ThisNode, rss_bytes: int) -> str:
     return "".join(f"* {finding}\n" for finding in findings)
 
 
+@command(
+    "memory|malloc-stats", "", since="4.0.0",
+    tips="nondeterministic_output request_policy:all_shards response_policy:special",
+)  # fmt: skip
+def malloc_stats(_call: ServerCall, _args: Args) -> Reply:
+    """Returns what the allocator tells of itself."""
+    blocks = sys.getallocatedblocks()
+    return Verbatim(f"pymalloc: {blocks} blocks allocated, process {human_size(resident_bytes())}\n".encode())
+
+
+@command("memory|purge", "", since="4.0.0", tips="request_policy:all_shards response_policy:all_succeeded")
 def purge(_call: ServerCall, _args: Args) -> Reply:
-    """Give freed memory back; of garbage the young only: a full collection takes long where there are many keys."""
+    """Gives freed memory back to the system.
+
+    Only young garbage is collected, because a full collection takes long with many keys.
+    """
     gc.collect(0)
     allocator.give_back()
     return OK
 
 
-def malloc_stats(_call: ServerCall, _args: Args) -> Reply:
-    """Answer what the allocator tells of itself."""
-    blocks = sys.getallocatedblocks()
-    return Verbatim(f"pymalloc: {blocks} blocks allocated, process {human_size(resident_bytes())}\n".encode())
+@command(
+    "memory|stats", "", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
+)
+def stats(call: ServerCall, _args: Args) -> Reply:
+    """Returns where memory goes."""
+    reading = Reading(call.node)
+    known = dict(told("Memory", reading))
+    fields: dict[Reply, Reply] = {name.encode(): known[field] for name, field in STATS.items()}  # type: ignore[misc]
+    used, keys = reading.used_bytes, reading.key_count
+    return fields | {
+        b"keys.count": keys,
+        b"keys.bytes-per-key": used // keys if keys else 0,
+        b"dataset.percentage": 100 * ratio(reading.dataset_bytes, used),
+        b"peak.percentage": 100 * ratio(used, reading.peak_bytes),
+        **{b"db.%d" % each.index: _database_overhead(each) for each in reading.databases if each.key_count},
+    }
 
 
-def _row(name: str, run: ServerHandler, arity: int, words: str, summary: str, keys: KeySpec = NO_KEYS) -> CommandSpec:
-    return server_row(f"memory|{name}", run, arity, words, "", "4.0.0", summary, keys=keys)
+@command("memory|usage key:0 [SAMPLES=count:integer]", "readonly", keys="RO", since="4.0.0")
+def usage(call: ServerCall, args: Args) -> Reply:
+    """Returns the memory of a key.
 
-
-ROWS: Final = [
-    container(
-        "memory",
-        [
-            _row("doctor", doctor, 2, "", "Reports memory problems, in words."),
-            _row("malloc-stats", malloc_stats, 2, "", "Returns what the allocator tells of itself."),
-            _row("purge", purge, 2, "", "Gives freed memory back to the system."),
-            _row("stats", stats, 2, "", "Returns where memory goes."),
-            _row("usage", usage, -3, "readonly", "Returns the memory of a key.", KeySpec(2, 2)),
-        ],
-        "4.0.0",
-        "Commands about memory.",
-        help_lines=HELP,
-    )
-]
+    The figure includes the key's share of its slot's dict.
+    """
+    for at in range(3, len(args), 2):
+        if args[at].upper() != b"SAMPLES" or at + 1 == len(args):
+            raise RequestError(SYNTAX_ERROR)
+        if integer(args[at + 1]) < 0:
+            raise RequestError(SYNTAX_ERROR)
+    database = call.node.machine.databases[call.session.db]
+    return key_bytes(database, args[2], int(time.time() * 1000))

@@ -1,6 +1,7 @@
 """All commands: the table that dispatch, COMMAND, admission and the reference pages read.
 
-A new data type adds its family's ROWS here.
+A new module of commands is listed here; a new command in a listed module needs no change. The order of the modules is
+the order of COMMAND.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands import pubsub
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.fast_cases import with_fast_cases
 from kvservice.commands.generic import dump, expire, keys, objects, scan, sort
 from kvservice.commands.geo import places as geo_places
@@ -17,6 +19,7 @@ from kvservice.commands.hyperloglog import hyperloglog
 from kvservice.commands.internal import (
     backups,
     blocked_clients,
+    blocked_request_ids,
     cluster_reads,
     debug_reads,
     feature_level,
@@ -40,65 +43,48 @@ from kvservice.commands.sorted_sets import blocking as waiting_sorted_sets
 from kvservice.commands.sorted_sets import combining, members, popping, sampling, selecting
 from kvservice.commands.streams import entries, groups, information, pending, ranges, reading, reading_groups
 from kvservice.commands.strings import bitfield, bits, counters, lcs, strings
-from kvservice.node.commands import lock_waits, server_rows
+from kvservice.node.commands import (
+    acl,
+    client,
+    cluster,
+    config,
+    connection,
+    debug,
+    info,
+    introspection,
+    latency,
+    lock_waits,
+    lolwut,
+    memory,
+    server,
+    slowlog,
+    subscribing,
+)
+from kvservice.node.commands import transactions as node_transactions
 from kvservice.node.commands.timing import watch
 from kvservice.protocol.table import CommandTable
 
-FAMILIES: Final = (
-    strings,
-    counters,
-    lcs,
-    bits,
-    bitfield,
-    hashes,
-    sets,
-    combined,
-    push_pop,
-    positions,
-    members,
-    selecting,
-    popping,
-    combining,
-    sampling,
-    entries,
-    ranges,
-    reading,
-    groups,
-    reading_groups,
-    pending,
-    information,
-    geo_places,
-    searching,
-    hyperloglog,
-    waiting_lists,
-    waiting_sorted_sets,
-    keys,
-    expire,
-    scan,
-    sort,
-    dump,
-    objects,
-    scripts,
-    functions,
+DATA_MODULES: Final = (
+    strings, counters, lcs, bits, bitfield, hashes, sets, combined, push_pop, positions, members, selecting, popping,
+    combining, sampling, entries, ranges, reading, groups, reading_groups, pending, information, geo_places, searching,
+    hyperloglog, waiting_lists, waiting_sorted_sets, keys, expire, scan, sort, dump, objects, scripts, functions,
     pubsub,
-    server_rows,
-)
+)  # fmt: skip
+"""The script process imports these too: their commands run without a node."""
+NODE_MODULES: Final = (
+    connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,
+    node_transactions, subscribing, lock_waits,
+)  # fmt: skip
+# blocked_clients wraps the commands of blocked_request_ids, so it must come later.
+INTERNAL_MODULES: Final = (
+    request_ids, transactions, txn, versions, blocked_request_ids, blocked_clients, feature_level, importing, settings,
+    users, backups, debug_reads, cluster_reads, notifications, leases, locks, key_ranges,
+)  # fmt: skip
+GROUPS: Final[list[CommandGroup]] = [module.command for module in (*DATA_MODULES, *NODE_MODULES, *INTERNAL_MODULES)]
 
-TABLE: Final = CommandTable(with_fast_cases(spec) for family in FAMILIES for spec in family.ROWS)
+TABLE: Final = CommandTable(with_fast_cases(spec) for group in GROUPS for spec in group.specs.values())
 for each in TABLE.specs:
     watch(each)
-TABLE.add_internal(request_ids.specs(TABLE.find_any))
-TABLE.add_internal(transactions.specs(TABLE))
-TABLE.add_internal(txn.specs(TABLE) + versions.ROWS)
-TABLE.add_internal(blocked_clients.specs(TABLE))
-TABLE.add_internal(scripts.INTERNAL + functions.INTERNAL + pubsub.INTERNAL)
-TABLE.add_internal(feature_level.ROWS)
-TABLE.add_internal(importing.ROWS)
-TABLE.add_internal(settings.ROWS + users.ROWS + backups.ROWS)
-TABLE.add_internal(debug_reads.ROWS)
-TABLE.add_internal(cluster_reads.ROWS)
-TABLE.add_internal(notifications.ROWS)
-TABLE.add_internal(leases.specs(TABLE))
-TABLE.add_internal([*locks.ROWS, lock_waits.ROW])
-TABLE.add_internal(sets.INTERNAL)
-TABLE.add_internal(key_ranges.specs(TABLE))
+for group in GROUPS:
+    for make in group.internal_makers:
+        TABLE.add_internal(make(TABLE))

@@ -10,25 +10,35 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR, integer
-from kvservice.commands.base.containers import container, refused_row, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.node.cluster_shape import followers
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply, Status
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, Plane
 
 SHUTDOWN_WORDS: Final = frozenset({b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"})
+_SAVING: Final = "admin noscript no_async_loading"
+_COPIED: Final = "nodes copy each other through the consensus log"
+_NO_MODULES: Final = "there are no modules; write functions in Lua"
+
+command = CommandGroup("server", plane=Plane.SERVER)
 
 
+@command("save", "admin noscript no_async_loading no_multi", since="1.0.0")
 def save(call: ServerCall, _args: Args) -> Pending:
-    """Take a snapshot and answer when it is on disk; other commands go on meanwhile."""
+    """Takes a snapshot and waits for it.
+
+    Other commands keep running meanwhile.
+    """
     if call.node.snapshots.in_progress:
         raise RequestError("Background save already in progress")
     return call.node.save()
 
 
+@command("bgsave [SCHEDULE@3.2.2]", _SAVING, since="1.0.0")
 def bgsave(call: ServerCall, args: Args) -> Reply:
-    """Begin a snapshot."""
+    """Takes a snapshot."""
     if len(args) > 2 or (len(args) == 2 and args[1].upper() != b"SCHEDULE"):
         raise RequestError(SYNTAX_ERROR)
     # SCHEDULE waits for a rewrite of the AOF in Redis, never for another save; there is no such rewrite here.
@@ -38,21 +48,30 @@ def bgsave(call: ServerCall, args: Args) -> Reply:
     return Status(b"Background saving started")
 
 
+@command("bgrewriteaof", _SAVING, since="1.0.0")
 def bgrewriteaof(call: ServerCall, _args: Args) -> Reply:
-    """Begin a snapshot, after which the log is cut."""
+    """Takes a snapshot, after which the log is cut."""
     if call.node.snapshots.in_progress:
         raise RequestError("Background append only file rewriting already in progress")
     call.node.save()
     return Status(b"Background append only file rewriting started")
 
 
+@command("lastsave", "loading stale fast", since="1.0.0", categories="admin dangerous", tips="nondeterministic_output")
 def lastsave(call: ServerCall, _args: Args) -> Reply:
-    """Answer when the newest snapshot was finished, in seconds since the epoch."""
+    """Returns the time of the last save."""
     return call.node.snapshots.last_saved_s
 
 
+@command(
+    "shutdown [nosave_save<NOSAVE | SAVE>] [NOW@7.0.0] [FORCE@7.0.0] [ABORT@7.0.0]",
+    "admin noscript loading stale no_multi allow_busy", since="1.0.0",
+)  # fmt: skip
 def shutdown(call: ServerCall, args: Args) -> Reply | Pending:
-    """Stop the node in order; the connection closes with it. Nothing that was acknowledged is lost, NOSAVE or not."""
+    """Stops the node.
+
+    No acknowledged write is lost, with or without NOSAVE.
+    """
     words = [word.upper() for word in args[1:]]
     if not SHUTDOWN_WORDS.issuperset(words) or {b"NOSAVE", b"SAVE"}.issubset(words):
         raise RequestError(SYNTAX_ERROR)
@@ -64,8 +83,12 @@ def shutdown(call: ServerCall, args: Args) -> Reply | Pending:
     return Pending()
 
 
+@command("role", "noscript loading stale fast", since="2.8.12", categories="admin dangerous")
 def role(call: ServerCall, _args: Args) -> Reply:
-    """Answer master, as every member takes writes; the offset is the position in the log, the replicas who follows."""
+    """Returns the node's role.
+
+    Every member answers master, because each accepts writes. The offset is the position in the log.
+    """
     if call.node.group.is_removed:
         return [b"slave", b"", 0, b"connect", -1]
     replicas: list[Reply] = [
@@ -75,8 +98,12 @@ def role(call: ServerCall, _args: Args) -> Reply:
     return [b"master", call.node.consensus.applied_index, replicas]
 
 
+@command(
+    "wait numreplicas:integer timeout:integer", "noscript", since="3.0.0", group="generic", categories="connection",
+    tips="request_policy:all_shards response_policy:agg_min", asked_of_leader=True,
+)  # fmt: skip
 def wait(call: ServerCall, args: Args) -> Reply | Pending:
-    """Answer how many other members have the caller's writes, when they are enough or the time is over."""
+    """Waits for copies of the writes."""
     wanted = integer(args[1])
     timeout_ms = _timeout_ms(args[2])
     if len(call.node.group.members()) == 1:
@@ -90,8 +117,12 @@ def wait(call: ServerCall, args: Args) -> Reply | Pending:
     )
 
 
+@command(
+    "waitaof numlocal:integer numreplicas:integer timeout:integer", "noscript", since="7.2.0", group="generic",
+    categories="connection", tips="request_policy:all_shards response_policy:agg_min", asked_of_leader=True,
+)  # fmt: skip
 def waitaof(call: ServerCall, args: Args) -> Reply | Pending:
-    """Answer whether the caller's writes are on the leader's disk, and on how many others.
+    """Waits for disks.
 
     Writes are answered after their sync with ``fsync = always`` only; with the others nobody can tell here.
     """
@@ -122,64 +153,58 @@ def _timeout_ms(text: bytes) -> int:
     return timeout_ms
 
 
+@command(
+    "replicaof args<host-port(host port:integer) | no-one(NO ONE)>", "admin noscript stale no_async_loading",
+    since="5.0.0",
+)  # fmt: skip
 def replicaof(_call: ServerCall, args: Args) -> Reply:
-    """Accept NO ONE, which is the case already."""
+    """Accepts NO ONE only."""
     if [word.upper() for word in args[1:]] == [b"NO", b"ONE"]:
         return OK
     raise RequestError(f"{args[0].decode().upper()} is not supported: nodes copy each other through the consensus log")
 
 
+command.add(
+    replicaof, "slaveof args<host-port(host port:integer) | no-one(NO ONE)>", "admin noscript stale no_async_loading",
+    since="1.0.0", summary="Accepts NO ONE only.",
+)  # fmt: skip
+command.refuse(
+    "failover [TO=target(host port:integer [FORCE])] [ABORT] [TIMEOUT=milliseconds:integer]", "admin noscript stale",
+    f"{_COPIED}; `redan ctl transfer` hands over", since="6.2.0",
+)  # fmt: skip
+command.refuse(
+    "psync replicationid offset:integer", "admin noscript no_async_loading no_multi",
+    f"{_COPIED}; `redan serve --join` adds one", since="2.8.0", arity=-3, needs_connection=True,
+)  # fmt: skip
+command.refuse(
+    "sync", "admin noscript no_async_loading no_multi", f"{_COPIED}; `redan serve --join` adds one", since="1.0.0",
+    needs_connection=True,
+)  # fmt: skip
+command.refuse(
+    "replconf", "admin noscript loading stale allow_busy", f"{_COPIED}; `redan serve --join` adds one", since="3.0.0",
+    arity=-1, needs_connection=True,
+)  # fmt: skip
+command.refuse(
+    "migrate", "", "nodes call no other servers; take values with DUMP here, and give them to RESTORE there",
+    since="2.6.0", arity=-6, group="generic", categories="keyspace write dangerous",
+)  # fmt: skip
+command.refuse(
+    "restore-asking", "", "slots never move; use RESTORE", since="3.0.0", arity=-4, group="generic",
+    categories="keyspace write dangerous",
+)  # fmt: skip
+command.container(
+    "module", "Commands about modules.", "LIST\n    Return the loaded modules: there are none.", since="4.0.0"
+)
+
+
+@command("module|list", "admin noscript", since="4.0.0", tips="nondeterministic_output_order")
 def module_list(_call: ServerCall, _args: Args) -> Reply:
-    """Answer no modules."""
+    """Lists modules: there are none."""
     return []
 
 
-_SAVING: Final = "admin noscript no_async_loading"
-_COPIED: Final = "nodes copy each other through the consensus log"
-_NO_MODULES: Final = "there are no modules; write functions in Lua"
-
-
-def _row(name: str, run: ServerHandler, arity: int, words: str, since: str, summary: str) -> CommandSpec:
-    return server_row(name, run, arity, words, "", since, summary)
-
-
-ROWS: Final = [
-    _row("save", save, 1, f"{_SAVING} no_multi", "1.0.0", "Takes a snapshot and waits for it."),
-    _row("bgsave", bgsave, -1, _SAVING, "1.0.0", "Takes a snapshot."),
-    _row("bgrewriteaof", bgrewriteaof, 1, _SAVING, "1.0.0", "Takes a snapshot, after which the log is cut."),
-    server_row(
-        "lastsave", lastsave, 1, "loading stale fast", "admin dangerous", "1.0.0", "Returns the time of the last save."
-    ),
-    _row("shutdown", shutdown, -1, "admin noscript loading stale no_multi allow_busy", "1.0.0", "Stops the node."),
-    server_row("role", role, 1, "noscript loading stale fast", "admin dangerous", "2.8.12", "Returns the node's role."),
-    server_row("wait", wait, 3, "noscript", "connection", "3.0.0", "Waits for copies of the writes.", group="generic"),
-    server_row("waitaof", waitaof, 4, "noscript", "connection", "7.2.0", "Waits for disks.", group="generic"),
-    _row("replicaof", replicaof, 3, "admin noscript stale no_async_loading", "5.0.0", "Accepts NO ONE only."),
-    _row("slaveof", replicaof, 3, "admin noscript stale no_async_loading", "1.0.0", "Accepts NO ONE only."),
-    refused_row("failover", -1, "admin noscript stale", "", "6.2.0", f"{_COPIED}; `redan ctl transfer` hands over"),
-    refused_row("psync", -3, f"{_SAVING} no_multi", "", "2.8.0", f"{_COPIED}; `redan serve --join` adds one"),
-    refused_row("sync", 1, f"{_SAVING} no_multi", "", "1.0.0", f"{_COPIED}; `redan serve --join` adds one"),
-    refused_row(
-        "replconf", -1, "admin noscript loading stale allow_busy", "", "3.0.0",
-        f"{_COPIED}; `redan serve --join` adds one",
-    ),
-    refused_row(
-        "migrate", -6, "", "keyspace write dangerous", "2.6.0",
-        "nodes call no other servers; take values with DUMP here, and give them to RESTORE there", group="generic",
-    ),
-    refused_row(
-        "restore-asking", -4, "", "keyspace write dangerous", "3.0.0", "slots never move; use RESTORE", group="generic"
-    ),
-    container(
-        "module",
-        [
-            _row("module|list", module_list, 2, "admin noscript", "4.0.0", "Lists modules: there are none."),
-            refused_row("module|load", -3, _SAVING, "", "4.0.0", _NO_MODULES),
-            refused_row("module|loadex", -3, _SAVING, "", "7.0.0", _NO_MODULES),
-            refused_row("module|unload", 3, _SAVING, "", "4.0.0", _NO_MODULES),
-        ],
-        "4.0.0",
-        "Commands about modules.",
-        help_lines="LIST\n    Return the loaded modules: there are none.",
-    ),
-]  # fmt: skip
+command.refuse("module|load path [arg+]", _SAVING, _NO_MODULES, since="4.0.0")
+command.refuse(
+    "module|loadex path [CONFIG=configs(name value)++] [ARGS=args(arg)+]", _SAVING, _NO_MODULES, since="7.0.0"
+)
+command.refuse("module|unload name", _SAVING, _NO_MODULES, since="4.0.0")

@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Final
 
 from kvservice.commands.base.arguments import integer
-from kvservice.commands.base.containers import container, server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
-from kvservice.node.ports import ServerCall, ServerHandler
+from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Reply
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import Args, Plane
 
 COUNT_DEFAULT: Final = 10
 
@@ -26,10 +26,19 @@ LEN
 RESET
     Remove all entries.
 """
+_OF_ENTRIES: Final = "O(N) where N is the number of entries"
+
+command = CommandGroup("server", plane=Plane.SERVER)
+
+command.container("slowlog", "Commands about the slow log.", HELP, since="2.2.12")
 
 
+@command(
+    "slowlog|get [count:integer]", "admin loading stale", since="2.2.12", complexity=_OF_ENTRIES,
+    tips="request_policy:all_nodes nondeterministic_output",
+)  # fmt: skip
 def get(call: ServerCall, args: Args) -> Reply:
-    """Answer the newest entries."""
+    """Returns entries of the slow log."""
     if len(args) > 3:
         word = args[1].decode("utf-8", "surrogateescape")
         raise RequestError(f"unknown subcommand or wrong number of arguments for '{word}'. Try SLOWLOG HELP.")
@@ -43,35 +52,20 @@ def get(call: ServerCall, args: Args) -> Reply:
     ]
 
 
+@command(
+    "slowlog|len", "admin loading stale", since="2.2.12",
+    tips="request_policy:all_nodes response_policy:agg_sum nondeterministic_output",
+)  # fmt: skip
 def length(call: ServerCall, _args: Args) -> Reply:
-    """Answer how many entries there are."""
+    """Counts the entries of the slow log."""
     return len(call.node.stats.slowlog)
 
 
+@command(
+    "slowlog|reset", "admin loading stale", since="2.2.12", complexity=_OF_ENTRIES,
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)  # fmt: skip
 def reset(call: ServerCall, _args: Args) -> Reply:
-    """Remove all entries."""
+    """Empties the slow log."""
     call.node.stats.slowlog.clear()
     return OK
-
-
-def _row(name: str, run: ServerHandler, arity: int, summary: str, complexity: str) -> CommandSpec:
-    return server_row(
-        f"slowlog|{name}", run, arity, "admin loading stale", "", "2.2.12", summary, complexity=complexity
-    )
-
-
-_OF_ENTRIES: Final = "O(N) where N is the number of entries"
-
-ROWS: Final = [
-    container(
-        "slowlog",
-        [
-            _row("get", get, -2, "Returns entries of the slow log.", _OF_ENTRIES),
-            _row("len", length, 2, "Counts the entries of the slow log.", "O(1)"),
-            _row("reset", reset, 2, "Empties the slow log.", _OF_ENTRIES),
-        ],
-        "2.2.12",
-        "Commands about the slow log.",
-        help_lines=HELP,
-    )
-]

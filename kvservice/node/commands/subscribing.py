@@ -8,15 +8,14 @@ Reference: the Redis command pages of the pubsub group, and of MONITOR.
 
 from __future__ import annotations
 
-from dataclasses import replace
-from typing import Final
-
-from kvservice.commands.base.containers import server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.errors import RequestError
 from kvservice.node.ports import ServerCall, ServerHandler
 from kvservice.protocol.reply import OK, Pending, Reply
-from kvservice.protocol.table import NO_KEYS, Args, CommandSpec, KeySpec
+from kvservice.protocol.table import ALL_KEYS, Args, Plane
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD
+
+command = CommandGroup("pubsub", plane=Plane.SERVER)
 
 
 def _joining(kind: bytes) -> ServerHandler:
@@ -34,8 +33,48 @@ def _leaving(kind: bytes) -> ServerHandler:
     return unsubscribe
 
 
+command.add(
+    _joining(CHANNEL), "subscribe channel+", "pubsub noscript loading stale", since="2.0.0",
+    complexity="O(N) where N is the number of names", while_subscribed=True, channels=slice(1, None),
+    needs_connection=True, summary="Hears what is published to channels.",
+)  # fmt: skip
+command.add(
+    _joining(PATTERN), "psubscribe pattern(pattern:pattern)+", "pubsub noscript loading stale", since="2.0.0",
+    complexity="O(N) where N is the number of names", while_subscribed=True, channels=slice(1, None),
+    has_channel_patterns=True, needs_connection=True,
+    summary="Hears what is published to channels that match patterns.",
+)  # fmt: skip
+
+
+def _no_keys(_args: Args) -> Args:
+    return ()
+
+
+command.add(
+    _joining(SHARD), "ssubscribe shardchannel+", "pubsub noscript loading stale", keys="not_key", since="7.0.0",
+    positions=ALL_KEYS, complexity="O(N) where N is the number of names", find_keys=_no_keys, while_subscribed=True,
+    channels=slice(1, None), needs_connection=True, summary="Hears what is published to channels of shards.",
+)  # fmt: skip
+command.add(
+    _leaving(CHANNEL), "unsubscribe [channel+]", "pubsub noscript loading stale", since="2.0.0",
+    complexity="O(N) where N is the number of names", while_subscribed=True, needs_connection=True,
+    summary="Hears channels no more.",
+)  # fmt: skip
+command.add(
+    _leaving(PATTERN), "punsubscribe [pattern:pattern+]", "pubsub noscript loading stale", since="2.0.0",
+    complexity="O(N) where N is the number of names", while_subscribed=True, needs_connection=True,
+    summary="Hears channels that match patterns no more.",
+)  # fmt: skip
+command.add(
+    _leaving(SHARD), "sunsubscribe [shardchannel+]", "pubsub noscript loading stale", keys="not_key", since="7.0.0",
+    positions=ALL_KEYS, complexity="O(N) where N is the number of names", find_keys=_no_keys, while_subscribed=True,
+    needs_connection=True, summary="Hears channels of shards no more.",
+)  # fmt: skip
+
+
+@command("monitor", "admin noscript loading stale", since="1.0.0", group="server", needs_connection=True)
 def monitor(call: ServerCall, args: Args) -> Reply:
-    """Show this connection what other clients of the node do."""
+    """Shows what other clients do."""
     _check_feeds(call, args)
     call.service.monitor(call.session)
     return OK
@@ -45,29 +84,3 @@ def _check_feeds(call: ServerCall, args: Args) -> None:
     if not call.session.may_subscribe:
         name = args[0].decode("utf-8", "surrogateescape").lower()
         raise RequestError(f"'{name}' needs a connection on which messages can come at any time: use RESP")
-
-
-def _no_keys(_args: Args) -> Args:
-    return ()
-
-
-def _row(name: str, run: ServerHandler, arity: int, since: str, summary: str, keys: KeySpec = NO_KEYS) -> CommandSpec:
-    spec = server_row(
-        name, run, arity, "pubsub noscript loading stale", "pubsub", since, summary,
-        group="pubsub", complexity="O(N) where N is the number of names",
-    )  # fmt: skip
-    return replace(spec, keys=keys, find_keys=_no_keys if keys.first else None)
-
-
-_SHARDS: Final = KeySpec(1, -1, 1)
-"""Redis names channels of shards where others have keys, for clients that look for the shard."""
-
-ROWS: Final = [
-    _row("subscribe", _joining(CHANNEL), -2, "2.0.0", "Hears what is published to channels."),
-    _row("psubscribe", _joining(PATTERN), -2, "2.0.0", "Hears what is published to channels that match patterns."),
-    _row("ssubscribe", _joining(SHARD), -2, "7.0.0", "Hears what is published to channels of shards.", _SHARDS),
-    _row("unsubscribe", _leaving(CHANNEL), -1, "2.0.0", "Hears channels no more."),
-    _row("punsubscribe", _leaving(PATTERN), -1, "2.0.0", "Hears channels that match patterns no more."),
-    _row("sunsubscribe", _leaving(SHARD), -1, "7.0.0", "Hears channels of shards no more.", _SHARDS),
-    server_row("monitor", monitor, 1, "admin noscript loading stale", "", "1.0.0", "Shows what other clients do."),
-]

@@ -112,7 +112,7 @@ def caching(call: ServerCall, args: Args) -> Reply:
 
 
 def getredir(call: ServerCall, _args: Args) -> Reply:
-    """Answer which connection hears instead: 0 for none, -1 if tracking is off."""
+    """Return the id of the connection that receives the invalidations: 0 without REDIRECT, -1 if tracking is off."""
     mode = call.session.tracking
     return -1 if mode is None else mode.redirect
 

@@ -13,50 +13,49 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvservice.commands.base.containers import server_row
+from kvservice.commands.base.declare import CommandGroup
 from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, Pending, Reply
-from kvservice.protocol.table import ALL_KEYS, NO_KEYS, Args, CommandSpec, KeySpec
+from kvservice.protocol.table import Args, Plane
 
 _AT_ANY_TIME: Final = "noscript loading stale fast allow_busy"
 
-
-def exec_(call: ServerCall, _args: Args) -> Reply | Pending:
-    """Run what was queued, part of it on this node alone."""
-    return call.service.run_transaction(call)
-
-
-def unwatch(_call: ServerCall, _args: Args) -> Reply:
-    """Answer within a transaction, where it comes too late: EXEC has ended the watch."""
-    return OK
+command = CommandGroup("transactions", plane=Plane.SERVER)
 
 
 def _taken_before(_call: ServerCall, _args: Args) -> Reply:
     raise AssertionError("dispatch takes it when it is admitted")
 
 
-def _row(
-    name: str, arity: int, since: str, summary: str, complexity: str = "O(1)", keys: KeySpec = NO_KEYS, level: int = 1
-) -> CommandSpec:
-    return server_row(
-        name, _taken_before, arity, _AT_ANY_TIME, "transaction", since, summary,
-        group="transactions", complexity=complexity, keys=keys, level=level,
-    )  # fmt: skip
+command.add(_taken_before, "multi", _AT_ANY_TIME, since="1.2.0", needs_connection=True, summary="Begins a transaction.")
 
 
-ROWS: Final = [
-    _row("multi", 1, "1.2.0", "Begins a transaction."),
-    server_row(
-        "exec", exec_, 1, "noscript loading stale skip_slowlog", "transaction", "1.2.0", "Runs a transaction.",
-        group="transactions", complexity="Depends on commands in the transaction",
-    ),
-    _row("discard", 1, "2.0.0", "Drops a transaction.", "O(N), when N is the number of queued commands"),
-    _row(
-        "watch", -2, "2.2.0", "Lets EXEC run nothing if a key is changed before.", "O(1) for every key.", ALL_KEYS,
-        level=2,
-    ),
-    server_row(
-        "unwatch", unwatch, 1, _AT_ANY_TIME, "transaction", "2.2.0", "Watches no key any more.", group="transactions",
-        level=2,
-    ),
-]  # fmt: skip
+@command(
+    "exec", "noscript loading stale skip_slowlog", since="1.2.0", complexity="Depends on commands in the transaction",
+    needs_connection=True,
+)  # fmt: skip
+def exec_(call: ServerCall, _args: Args) -> Reply | Pending:
+    """Runs a transaction.
+
+    This function runs only if the transaction holds node commands.
+    """
+    return call.service.run_transaction(call)
+
+
+command.add(
+    _taken_before, "discard", _AT_ANY_TIME, since="2.0.0", complexity="O(N), when N is the number of queued commands",
+    quick=True, needs_connection=True, summary="Drops a transaction.",
+)  # fmt: skip
+command.add(
+    _taken_before, "watch key:0+", _AT_ANY_TIME, keys="RO", since="2.2.0", level=2, complexity="O(1) for every key.",
+    quick=True, needs_connection=True, summary="Lets EXEC run nothing if a key is changed before.",
+)  # fmt: skip
+
+
+@command("unwatch", _AT_ANY_TIME, since="2.2.0", level=2, needs_connection=True)
+def unwatch(_call: ServerCall, _args: Args) -> Reply:
+    """Watches no key any more.
+
+    This function runs only inside a transaction, where EXEC has already ended the watch.
+    """
+    return OK

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.commands.base.containers import REFUSED
+from kvservice.commands.base.declare import REFUSED
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.table import CommandSpec
 from tests.harness.server_plane import Caller

@@ -9,7 +9,7 @@ import pytest
 from kvservice.keyspace.listeners import Interest
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import content_of
-from kvservice.node.commands.registry import FAMILIES, TABLE
+from kvservice.node.commands.registry import GROUPS, TABLE
 from kvservice.protocol.encoding import encode_resp3
 from kvservice.protocol.table import CommandTable
 from persistence.compiled import load
@@ -18,7 +18,7 @@ from tests.harness.inprocess import InProcess
 usual = load("kvservice.commands.fast_cases_compiled")
 pytestmark = pytest.mark.skipif(usual is None, reason="the compiled modules are not built or not wanted here")
 
-TWINS = CommandTable(spec for family in FAMILIES for spec in family.ROWS)
+TWINS = CommandTable(spec for group in GROUPS for spec in group.specs.values())
 ODD = b"0 -1 007 +5 1.5 -0 1e3 nan inf x NX 9223372036854775807 -9223372036854775808 9007199254740993".split()
 FORMS = {
     "string": [

@@ -17,7 +17,7 @@ from tests.harness.inprocess import InProcess
 from tests.kvservice.commands.strategies import ARGUMENTS, BITS, STRINGS, conversations
 
 FAMILIES = (strings, counters, lcs, bits, bitfield)
-ROWS = {spec.name: spec for family in FAMILIES for spec in family.ROWS}
+ROWS = {spec.name: spec for family in FAMILIES for spec in family.command.specs.values()}
 
 CALLS = {
     "get": "GET k", "set": "SET k 1", "setnx": "SETNX k 1", "setex": "SETEX k 9 1", "psetex": "PSETEX k 9 1",

@@ -7,15 +7,15 @@ from typing import Any
 import hiredis
 import pytest
 
-from kvservice.commands.base.containers import REFUSED
-from kvservice.node.commands.arguments import NOTATION, arguments_of
-from kvservice.node.commands.notation import Argument, documented
+from kvservice.commands.base.declare import REFUSED
+from kvservice.node.commands.introspection import documented
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import SetReply, Status
+from kvservice.protocol.syntax import Argument
 from tests.harness.oracle import Oracle
 
 ROWS = {spec.name: spec for parent in TABLE.specs for spec in (parent, *parent.subcommands.values())}
-DESCRIBED = {name for name, spec in ROWS.items() if name in NOTATION or not spec.summary.startswith(REFUSED)}
+DESCRIBED = {name for name, spec in ROWS.items() if spec.arguments or not spec.summary.startswith(REFUSED)}
 """What is refused takes no arguments that a client could complete."""
 UNKNOWN_TO_7_0 = {"client|no-touch", "client|setinfo", "cluster|myshardid", "waitaof"}
 DIFFERENCES = {
@@ -62,7 +62,7 @@ def test_the_arguments_of_a_command_are_those_of_the_real_command_docs(oracle: O
     reader.feed(oracle.send([[b"COMMAND", b"DOCS", name.encode()]])[0])
     [_, fields] = reader.gets()
     theirs = dict(zip(fields[::2], fields[1::2], strict=True))
-    assert plain(documented(arguments_of(name))) == flat(theirs.get("arguments", []))
+    assert plain(documented(ROWS[name].arguments)) == flat(theirs.get("arguments", []))
 
 
 def words_of(arguments: tuple[Argument, ...]) -> tuple[int, float]:
@@ -86,9 +86,9 @@ def words_of(arguments: tuple[Argument, ...]) -> tuple[int, float]:
 def test_the_arguments_of_a_command_go_with_its_arity(name: str) -> None:
     spec = ROWS[name]
     if spec.subcommands:
-        assert arguments_of(name) == ()
+        assert ROWS[name].arguments == ()
         return
-    least, most = words_of(arguments_of(name))
+    least, most = words_of(ROWS[name].arguments)
     named = 2 if "|" in name else 1
     assert spec.arity_min <= named + least
     if spec.arity > 0:
@@ -97,13 +97,9 @@ def test_the_arguments_of_a_command_go_with_its_arity(name: str) -> None:
         assert named + most > spec.arity_min
 
 
-def test_nothing_is_described_that_is_not_there() -> None:
-    assert set(NOTATION) <= ROWS.keys()
-
-
 def test_what_is_shown_of_an_argument_is_its_name_as_in_7_2() -> None:
-    [value] = documented(arguments_of("echo"))
+    [value] = documented(ROWS["echo"].arguments)
     assert value == {b"name": b"message", b"type": b"string", b"display_text": b"message"}
-    group = documented(arguments_of("mset"))[0]
+    group = documented(ROWS["mset"].arguments)[0]
     assert isinstance(group, dict)
     assert b"display_text" not in group

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.node.acl.key_specs import VARIABLE, words_of
+from kvservice.node.acl.key_specs import VARIABLE
 from kvservice.node.commands.registry import TABLE
-from kvservice.node.commands.tips import TIPS
 from kvservice.protocol.reply import Pending
 from kvservice.protocol.table import CommandSpec
 from tests.harness.oracle import Oracle
@@ -255,10 +254,6 @@ def test_command_info_of_a_spec_is_the_one_of_a_real_server(spec: CommandSpec, o
     assert without_notes(ours[8]) == without_notes(real[8])
 
 
-def test_tips_are_of_commands_that_there_are() -> None:
-    assert TIPS.keys() - {spec.name for spec in every_spec()} == set()
-
-
 def without_notes(specifications: bytes) -> list[list[bytes]]:
     kept: list[list[bytes]] = []
     for specification in parts_of(specifications):
@@ -269,4 +264,4 @@ def without_notes(specifications: bytes) -> list[list[bytes]]:
 
 
 def test_only_set_and_bitfield_decide_by_their_options_what_they_do_to_a_key() -> None:
-    assert {spec.name for spec in every_spec() if VARIABLE in " ".join(words_of(spec))} == {"set", "bitfield"}
+    assert {spec.name for spec in every_spec() if VARIABLE in " ".join(spec.key_access)} == {"set", "bitfield"}

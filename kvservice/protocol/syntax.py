@@ -1,15 +1,15 @@
-"""The notation in which ``arguments`` has what each command takes, and COMMAND DOCS' form of it.
+"""The notation in which a command declares its arguments (commands/base/declare), and its parser.
 
-Layout: arguments in order, written so:
+Arguments are written in order:
 
-    word            a string that Redis calls so; ``word:integer``, ``:double``, ``:pattern``, ``:unix-time`` are others
-    key:0           a key, and which of the command's key specifications it belongs to; ``:pattern:1`` names such keys
-    WORD            a word to be written as it is; ``WORD=name:token`` if Redis does not call it by itself
-    WORD=argument   the word in front of the argument
-    name<a | b>     one of several; ``name(a b)``: all of them, one after the other
-    [argument]      may be left out
-    argument+       as often as one likes; ``argument++``: with the word in front each time
-    argument@7.0.0  since this version of Redis; ``~7.0.0``: not to be used since then
+    name            a string; ``name:integer``, ``:double``, ``:pattern`` and ``:unix-time`` are the other types
+    key:0           a key, with the index of its key specification; ``name:pattern:1`` is a pattern for such keys
+    WORD            a literal token; ``WORD=name:token`` if Redis's name for it is not the token in lower case
+    WORD=argument   a token in front of the argument
+    name<a | b>     one of several; ``name(a b)`` is a block: all of them, in order
+    [argument]      optional
+    argument+       repeatable; ``argument++`` repeats the token too
+    argument@7.0.0  since this version of Redis; ``~7.0.0``: deprecated since then
 
 Reference: the Redis command pages, "Command arguments".
 """
@@ -17,10 +17,8 @@ Reference: the Redis command pages, "Command arguments".
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final, NamedTuple
-
-from kvservice.node.acl.key_specs import statuses
-from kvservice.protocol.reply import Reply
 
 
 class Argument(NamedTuple):
@@ -107,29 +105,25 @@ class _Reader:
         return True
 
 
-def read(text: str) -> tuple[Argument, ...]:
-    """Return the arguments that a line describes."""
+def parse(text: str) -> tuple[Argument, ...]:
+    """Return the arguments that a syntax describes."""
     return _Reader(text).sequence()
 
 
-def documented(arguments: tuple[Argument, ...]) -> list[Reply]:
-    """Return arguments in the form of COMMAND DOCS."""
-    return [_fields(argument) for argument in arguments]
-
-
-def _fields(argument: Argument) -> Reply:
-    fields: dict[Reply, Reply] = {b"name": argument.name.encode(), b"type": argument.kind.encode()}
-    if not argument.parts:
-        fields[b"display_text"] = argument.name.encode()
-    if argument.key_spec is not None:
-        fields[b"key_spec_index"] = argument.key_spec
-    for name, text in (
-        (b"token", argument.token), (b"since", argument.since), (b"deprecated_since", argument.deprecated_since)
-    ):  # fmt: skip
-        if text:
-            fields[name] = text.encode()
-    if argument.flags:
-        fields[b"flags"] = statuses(argument.flags)
-    if argument.parts:
-        fields[b"arguments"] = documented(argument.parts)
-    return fields
+def words_of(arguments: Sequence[Argument]) -> tuple[int, bool]:
+    """Return the least number of words that the arguments take, and whether they always take exactly that many."""
+    total, is_fixed = 0, True
+    for argument in arguments:
+        if argument.kind == "oneof":
+            choices = {words_of([part]) for part in argument.parts}
+            least, is_exact = min(choices)
+            is_exact = is_exact and len(choices) == 1
+        elif argument.kind == "block":
+            least, is_exact = words_of(argument.parts)
+        else:
+            least, is_exact = int(argument.kind != "pure-token"), True
+        if "optional" not in argument.flags:
+            total += least + bool(argument.token)
+        # Every flag (optional, multiple) lets the number vary.
+        is_fixed = is_fixed and is_exact and not argument.flags
+    return total, is_fixed
