@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import takewhile
 from typing import Any, Final, Required, TypedDict, TypeVar, Unpack
 
@@ -48,7 +49,7 @@ from kvservice.protocol.table import (
 )
 from replication.feature_level import OLDEST_LEVEL
 
-Function = TypeVar("Function", bound=Callable[[Any, Args], Any])
+Function = TypeVar("Function", bound=Callable[..., Any])
 SpecMaker = Callable[[CommandTable], Iterable[CommandSpec]]
 
 CATEGORY_OF_GROUP: Final = {
@@ -190,20 +191,24 @@ class CommandGroup:
         )  # fmt: skip
 
     def internal(
-        self, name: bytes, arity: int, words: str, counts_as: bytes = b"", **options: Unpack[Fields]
-    ) -> Callable[[Function], Function]:
+        self, name: bytes, arity: int, words: str, *, counts_as: bytes = b"", with_table: bool = False,
+        **options: Unpack[Fields],
+    ) -> Callable[[Function], Function]:  # fmt: skip
         """Declare a ``REDAN.*`` command, which nodes send and no client may name.
 
         It has no summary, so the statistics show it only under the public command that ``counts_as`` names.
+        ``with_table``: the function takes the command table as its first argument.
         """
         fields = self._fields(name.decode(), {"group": "generic", **options})
         fields["keys"] = fields.pop("positions", NO_KEYS)
 
         def declare(run: Function) -> Function:
-            spec = CommandSpec(name.decode().lower(), run, arity, flags(words), **fields)
-            self.internal_makers.append(
-                lambda table: [replace(spec, counts_as=table.by_name[counts_as]) if counts_as else spec]
-            )
+            def make(table: CommandTable) -> list[CommandSpec]:
+                handler = partial(run, table) if with_table else run
+                counted = table.by_name[counts_as] if counts_as else None
+                return [CommandSpec(name.decode().lower(), handler, arity, flags(words), counts_as=counted, **fields)]
+
+            self.internal_makers.append(make)
             return run
 
         return declare

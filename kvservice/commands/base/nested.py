@@ -1,15 +1,19 @@
-"""Commands that are made of others: how these stand in the log, and what dispatch needs to know of them.
+"""Wrappers: internal commands that run other commands (EXEC, TXN, ONCE, and the waits of blocking commands).
 
-Layout: <n> <n arguments> <n> <n arguments> …, behind whatever else the command has.
+Dispatch routes a command by the fixed flags of its spec, without parsing its arguments. A wrapper's flags depend on the
+commands inside, so its name in the log records them: ``Variants`` computes a suffix from the wrapped commands, and
+``wrapping`` appends the name of the one wrapped command. Released nodes read these names, so they must not change.
 
-Guarantees: what bounds a value holds for all commands together.
+Layout of a list of commands: <n> <n arguments> <n> <n arguments> …, after the wrapper's own arguments.
+
+Guarantees: the limit on the length of a value holds for the wrapped commands together.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import chain
-from typing import Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import Reply
@@ -20,25 +24,25 @@ from replication.feature_level import OLDEST_LEVEL
 ANY_LENGTH: Final = 1 << 60
 
 Cut = Callable[[Args], list[Args]]
-"""Returns the commands inside a command."""
+"""Returns the commands that a wrapper contains."""
 
 
 class Several(NamedTuple):
-    """What a command has to do that holds scripts or runs beside one: each command inside runs by itself."""
+    """A wrapper taken apart, because it contains a script or runs next to one: its commands run one by one."""
 
     commands: list[Args]
     replies: list[Reply]
-    """Takes the replies of the commands."""
+    """The caller appends the reply of each command."""
     reply: Reply
-    """Of the whole; ``replies`` are in it."""
+    """The wrapper's reply, which contains ``replies``."""
     writes: list[Args]
-    """What is logged besides."""
+    """Further writes for the log."""
     settle: Callable[[], tuple[Reply, list[Args]]] | None = None
-    """Called when all commands have run: returns the reply of the whole, and writes that are logged behind theirs."""
+    """Called when all commands have run. Returns the wrapper's reply, and writes to log after those of the commands."""
 
 
 def commands_from(args: Args, start: int) -> list[Args]:
-    """Return the commands that stand from a position on."""
+    """Return the commands encoded in ``args`` from position ``start`` on."""
     commands: list[Args] = []
     at, end = start, len(args)
     while at < end:
@@ -49,7 +53,7 @@ def commands_from(args: Args, start: int) -> list[Args]:
 
 
 class Inside:
-    """What the rows need to know of the commands inside."""
+    """Computes the keys, feature level and growth of a wrapper from the commands that it contains."""
 
     def __init__(self, table: CommandTable, cut: Cut, other_keys: Callable[[Args], Sequence[bytes]]) -> None:
         self._spec_for = table.spec_for
@@ -57,7 +61,7 @@ class Inside:
         self._other_keys = other_keys
 
     def _specs_for(self, commands: list[Args]) -> list[CommandSpec]:
-        """Return the row of each command; one of a container is looked for each time."""
+        """Return the spec of each command. Subcommands are not cached, because they share their first word."""
         known: dict[bytes, CommandSpec] = {}
         specs: list[CommandSpec] = []
         for command in commands:
@@ -70,7 +74,7 @@ class Inside:
         return specs
 
     def keys_of(self, args: Args) -> Sequence[bytes]:
-        """Return the keys of all commands inside, and those that are only looked at."""
+        """Return the keys of all commands inside, and the keys that the wrapper only compares."""
         commands = self._cut(args)
         keys = [spec.keys_of(command) for spec, command in zip(self._specs_for(commands), commands, strict=True)]
         return [*self._other_keys(args), *chain.from_iterable(keys)]
@@ -80,7 +84,7 @@ class Inside:
         return max([spec.level for spec in set(self._specs_for(self._cut(args)))], default=OLDEST_LEVEL)
 
     def check_growth(self, args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
-        """Look at each command as if those before it had run: together they may make a value too long."""
+        """Check each command as if the earlier ones had run: together they may make a value too long."""
         commands = self._cut(args)
         find = self._spec_for
         if not any(find(one).check_growth for one in {command[0]: command for command in commands}.values()):
@@ -96,6 +100,7 @@ class Inside:
                 continue
             sent = max(map(len, command))
             for key in spec.keys_of(command):
+                # check_growth only says whether a limit holds, so find an upper bound of the new length by doubling.
                 bound = length_by_then(key) + (sent if spec.check_growth is not None else 0)
                 while bound < bytes_max and not _fits(spec, command, length_by_then, bound):
                     bound *= 2
@@ -105,31 +110,60 @@ class Inside:
                 lengths[key] = min(max(bound, sent), bytes_max)
 
 
-def specs_of(
-    table: CommandTable,
-    names: tuple[bytes, bytes, bytes, bytes],
-    run: Handler,
-    run_scripted: Callable[[Context, Args], Several],
-    cut: Cut,
-    group: str = "generic",
-    other_keys: Callable[[Args], Sequence[bytes]] = lambda _args: (),
-) -> list[CommandSpec]:
-    """Return the rows of a command made of those of ``table``: it writes, may need memory, only reads, or runs Lua."""
+class Variants:
+    """The four names of a wrapper, one for each set of flags that the wrapped commands can give it."""
+
+    def __init__(self, name: bytes) -> None:
+        self.writing = name
+        self.growing = name + b".GROWING"
+        self.reading = name + b".READING"
+        self.scripted = name + b".SCRIPTED"
+
+    def name_for(self, specs: Iterable[CommandSpec], *, is_watching: bool = False) -> bytes:
+        """Return the name for these wrapped commands. Ending a WATCH is a write, even if all of them only read."""
+        name = self.writing if is_watching else self.reading
+        for spec in specs:
+            if spec.is_script:
+                return self.scripted
+            if spec.deny_oom:
+                name = self.growing
+            elif spec.is_write and name == self.reading:
+                name = self.writing
+        return name
+
+    def specs(
+        self, run: Handler, take_apart: Callable[[Context, Args], Several], arity: int, **fields: Any
+    ) -> dict[bytes, CommandSpec]:
+        """Return the spec of each name. The scripted variant runs nothing itself: it returns its commands."""
+        words = {self.writing: "write", self.growing: "write denyoom", self.reading: "readonly", self.scripted: ""}
+        return {
+            name: CommandSpec(
+                name.decode().lower(), cast(Handler, take_apart) if name == self.scripted else run, arity,
+                flags(words[name]), quick=False, is_script=name == self.scripted, take_apart=take_apart, **fields,
+            )
+            for name in words
+        }  # fmt: skip
+
+
+def wrapping(prefix: bytes, inner: CommandSpec, run: Handler, arity: int, **fields: Any) -> CommandSpec:
+    """Return the spec of the wrapper around one command, with that command's flags, level and statistics."""
+    inherited = {"flags": inner.flags, "group": inner.group, "level": inner.level, "counts_as": inner}
+    return CommandSpec(prefix.decode().lower() + inner.name, run, arity, quick=False, **(inherited | fields))
+
+
+def transaction_fields(
+    table: CommandTable, cut: Cut, other_keys: Callable[[Args], Sequence[bytes]] = lambda _args: ()
+) -> dict[str, Any]:
+    """Return the fields that EXEC and TXN share: keys, level and growth all come from the wrapped commands."""
     inside = Inside(table, cut, other_keys)
-    scripted = cast(Handler, run_scripted)
-    return [
-        CommandSpec(
-            name.decode().lower(), scripted if name is names[3] else run, -2, flags(words), group=group,
-            find_keys=inside.keys_of, quick=False, level=2,
-            check_growth=inside.check_growth, counts_as=table.by_name[b"EXEC"], inside=cut, find_level=inside.level_of,
-            is_script=name is names[3], take_apart=run_scripted,
-        )
-        for name, words in zip(names, ("write", "write denyoom", "readonly", ""), strict=True)
-    ]  # fmt: skip
+    return {
+        "find_keys": inside.keys_of, "check_growth": inside.check_growth, "find_level": inside.level_of, "inside": cut,
+        "level": 2, "counts_as": table.by_name[b"EXEC"],
+    }  # fmt: skip
 
 
 def _fits(spec: CommandSpec, command: Args, length_of: Callable[[bytes], int], bytes_max: int) -> bool:
-    """Tell whether a command makes no value longer than that; one that will fail makes none."""
+    """Return whether a command keeps its values within ``bytes_max``. A command that fails anyway does."""
     if spec.check_growth is None:
         return True
     try:

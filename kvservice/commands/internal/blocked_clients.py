@@ -27,11 +27,12 @@ from contextlib import suppress
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.nested import wrapping
 from kvservice.commands.internal import blocked_request_ids
 from kvservice.errors import Unblocked, WrongType
 from kvservice.protocol.reply import NULL_ARRAY, OK, ErrorReply, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder, flags
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeyFinder
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable, Wait, is_null
 
@@ -84,13 +85,14 @@ def together(context: Context, _args: Args) -> Reply:
     return OK
 
 
-def _keys_behind(position: int, table: CommandTable) -> KeyFinder:
+def _keys_from(position: int, table: CommandTable) -> KeyFinder:
     """Return what finds the keys of a command that stands inside another."""
     return lambda args: table.spec_for(args[position:]).keys_of(args[position:])
 
 
+@command.derived
 def _looking_specs(table: CommandTable) -> list[CommandSpec]:
-    """Return a row for each blocking command that runs as a read first."""
+    """REDAN.LOOK, for each blocking command that runs as a read first."""
 
     def look(context: Context, args: Args) -> Reply:
         command = args[1:]
@@ -103,18 +105,15 @@ def _looking_specs(table: CommandTable) -> list[CommandSpec]:
         return [0, [*spec.blocking.fixed(context, command)]]
 
     return [
-        CommandSpec(
-            f"redan.look.{spec.name}", look, -3, spec.flags - {"blocking"},
-            group=spec.group, find_keys=_keys_behind(1, table), level=spec.level, quick=False, counts_as=spec,
-        )
+        wrapping(LOOK, spec, look, -3, flags=spec.flags - {"blocking"}, find_keys=_keys_from(1, table))
         for spec in table.specs
         if spec.blocking is not None and spec.blocking.fixed is not None
-    ]  # fmt: skip
+    ]
 
 
 @command.derived
-def _specs(table: CommandTable) -> list[CommandSpec]:
-    """Return the rows, one for each blocking command of ``table`` among them."""
+def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
+    """REDAN.WAIT, for each blocking command. It always writes, because blocked clients are replicated state."""
 
     def run(context: Context, args: Args) -> Reply:
         waits = context.tables.of(BlockedClientTable)
@@ -133,39 +132,39 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         waits.add(Wait(name, context.db.index, due_ms, [*map(bytes, blocking.keys(command))], [*map(bytes, command)]))
         return WAITS
 
-    def return_to_key(context: Context, command: Args, reply: Reply) -> None:
-        blocking = table.spec_for(command).blocking
-        assert blocking is not None
-        assert blocking.give_back is not None
-        blocking.give_back(context, command, reply)
-
-    def give_back(context: Context, args: Args) -> Reply:
-        [reply] = decode_replies(args[1])
-        return_to_key(context, args[2:], reply)
-        return OK
-
-    def unwait_node(context: Context, args: Args) -> Reply:
-        waits = context.tables.of(BlockedClientTable)
-        waits.leave(args[1])
-        for given in waits.take_given(args[1], int(args[2])):
-            blocking = table.spec_for(given.wait.command).blocking
-            if blocking is None or blocking.give_back is None:
-                continue
-            waits.on_take_back(given.wait.name)
-            context.db = context.databases[given.wait.db]
-            # Where the key has another type by now, there is nowhere to put it.
-            with suppress(WrongType):
-                return_to_key(context, given.wait.command, given.reply)
-        return OK
-
     return [
-        CommandSpec(
-            f"redan.wait.{spec.name}", run, -(COMMAND_AT + 2), spec.flags - {"blocking", "readonly"} | {"write"},
-            group=spec.group, find_keys=_keys_behind(COMMAND_AT, table), level=spec.level, quick=False, counts_as=spec,
+        wrapping(
+            PREFIX, spec, run, -(COMMAND_AT + 2), flags=spec.flags - {"blocking", "readonly"} | {"write"},
+            find_keys=_keys_from(COMMAND_AT, table),
         )
         for spec in (*table.specs, *table.internal_specs)
         if spec.blocking is not None
-    ] + _looking_specs(table) + [
-        CommandSpec("redan.unwait.node", unwait_node, 3, flags("write"), level=2),
-        CommandSpec("redan.give.back", give_back, -3, flags("write"), level=2),
     ]  # fmt: skip
+
+
+@command.internal(GIVE_BACK, -3, "write", level=2, with_table=True)
+def give_back(table: CommandTable, context: Context, args: Args) -> Reply:
+    """Put back the elements that a blocking command took for a client that had disconnected."""
+    [reply] = decode_replies(args[1])
+    blocking = table.spec_for(args[2:]).blocking
+    assert blocking is not None
+    assert blocking.give_back is not None
+    blocking.give_back(context, args[2:], reply)
+    return OK
+
+
+@command.internal(UNWAIT_NODE, 3, "write", level=2, with_table=True)
+def unwait_node(table: CommandTable, context: Context, args: Args) -> Reply:
+    """End the waits of a node that is gone, and put back the elements that it can no longer deliver."""
+    waits = context.tables.of(BlockedClientTable)
+    waits.leave(args[1])
+    for given in waits.take_given(args[1], int(args[2])):
+        blocking = table.spec_for(given.wait.command).blocking
+        if blocking is None or blocking.give_back is None:
+            continue
+        waits.on_take_back(given.wait.name)
+        context.db = context.databases[given.wait.db]
+        # If the key has another type by now, there is nowhere to put the elements.
+        with suppress(WrongType):
+            blocking.give_back(context, given.wait.command, given.reply)
+    return OK

@@ -12,6 +12,7 @@ Leaves to the caller: that the command is a write that may wait, with the right 
 from __future__ import annotations
 
 from kvservice.commands.base.declare import CommandGroup
+from kvservice.commands.base.nested import wrapping
 from kvservice.commands.internal.request_ids import COMMAND_AT
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args, Blocking, CommandSpec, CommandTable
@@ -50,10 +51,9 @@ def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
         lambda args: inner.keys(args[COMMAND_AT:]),
         needs_key=inner.needs_key,
     )
-    return CommandSpec(
-        ONCE.decode().lower() + spec.name, _run, -(COMMAND_AT + 1), spec.flags, group=spec.group, level=spec.level,
-        find_keys=lambda args: spec.keys_of(args[COMMAND_AT:]), quick=False, counts_as=spec, blocking=blocking,
-    )  # fmt: skip
+    return wrapping(
+        ONCE, spec, _run, -(COMMAND_AT + 1), find_keys=lambda args: spec.keys_of(args[COMMAND_AT:]), blocking=blocking
+    )
 
 
 @command.derived

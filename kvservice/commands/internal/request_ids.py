@@ -14,20 +14,20 @@ Leaves to the caller: that the command is a write of the data plane with the rig
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, cast
+from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.nested import Several
+from kvservice.commands.base.nested import Several, Variants
 from kvservice.errors import NotAppliedError, ScriptStopped
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, CommandSpec, CommandTable, Handler, flags, leaf
+from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
 from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, Answer, digest_of, kept_form
 
-ONCE: Final = b"REDAN.ONCE"
-GROWING: Final = b"REDAN.ONCE.GROWING"
-SCRIPTED: Final = b"REDAN.ONCE.SCRIPTED"
+_NAMES: Final = Variants(b"REDAN.ONCE")
+ONCE: Final = _NAMES.writing
+GROWING: Final = _NAMES.growing
 ANSWER: Final = b"REDAN.ONCE.ANSWER"
 COMMAND_AT: Final = 2
 """Position of the command's name."""
@@ -37,7 +37,7 @@ command = CommandGroup()
 
 def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
     """Return the command that runs ``command``, of the row ``spec``, once for a request id."""
-    name = SCRIPTED if spec.is_script else GROWING if spec.deny_oom else ONCE
+    name = _NAMES.scripted if spec.is_script else GROWING if spec.deny_oom else ONCE
     return [name, request_id, *command]
 
 
@@ -100,13 +100,9 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         if spec.check_growth is not None:
             spec.check_growth(command, length_of, bytes_max)
 
-    return [
-        CommandSpec(
-            name.decode().lower(), its_run, -(COMMAND_AT + 1), flags(words), group="generic", since="7.2.0",
-            summary="Runs a write once for a request id.", find_keys=keys_of, quick=False, check_growth=check_growth,
-            find_level=level_of, is_script=name is SCRIPTED, take_apart=run_scripted,
-        )
-        for name, its_run, words in (
-            (ONCE, run, "write"), (GROWING, run, "write denyoom"), (SCRIPTED, cast(Handler, run_scripted), "")
-        )
-    ]  # fmt: skip
+    specs = _NAMES.specs(
+        run, run_scripted, -(COMMAND_AT + 1), since="7.2.0", summary="Runs a write once for a request id.",
+        find_keys=keys_of, check_growth=check_growth, find_level=level_of,
+    )  # fmt: skip
+    del specs[_NAMES.reading]  # Only writes have request ids.
+    return [*specs.values()]

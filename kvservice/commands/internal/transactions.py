@@ -22,21 +22,18 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, overload
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.commands.base.nested import Several, commands_from, specs_of
+from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import NULL_ARRAY, OK, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, KeySpec
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.watched_keys import WatchTable
 
-EXEC: Final = b"REDAN.EXEC"
-GROWING: Final = b"REDAN.EXEC.GROWING"
-READING: Final = b"REDAN.EXEC.READING"
+EXEC: Final = Variants(b"REDAN.EXEC")
 WATCH: Final = b"REDAN.WATCH"
 WATCH_MORE: Final = b"REDAN.WATCH.MORE"
 UNWATCH: Final = b"REDAN.UNWATCH"
 UNWATCH_ALL: Final = b"REDAN.UNWATCH.ALL"
-SCRIPTED: Final = b"REDAN.EXEC.SCRIPTED"
 COMMANDS_AT: Final = 2
 """Position of the first command's length."""
 
@@ -128,22 +125,12 @@ def unwatch_all(context: Context, args: Args) -> Reply:
     return OK
 
 
+name_for: Final = EXEC.name_for
+
+
 def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
     """Return the one command that runs ``commands``, of ``specs``; hot."""
     return Whole(name_for(set(specs), is_watching=bool(watch)), watch, commands)
-
-
-def name_for(specs: Iterable[CommandSpec], *, is_watching: bool) -> bytes:
-    """Return the name of the one command that runs those of some rows."""
-    name = EXEC if is_watching else READING
-    for spec in specs:
-        if spec.is_script:
-            return SCRIPTED
-        if spec.deny_oom:
-            name = GROWING
-        elif spec.is_write and name == READING:
-            name = EXEC
-    return name
 
 
 def encoded(args: Whole, raw: bytes) -> bytes:
@@ -165,5 +152,5 @@ def encoded(args: Whole, raw: bytes) -> bytes:
 
 
 @command.derived
-def _specs(table: CommandTable) -> list[CommandSpec]:
-    return specs_of(table, (EXEC, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, "transactions")
+def _specs(table: CommandTable) -> Iterable[CommandSpec]:
+    return EXEC.specs(run, run_scripted, -2, group="transactions", **transaction_fields(table, commands_in)).values()

@@ -12,14 +12,14 @@ Reference: etcd's Txn.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
 from operator import eq, gt, lt, ne
 from typing import Final, NamedTuple
 
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.lookup import raw_of
-from kvservice.commands.base.nested import Several, commands_from, specs_of
+from kvservice.commands.base.nested import Several, Variants, commands_from, transaction_fields
 from kvservice.commands.internal.versions import has_version
 from kvservice.keyspace.values import STRING_TYPES
 from kvservice.protocol.reply import Reply
@@ -27,10 +27,8 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.leases import LeaseTable
 
-TXN: Final = b"REDAN.TXN"
-GROWING: Final = b"REDAN.TXN.GROWING"
-READING: Final = b"REDAN.TXN.READING"
-SCRIPTED: Final = b"REDAN.TXN.SCRIPTED"
+TXN: Final = Variants(b"REDAN.TXN")
+GROWING: Final = TXN.growing
 COMPARISONS_AT: Final = 2
 PRESENT: Final = b"+"
 ABSENT: Final = b"-"
@@ -79,13 +77,7 @@ def composed(
     comparisons: Sequence[Comparison], specs: Sequence[CommandSpec], if_so: Sequence[Args], if_not: Sequence[Args]
 ) -> Args:
     """Return the one command that runs ``if_so`` or ``if_not``, which are of ``specs``."""
-    different = set(specs)
-    name = READING
-    if any(spec.is_script for spec in different):
-        name = SCRIPTED
-    elif any(spec.is_write for spec in different):
-        name = GROWING if any(spec.deny_oom for spec in different) else TXN
-    args = [name, b"%d" % len(comparisons)]
+    args = [TXN.name_for(set(specs)), b"%d" % len(comparisons)]
     for comparison in comparisons:
         args += comparison
     args.append(b"%d" % len(if_so))
@@ -162,5 +154,5 @@ def compared_reads(args: Args) -> list[Args]:
 
 
 @command.derived
-def _specs(table: CommandTable) -> list[CommandSpec]:
-    return specs_of(table, (TXN, GROWING, READING, SCRIPTED), run, run_scripted, commands_in, other_keys=compared_keys)
+def _specs(table: CommandTable) -> Iterable[CommandSpec]:
+    return TXN.specs(run, run_scripted, -2, **transaction_fields(table, commands_in, compared_keys)).values()
