@@ -1,12 +1,12 @@
-"""The command table: one row a command, the only place that knows what commands exist.
+"""The command table: one ``CommandSpec`` for each command, as commands/base/declare builds them.
 
-A row names the command, its arity, flags, key positions, documentation and function; dispatch, admission, COMMAND,
-COMMAND DOCS, snapshots and the reference pages all read it. A container (CLIENT, OBJECT …) is a row with subcommands.
+Dispatch, admission, ACL, COMMAND, COMMAND DOCS and the command reference all read the specs. A container (CLIENT,
+OBJECT …) is a spec with subcommands.
 
-Guarantees: rows are immutable; names are unique; ``find`` accepts any letter case and costs one dict look-up for the
-spellings ``GET`` and ``get``.
-Leaves to the caller: running the functions. ``Plane.DATA`` functions are deterministic and get a ``Context``;
-``Plane.SERVER`` functions look at or change this node or connection only and get a ``ServerCall``.
+Guarantees: specs are immutable and their names unique. ``find`` accepts any letter case, and costs one dict lookup for
+the spellings ``GET`` and ``get``.
+Leaves to the caller: running the functions. ``Plane.DATA`` functions are deterministic and get a ``Context``.
+``Plane.SERVER`` functions read or change only this node or connection, and get a ``ServerCall``.
 Reference: Redis command metadata (arity, flags, key specifications) as COMMAND INFO shows it; `lookupSubcommand`.
 """
 
@@ -28,24 +28,24 @@ Args = Sequence[bytes]
 
 Handler = Callable[[Any, Args], Reply]
 GroupHandler = Callable[[Any, list[Args]], list[Reply] | None]
-"""Runs a group of commands of one row and one length; raises nothing. None leaves the group to ``run``: nothing was
-changed or counted then."""
+"""Runs a batch of calls of one command, all with the same number of arguments, and raises nothing. If it returns None,
+it has changed and counted nothing, and the caller uses ``run`` for each call."""
 KeyFinder = Callable[[Args], Sequence[bytes]]
 GrowthCheck = Callable[[Args, Callable[[bytes], int], int], None]
-"""Raises RequestError if the command would make a value longer than so many bytes; the function in between tells how
-long the value at a key is now. Says nothing of arguments that the command itself refuses."""
+"""Raises RequestError if the command would make a value longer than the limit (third argument). The second argument
+returns the current length of a key's value. Arguments that the command itself rejects are ignored."""
 SizeOf = Callable[[bytes], int]
 """Returns about how many bytes the value at a key takes; 0 if there is none."""
 
 MANY_ARGUMENTS: Final = 5_000
-"""From so many on a command is looked at by itself: some ms of work."""
+"""A command with this many arguments is milliseconds of work, so it leaves the fast path."""
 NAME_OF: Final = itemgetter(0)
 QUOTED_BYTES_MAX: Final = 128
-"""How much of a name, and of the arguments behind it, an error repeats, as in Redis."""
+"""How many bytes of a command's name, and of its arguments, an error message quotes, as in Redis."""
 
 
 def are_alike(commands: Sequence[Args]) -> bool:
-    """Tell whether all commands have the same name and number of arguments; C speed."""
+    """Return whether all commands have the same name and number of arguments, without a loop in Python."""
     return len(set(map(NAME_OF, commands))) == 1 and len(set(map(len, commands))) == 1
 
 
@@ -57,52 +57,52 @@ class Plane(Enum):
 
 
 class Walk(Protocol):
-    """A read that goes over very many keys, some at a time, while other commands run between."""
+    """A read of very many keys that runs in steps, while other commands run between the steps."""
 
     used: Sequence[bytes]
-    """The keys that the last step has used, as eviction goes by it."""
+    """The keys that the last step read, for LRU and LFU eviction."""
 
     def step(self, budget_keys: int) -> bool:
-        """Look at about so many keys; tell whether all is done."""
+        """Read about ``budget_keys`` keys, and return whether the read is complete."""
 
     def reply(self) -> Reply:
-        """Return the reply, once all is done."""
+        """Return the reply of the completed read."""
 
     def save_before(self, slot: int) -> None:
-        """Look at a slot now, unless it was looked at: something in it is about to change."""
+        """Save what the read still needs from a slot, because the slot is about to change."""
 
 
 class Blocking(NamedTuple):
-    """How a command waits: one that answers null if there is nothing for it, and runs again when there may be.
+    """How a blocking command waits. Its function returns null if it has nothing to return, and runs again later.
 
-    It runs again, in the order in which clients came, behind each command that changes a key of ``keys``, as long as
-    the key holds a value of ``type_name``. A wait ends with the first reply that is not null, an error too; the others
-    wait on. So what one of them takes (BLPOP) is gone for the next, and what none takes (XREAD) comes to all.
+    After each command that changes one of ``keys``, the blocked commands run again in their order of arrival, as long
+    as the key holds a value of ``type_name``. The first reply that is not null, even an error, unblocks that client;
+    the other clients stay blocked. So an element that BLPOP takes reaches one client, and an entry that XREAD reads
+    reaches all of them.
 
-    XREAD waits only with BLOCK (``waits``) and has ``$`` replaced by an id first (``fixed``). XREADGROUP waits only
-    with BLOCK too, and ends when its stream or group goes (``needs_key``). What it got stays with its consumer,
-    whatever becomes of the client, so it has no ``give_back``.
+    XREAD blocks only with BLOCK (``waits``), and its ``$`` is first replaced by an id (``fixed``). XREADGROUP also
+    blocks only with BLOCK, and is unblocked when its stream or group is deleted (``needs_key``). It has no
+    ``give_back``, because delivered entries stay pending for the consumer even if the client disconnects.
     """
 
     type_name: bytes
     """The type of the values that it waits for, as TYPE answers it."""
     timeout_ms: Callable[[Args], int]
-    """Returns how long it waits at most; 0 = for ever. Raises RequestError."""
+    """Returns the timeout, or 0 for none. Raises RequestError."""
     keys: Callable[[Args], Sequence[bytes]]
-    """Returns the keys of which one has to be filled."""
+    """Returns the keys that the command blocks on."""
     give_back: Callable[[Any, Args, Reply], None] | None = None
-    """Puts back what a command has got, in a Context, because nobody was there to take it; None if it takes nothing."""
+    """Puts back, in a Context, the elements taken for a client that has gone. None if the command takes nothing."""
     waits: Callable[[Args], bool] | None = None
-    """Tells whether the command waits as it is written; else it runs as any other. Raises nothing. None: it waits."""
+    """Returns whether these arguments ask for blocking, and raises nothing. None: the command always may block."""
     fixed: Callable[[Any, Args], Args] | None = None
-    """Returns, in a Context, the command that waits instead: one that does not mean the state of the moment any more.
-
-    A command that has this changes nothing: it runs as a read first, and goes into the log only if it has to wait."""
+    """Returns, in a Context, the command to block with instead, with references to the current state (``$``) resolved.
+    Such a command changes nothing: it runs as a read first, and enters the log only if it has to block."""
     needs_key: bool = False
-    """Whether it runs again too when a key is gone or has another type by the end of an entry, for the error."""
+    """Whether it also runs again, to return an error, if an entry deletes one of its keys or changes the key's type."""
 
     def may_wait(self, args: Args) -> bool:
-        """Tell whether the command may wait as it is written."""
+        """Return whether the command may block with these arguments."""
         return self.waits is None or self.waits(args)
 
 
@@ -152,7 +152,7 @@ class CheckedAs(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class CommandSpec:
-    """One row. ``arity`` counts the name; negative means at least that many."""
+    """Everything that is known about one command. ``arity`` counts the name; a negative arity is a minimum."""
 
     name: str
     run: Handler
@@ -167,42 +167,41 @@ class CommandSpec:
     plane: Plane = Plane.DATA
     find_keys: KeyFinder | None = None
     run_group: GroupHandler | None = None
-    """Does what ``run`` does for each of many; only where the calls in between would cost more than the work."""
+    """Batch version of ``run``, for commands whose work costs less than one Python call each."""
     quick: bool | None = None
-    """Whether the work depends on nothing but the bytes of the command itself; None: what the flag ``fast`` says."""
+    """Whether the cost depends only on the size of the command itself. None: as the flag ``fast`` says."""
     check_growth: GrowthCheck | None = None
-    """Where a value can become longer than the longest argument: asked before the command is proposed."""
+    """Checked before the command is proposed, if it can make a value longer than its longest argument."""
     sizes_after: Callable[[Args, SizeOf], dict[bytes, int]] | None = None
-    """Where it can add far more memory than its own bytes: returns how large keys will be (commands/base/growth)."""
+    """Predicts the sizes of its keys, if it can add far more memory than its own size (commands/base/growth)."""
     begin: Callable[[Any, Args], Walk | None] | None = None
-    """Begins what ``run`` does at once, where that would take long; returns None where it does not."""
+    """Starts the command as a read in steps if ``run`` would take long, and returns None otherwise."""
     begins_from: int = 0
-    """``begin`` is asked from so many arguments on, the name among them."""
+    """``begin`` is tried only from this many arguments on, counting the name."""
     start: Handler | None = None
-    """Does what ``run`` does, but returns a ``LongReply`` where a read has very many elements."""
+    """Like ``run``, but returns a ``LongReply`` if the reply has very many elements."""
     inside: Callable[[Args], list[Args]] | None = None
-    """Returns the commands that it runs, if it is made of others. Its reply has what reads answer, in which nodes may
-    differ (DBSIZE), so the digest of the state takes in what each write inside answers instead."""
+    """Returns the commands inside a transaction. Its reply includes replies of reads, which may differ between nodes
+    (DBSIZE), so the state digest covers the reply of each write inside instead."""
     take_apart: Callable[[Any, Args], Any] | None = None
-    """Of a command that runs others: returns them, in a Context, as ``commands.inside.Several`` and runs none.
-
-    Beside a script each of them runs by itself, because the log gets the effect of each (dispatch/scripts/runs)."""
+    """For a wrapper: returns its commands, in a Context, as ``Several`` (commands/base/nested) and runs none. Next to a
+    script they run one by one, because the log records the effect of each (dispatch/scripts/runs)."""
     find_level: Callable[[Args], int] | None = None
-    """Returns the feature level of what stands inside, if that may be above its own."""
+    """Returns the feature level that the arguments need, if that can be higher than ``level``."""
     counts_as: CommandSpec | None = None
-    """The command that a client sent for it, under which it is counted."""
+    """For an internal command: the public command under which the statistics count it."""
     level: int = OLDEST_LEVEL
-    """The feature level that the cluster must have reached: members below it could not read the command in the log."""
+    """The feature level that the cluster must have reached, because older members cannot apply the command."""
     access: str = ""
-    """``write`` or ``readonly`` where it changes or reads what is beside the keys, and Redis has no flag for that."""
+    """``write`` or ``readonly`` if it uses replicated state other than keys, for which Redis sets no flag."""
     is_script: bool = False
-    """Whether it runs Lua, on the leader alone: its function returns what is to be done (scripting/scripts)."""
+    """Whether it runs Lua, on the leader only. Its function then returns a ``Work`` (commands/scripting/scripts)."""
     blocking: Blocking | None = None
-    """How it waits if a client sends it by itself; in a transaction or a script it never does."""
+    """How it blocks. Inside a transaction or a script it never does."""
     makes_collection: bool = False
-    """Whether it is a write that may go through all elements of its keys: it runs ahead then (slicing/speculator)."""
+    """Whether it is a write that may visit every element of its keys, and so runs ahead (slicing/speculator)."""
     needs_order: bool = False
-    """Whether it reads keys in order, and waits for that if the node has to put them there first."""
+    """Whether it reads keys in sorted order, and so must wait until the node has sorted them."""
     arguments: tuple[Argument, ...] = ()
     tips: tuple[bytes, ...] = ()
     """Redis's command tips, which tell a cluster client how to route the command and merge its replies."""
@@ -233,23 +232,23 @@ class CommandSpec:
     arity_min: int = field(init=False)
     arity_max: int = field(init=False)
     fast_path_args_max: int = field(init=False)
-    """Most arguments, the name among them, with which the hot path takes it."""
+    """The most arguments, counting the name, with which it takes the fast path."""
     is_write: bool = field(init=False)
     is_data: bool = field(init=False)
     takes_fast_path: bool = field(init=False)
-    """Of the data plane, never long, without subcommands and a check of its own: what the hot path takes."""
+    """True for a data command that is never long, and has no subcommands and no check before it is proposed."""
     needs_leader: bool = field(init=False)
-    """Whether it reads or changes data, so that a round or the leader decides when it runs; PING does not."""
+    """Whether it reads or changes data, and so needs a ReadIndex round or the leader. PING does not."""
     deny_oom: bool = field(init=False)
     is_quick: bool = field(init=False)
-    """As ``quick`` says, so that a group of them is timed as one, and each counts as an equal part of it."""
+    """The resolved ``quick``. A batch of quick commands is timed once, and each counts an equal share."""
 
     def __post_init__(self) -> None:
         fixed = object.__setattr__
         fixed(self, "arity_min", abs(self.arity))
         fixed(self, "arity_max", self.arity if self.arity > 0 else 1 << 31)
         fixed(self, "fast_path_args_max", min(self.arity_max, MANY_ARGUMENTS - 1))
-        # What a script does shows when it has run.
+        # A script counts as a write unless it is declared read-only: what it does is known only after it has run.
         uses = self.flags | {self.access}
         fixed(self, "is_write", "write" in uses or (self.is_script and "readonly" not in uses))
         fixed(self, "is_data", self.plane is Plane.DATA)
@@ -279,7 +278,7 @@ class CommandSpec:
         return args[key_spec.first : last + 1 : key_spec.step]
 
     def may_be_long(self, args: Args) -> bool:
-        """Tell whether ``begin`` is to be asked."""
+        """Return whether ``begin`` should be tried."""
         return self.begin is not None and len(args) >= self.begins_from
 
     def arity_error(self) -> RequestError:
@@ -288,56 +287,56 @@ class CommandSpec:
 
 
 class CommandTable:
-    """All rows by name, in any letter case."""
+    """All command specs by name, in any letter case."""
 
     def __init__(self, specs: Iterable[CommandSpec]) -> None:
         self.specs: list[CommandSpec] = []
         self.by_name: dict[bytes, CommandSpec] = {}
         for spec in specs:
             upper = spec.name.upper().encode()
-            assert upper not in self.by_name, f"two rows for {spec.name}"
+            assert upper not in self.by_name, f"two specs for {spec.name}"
             self.specs.append(spec)
             self.by_name[upper] = spec
             self.by_name[upper.lower()] = spec
         self._internal: dict[bytes, CommandSpec] = {}
 
     def add_internal(self, specs: Iterable[CommandSpec]) -> None:
-        """Add rows that only nodes may name: they stand in the log, and no client finds them."""
+        """Add internal commands: only nodes may send them, and ``find`` does not return them."""
         self._internal.update((spec.name.upper().encode(), spec) for spec in specs)
 
     @property
     def internal_specs(self) -> list[CommandSpec]:
-        """The rows that only nodes may name."""
+        """The specs of the internal commands."""
         return [*self._internal.values()]
 
     def is_internal(self, name: bytes) -> bool:
-        """Tell whether only nodes may name a command, whose name is in capitals."""
+        """Return whether an upper-case name is that of an internal command."""
         return name in self._internal
 
     def find_any(self, name: bytes) -> CommandSpec | None:
-        """Return the row of a command of the log or of a trusted caller, or None."""
+        """Return the spec of a public or internal command, or None. For the log and for trusted callers."""
         spec = self.by_name.get(name)
         return spec if spec is not None else self._internal.get(name) or self.find(name)
 
     def find(self, name: bytes) -> CommandSpec | None:
-        """Return the row of a command in any letter case, or None."""
+        """Return the spec of a public command in any letter case, or None."""
         spec = self.by_name.get(name)
         return spec if spec is not None else self.by_name.get(bytes(name).upper())
 
     def named(self, name: bytes) -> CommandSpec | None:
-        """Return the row of ``get`` or ``config|get``, in any letter case, or None."""
+        """Return the spec of ``get`` or ``config|get``, in any letter case, or None."""
         first, bar, second = name.partition(b"|")
         spec = self.find(first)
         return spec.subcommands.get(second.upper()) if spec is not None and bar else spec
 
     def with_subcommands(self) -> Iterator[CommandSpec]:
-        """Yield all rows but those that only nodes may name, each container before its subcommands."""
+        """Yield the specs of all public commands, each container before its subcommands."""
         for spec in self.specs:
             yield spec
             yield from spec.subcommands.values()
 
     def spec_for(self, args: Args) -> CommandSpec:
-        """Return the row that runs a command, which may be one of nodes: that of its subcommand if it has any.
+        """Return the spec that runs a public or internal command: that of the subcommand, for a container.
 
         Raise Redis's error for a command that does not exist or has the wrong number of arguments.
         """
@@ -347,7 +346,7 @@ class CommandTable:
         return leaf(spec, args)
 
     def may_write(self, args: Args) -> bool:
-        """Tell whether a command changes anything if it is run."""
+        """Return whether a command is a valid write."""
         try:
             return self.spec_for(args).is_write
         except RequestError:
@@ -355,7 +354,7 @@ class CommandTable:
 
 
 def leaf(spec: CommandSpec, args: Args) -> CommandSpec:
-    """Return the row that runs ``args``: its subcommand's, or ``spec`` if it is no container. Raise RequestError."""
+    """Return the spec of the subcommand, or ``spec`` if it is no container. Raise RequestError for a wrong arity."""
     if spec.subcommands and len(args) > 1:
         found = spec.subcommands.get(args[1].upper())
         if found is None:
@@ -386,5 +385,5 @@ def unknown_command(args: Args) -> RequestError:
 
 
 def flags(words: str) -> frozenset[str]:
-    """Return the flags of a row, written as one blank-separated string."""
+    """Return the set of the flags in a space-separated string."""
     return frozenset(words.split())

@@ -1,7 +1,7 @@
-"""Arguments as Redis reads them: integers, bit offsets, deadlines, and the option words of SET and GETEX.
+"""Argument parsing as in Redis: integers, bit offsets, expiry times, and the options of SET and GETEX.
 
-Guarantees: the texts of the errors are those of Redis 7.2, and options are judged from left to right as Redis does.
-Leaves to the caller: raising before anything is changed, which is why a deadline is computed before it is stored.
+Guarantees: the error texts are those of Redis 7.2, and options are checked from left to right as in Redis.
+Leaves to the caller: parsing before it changes anything, so that an error leaves the data as it was.
 Reference: the Redis command pages of SET, GETEX and SETBIT.
 """
 
@@ -28,7 +28,7 @@ GETEX_WORDS: Final = frozenset({b"PERSIST", *UNIT_MS})
 
 
 def integer(text: bytes, message: str = NOT_AN_INTEGER) -> int:
-    """Return the 64-bit integer that ``text`` spells; no blanks, plus signs or leading zeros. Raise RequestError."""
+    """Parse a 64-bit integer without spaces, plus sign or leading zeros. Raise RequestError."""
     number = compact(text)
     if type(number) is not int:
         raise RequestError(message)
@@ -36,7 +36,7 @@ def integer(text: bytes, message: str = NOT_AN_INTEGER) -> int:
 
 
 def at_least(lowest: int, text: bytes, refusal: str) -> int:
-    """Return the integer that ``text`` spells. Raise RequestError with ``refusal`` if it is lower, or none."""
+    """Parse an integer. Raise RequestError with the text ``refusal`` if it is invalid or below ``lowest``."""
     number = integer(text, refusal)
     if number < lowest:
         raise RequestError(refusal)
@@ -55,13 +55,13 @@ def bit_offset(text: bytes, bits_per_step: int = 0) -> int:
 
 
 def check_length(size: int, added: int, bytes_max: int | None = None) -> None:
-    """Raise RequestError if ``size + added`` bytes are more than ``bytes_max``, or than any string may have."""
+    """Raise RequestError if ``size + added`` exceeds ``bytes_max``, by default the maximum length of a string."""
     if size + added > (STRING_BYTES_MAX if bytes_max is None else bytes_max):
         raise RequestError(TOO_LONG)
 
 
 def expiry_of_option(word: bytes, text: bytes, now_ms: int, command: str) -> int:
-    """Return the deadline in ms that an option such as ``EX 10`` means at ``now_ms``. Raise RequestError."""
+    """Return the expiry time in ms that an option such as ``EX 10`` means at ``now_ms``. Raise RequestError."""
     amount_ms = integer(text) * UNIT_MS[word]
     deadline_ms = amount_ms + now_ms if word in RELATIVE else amount_ms
     if amount_ms <= 0 or deadline_ms > INT64_MAX:
@@ -70,7 +70,7 @@ def expiry_of_option(word: bytes, text: bytes, now_ms: int, command: str) -> int
 
 
 class StringOptions:
-    """The option words that a SET or GETEX gave."""
+    """The options of a SET or GETEX."""
 
     __slots__ = ("expire_text", "expire_word", "words")
 
@@ -81,16 +81,16 @@ class StringOptions:
         self.expire_text = b""
 
     def deadline(self, now_ms: int, command: str) -> int | None:
-        """Return the deadline in ms that was asked for, or None if there was none. Raise RequestError."""
+        """Return the requested expiry time in ms, or None if there is none. Raise RequestError."""
         if not self.expire_word:
             return None
         return expiry_of_option(self.expire_word, self.expire_text, now_ms, command)
 
 
 def string_options(args: Args, start: int, allowed: frozenset[bytes]) -> StringOptions:
-    """Read the option words from ``args[start]`` on. Raise RequestError for unknown words and contradictions.
+    """Parse the options from ``args[start]`` on. Raise RequestError for unknown or conflicting options.
 
-    The same expiry option may be given twice, the last one counts; so it is in Redis.
+    As in Redis, the same expiry option may be given twice, and the last one counts.
     """
     options = StringOptions()
     words = options.words

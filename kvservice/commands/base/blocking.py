@@ -12,11 +12,11 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
 
 TIMEOUT_MS_MAX: Final = INT64_MAX - (1 << 41)
-"""A deadline has to fit into 64 bits for some decades to come."""
+"""The current time plus the timeout has to fit into 64 bits for decades to come."""
 
 
 def timeout_ms_of(seconds: bytes) -> int:
-    """Return the milliseconds of a time in seconds, rounded up; 0 = for ever. Raise RequestError."""
+    """Convert a timeout in seconds to milliseconds, rounded up; 0 means none. Raise RequestError."""
     try:
         number = parse(seconds)
     except ValueError:

@@ -1,11 +1,11 @@
-"""Glob patterns as KEYS, SCAN and CONFIG GET match them, translated to compiled regular expressions.
+"""The glob patterns of KEYS, SCAN and CONFIG GET, translated to compiled regular expressions.
 
-A pattern is a row of parts that each take one byte, with stars between. For such rows the earliest match of the parts
-after a star is always good enough, so every star becomes an atomic group: matching never goes back, and takes at most
-the product of both lengths, whatever pattern a client sends.
+A pattern consists of fixed-length segments with stars between them. The earliest match of a segment after a star is
+always good enough, so every star becomes an atomic group. Matching therefore never backtracks, and for any pattern its
+time is at most proportional to the length of the pattern times the length of the name.
 
-Guarantees: answers as Redis does, also for unclosed classes, reversed ranges, escapes in classes and trailing
-backslashes. Compiled patterns are remembered, at most 256 of them.
+Guarantees: matches as Redis does, also for unclosed classes, reversed ranges, escapes in classes and trailing
+backslashes. The last 256 compiled patterns are cached.
 Reference: the Redis command page of KEYS; the behaviour of Redis 7 where that page is silent.
 """
 
@@ -25,12 +25,12 @@ ANY: Final = b"."
 
 
 def is_literal(pattern: bytes) -> bool:
-    """Tell whether a pattern matches only itself."""
+    """Return whether a pattern matches only itself."""
     return SPECIAL.isdisjoint(pattern)
 
 
 def literal_start(pattern: bytes) -> bytes:
-    """Return what all names that match a pattern begin with."""
+    """Return the prefix that all names matching a pattern share."""
     return bytes(takewhile(lambda byte: byte not in SPECIAL, pattern))
 
 
@@ -52,25 +52,25 @@ def matcher(pattern: bytes, ignore_case: bool = False) -> Matches:
 
 def translated(pattern: bytes) -> bytes:
     """Return the regular expression of a glob."""
-    rows: list[list[bytes]] = [[]]
+    segments: list[list[bytes]] = [[]]
     position = 0
     while position < len(pattern):
         byte = pattern[position]
         position += 1
         if byte == 0x2A:
-            if rows[-1] or len(rows) == 1:
-                rows.append([])
+            if segments[-1] or len(segments) == 1:
+                segments.append([])
         elif byte == 0x3F:
-            rows[-1].append(ANY)
+            segments[-1].append(ANY)
         elif byte == 0x5B:
             part, position = _class(pattern, position)
-            rows[-1].append(part)
+            segments[-1].append(part)
         else:
             if byte == 0x5C and position < len(pattern):
                 byte = pattern[position]
                 position += 1
-            rows[-1].append(re.escape(bytes((byte,))))
-    parts = [b"".join(row) for row in rows]
+            segments[-1].append(re.escape(bytes((byte,))))
+    parts = [b"".join(row) for row in segments]
     if len(parts) == 1:
         return parts[0]
     middle = b"".join(b"(?>.*?%b)" % part for part in parts[1:-1])
@@ -78,7 +78,7 @@ def translated(pattern: bytes) -> bytes:
 
 
 def _class(pattern: bytes, position: int) -> tuple[bytes, int]:
-    """Return the expression of the class that begins at ``position``, after its bracket, and the position behind it."""
+    """Translate the character class that starts at ``position``, after its ``[``; also return where it ends."""
     end = len(pattern)
     negated = pattern[position : position + 1] == b"^"
     position += negated

@@ -1,11 +1,11 @@
-"""How large the values get that a write makes, for writes that can add far more memory than their own bytes.
+"""Predicted value sizes, for writes that can add far more memory than their own size.
 
 ``SETBIT key 120000000 1`` has 40 bytes and makes a string of 15 MB, and COPY or SUNIONSTORE add as much as they read.
-The rows of such commands have ``sizes_after``, which the leader asks before it proposes them
+The specs of such commands have ``sizes_after``, which the leader calls before it proposes them
 (dispatch/leader/admitted_writes).
 
-Guarantees: nothing is run or changed. For a command that will fail, the sizes are anything.
-Leaves to the caller: the present sizes of keys, with what earlier writes will make of them.
+Guarantees: nothing is run or changed. For a command that will fail, the sizes are arbitrary.
+Leaves to the caller: the current sizes of the keys, including the effect of writes that are not applied yet.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def extending(length_min: Callable[[Args], int]) -> Callable[[Args, SizeOf], dic
 
 
 def copying(spec: CommandSpec, target_at: int = 0) -> CommandSpec:
-    """Return the row of a write that stores, at the key with this position among its keys, what the others hold."""
+    """Add ``sizes_after`` to a write that stores the contents of its other keys in its key number ``target_at``."""
 
     def sizes_after(args: Args, size_of: SizeOf) -> dict[bytes, int]:
         keys = [*spec.keys_of(args)]

@@ -97,7 +97,7 @@ def text_of_number(number: LongDouble) -> bytes:
 
 
 def _exponent_of(digits: bytes, is_negative: bool) -> int:
-    """Return the exponent that was written down, within bounds that no number can come back from."""
+    """Parse the exponent, clamped to a range beyond which the result is infinity or zero anyway."""
     significant = digits.lstrip(b"0")
     size = int(significant or b"0") if len(significant) <= 6 else WRITTEN_EXPONENT_MAX
     size = min(size, WRITTEN_EXPONENT_MAX)
@@ -124,7 +124,7 @@ def _shifted_right(number: int, bits: int) -> int:
 
 
 def _rounded(number: int, exponent: int) -> LongDouble | None:
-    """Return ``number * 2**exponent`` with the precision that there is, or None if it is too large."""
+    """Return ``number * 2**exponent`` rounded to 80-bit precision, or None if it is too large."""
     surplus = max(number.bit_length() - MANTISSA_BITS, EXPONENT_MIN - exponent)
     if surplus > 0:
         number = _shifted_right(number, surplus)
@@ -133,11 +133,11 @@ def _rounded(number: int, exponent: int) -> LongDouble | None:
 
 
 def _rounded_quotient(numerator: int, denominator: int) -> LongDouble | None:
-    """Return ``numerator / denominator`` with the precision that there is, or None if it is too large."""
+    """Return ``numerator / denominator`` rounded to 80-bit precision, or None if it is too large."""
     shift = MANTISSA_BITS + 2 - numerator.bit_length() + denominator.bit_length()
     if shift > 0:
         quotient, rest = divmod(numerator << shift, denominator)
     else:
         quotient, rest = divmod(numerator, denominator << -shift)
-    # The bit added below the two spare ones says that something is left: no tie where there is none.
+    # A sticky bit below the two guard bits records a remainder, so that rounding sees no false tie.
     return _rounded(quotient << 1 | (rest != 0), -shift - 1)

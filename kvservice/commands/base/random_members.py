@@ -1,7 +1,7 @@
 """Members picked at random: HRANDFIELD, SRANDMEMBER, SPOP and ZRANDMEMBER.
 
-Guarantees: each member is as likely as any other, and the same chance picks the same members on every node.
-Leaves to the caller: which chance it is: that of reads or that of writes (state_machine/context).
+Guarantees: all members are equally likely, and the same random source picks the same members on every node.
+Leaves to the caller: choosing the random source of reads or that of writes (state_machine/context).
 Reference: R. W. Floyd, "A sample of brilliance", Communications of the ACM 30 (1987).
 """
 
@@ -16,15 +16,15 @@ from kvservice.state_machine.context import RandomSource
 from kvservice.structures import Members
 
 REPEATED_MAX: Final = 1 << 20
-"""So many picks a negative count may ask for: they take half a second, and Redis, which has no bound, runs out of
+"""The most picks that a negative count may ask for, which take half a second. Redis has no limit, and runs out of
 memory or time."""
 OUT_OF_RANGE: Final = "value is out of range"
 SCATTERED: Final = 8
-"""Where at least every eighth member is picked, all are read at once."""
+"""If more than one member in this many is picked, all members are read in one call."""
 
 
 def count_of(text: bytes) -> int:
-    """Return how many members are to be picked, negative if one may come several times. Raise RequestError."""
+    """Parse the count of a pick; a negative count allows repeats. Raise RequestError."""
     count = integer(text)
     if count < -INT64_MAX:
         raise RequestError(f"{OUT_OF_RANGE}, value must between {-INT64_MAX} and {INT64_MAX}")
@@ -43,7 +43,7 @@ def positions(random_source: RandomSource, size: int, count: int) -> list[int]:
 
 
 def picked(random_source: RandomSource, members: Members, count: int) -> list[Any]:
-    """Return ``count`` different items, all if there are fewer; a negative count picks each among all."""
+    """Return ``count`` distinct items, or all if there are fewer. A negative count allows repeats."""
     size = len(members)
     if count >= size:
         return members.items()

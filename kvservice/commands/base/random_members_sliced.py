@@ -1,6 +1,6 @@
-"""Very many members picked at random, some at a time: HRANDFIELD, SRANDMEMBER, SPOP and ZRANDMEMBER.
+"""Picking very many random members in slices: HRANDFIELD, SRANDMEMBER, SPOP and ZRANDMEMBER.
 
-Guarantees: the same chance picks what ``random_members.picked`` does.
+Guarantees: with the same random source, the picks are those of ``random_members.picked``.
 """
 
 from __future__ import annotations
@@ -18,19 +18,19 @@ from kvservice.structures import Members
 
 
 def are_many(members: Members, count: int) -> bool:
-    """Tell whether picking so many takes long."""
+    """Return whether picking ``count`` members takes long."""
     return abs(count) >= LONG_FROM and is_long_part(-count if count < 0 else min(count, len(members)), len(members))
 
 
 def picked_later(
     kind: type, random_source: RandomSource, members: Members, count: int, shown: Callable[[list[Any]], list[Reply]]
 ) -> LongReply:
-    """Return the picks as a long reply. ``shown`` returns what the reply has for some items."""
+    """Return the picks as a long reply. ``shown`` converts a piece of items to elements of the reply."""
     return later(kind, members, lambda copy: map(shown, _picked(random_source, copy, count)))
 
 
 def picked_with_pauses(random_source: RandomSource, members: Members, count: int) -> list[Any]:
-    """Return the picks of a write."""
+    """Return the picks for a write, with pauses if they are many."""
     if not are_many(members, count):
         return random_members.picked(random_source, members, count)
     return [item for items in paced(_picked(random_source, members, count)) for item in items]
@@ -44,7 +44,7 @@ def _picked(random_source: RandomSource, members: Members, count: int) -> Iterat
         for _first, length in spans(0, -count):
             yield [members.at(random_source.randrange(0, size)) for _ in range(length)]
     else:
-        # A set of a million positions would hold everybody up each time that it grows.
+        # Not a set: with a million positions, each resize would stall the event loop.
         is_picked = bytearray(size)
         for first, length in spans(size - count, count):
             items = []

@@ -1,11 +1,11 @@
-"""Reads of large collections, some elements at a time.
+"""Reads of large collections, in slices that let other commands run in between.
 
-A read that answers many elements returns a ``LongReply`` (``later``), and its row is made by ``sliced``. DUMP and the
-digests of DEBUG answer one text. Each of those is a generator that yields after each piece of work, of half a
-millisecond at most, and returns the reply (``LongRead``).
+A read with many elements in its reply returns a ``LongReply`` (``later``) and is declared with ``sliced=True``. DUMP
+and the digests of DEBUG return a single string. They are generators that yield after at most half a millisecond of work
+and finally return the reply (``LongRead``).
 
-Guarantees: the reply is that of the moment at which the read began: it is made of a copy, which shares its memory with
-the collection (kvservice/structures).
+Guarantees: the reply shows the collection as it was when the read began. It is built from a copy-on-write copy
+(kvservice/structures).
 """
 
 from __future__ import annotations
@@ -23,15 +23,15 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import Collection, List, Members
 
 LONG_FROM: Final = 2000
-"""From so many elements on a collection is read some at a time: one to five milliseconds."""
+"""A collection with this many elements is read in slices: reading it at once takes 1 to 5 ms."""
 FREED_BLOCKS: Final = 1000
-"""Of a copy, at a time: 0.2 ms."""
+"""Blocks of a copy that are freed in one step: 0.2 ms."""
 PIECE: Final = 250
-"""Elements of a long reply that are made and encoded at a time: 0.05 to 1 ms."""
+"""Elements of a long reply that are built and encoded in one step: 0.05 to 1 ms."""
 COPY_SHARE: Final = 200
-"""To read an element takes at least as long as to copy so many."""
+"""Reading one element takes at least as long as copying this many."""
 HEAVY_BYTES: Final = 1024
-"""Elements that cost more on average are long texts."""
+"""A collection whose elements are larger than this on average counts as heavy."""
 
 Result = TypeVar("Result")
 Copied = TypeVar("Copied", bound=Collection)
@@ -39,17 +39,17 @@ Steps = Generator[None, None, Result]
 
 
 def is_long(value: Value | None) -> bool:
-    """Tell whether a value takes long to read."""
+    """Return whether a value takes long to read."""
     return value is not None and type(value) not in STRING_TYPES and len(cast("Collection", value)) >= LONG_FROM
 
 
 def is_long_part(count: int, size: int) -> bool:
-    """Tell whether reading some elements takes long, and longer than a copy of all ``size`` does."""
+    """Return whether reading ``count`` elements takes long, and longer than copying all ``size`` of them."""
     return count >= LONG_FROM and count * COPY_SHARE >= size
 
 
 def sliced(spec: CommandSpec) -> CommandSpec:
-    """Return the row of a read whose function may return a ``LongReply``. Its ``run`` makes all, with pauses."""
+    """Make ``start`` the function that may return a ``LongReply``, and let ``run`` build that reply with pauses."""
     start = spec.run
 
     def run(ctx: Context, args: Args) -> Reply:
@@ -67,12 +67,12 @@ def sliced(spec: CommandSpec) -> CommandSpec:
 
 
 def later(kind: type, value: Copied, pieces_of: Callable[[Copied], Iterator[list[Any]]]) -> LongReply:
-    """Return the reply whose elements come from a copy of a collection, which is made now."""
+    """Copy a collection now, and return a long reply whose elements are read from the copy later."""
     return later_of_all(kind, [value], lambda copies: pieces_of(copies[0]))
 
 
 def of_named(value: Copied, args: Args, shown: Callable[[Copied, Args], list[Any]]) -> Reply:
-    """Answer what a collection has for each member that a command names behind its key; later if they are many."""
+    """Reply with ``shown`` of the members named after the key, as a long reply if they are many."""
     if not is_long_part(len(args), len(value)):
         return shown(value, args[2:])
     reply = later(
@@ -85,7 +85,7 @@ def of_named(value: Copied, args: Args, shown: Callable[[Copied, Args], list[Any
 def later_of_all(
     kind: type, values: Sequence[Copied], pieces_of: Callable[[list[Copied]], Iterator[list[Any]]]
 ) -> LongReply:
-    """Do what ``later`` does with several collections. One that is named twice is copied once."""
+    """Like ``later``, for several collections. A collection that is named twice is copied once."""
     distinct = {id(value): value for value in values}
     copies = {place: cast("Copied", value.copy()) for place, value in distinct.items()}
     reply = LongReply(kind, pieces_of([copies[id(value)] for value in values]))
@@ -103,12 +103,12 @@ def spans(first: int, count: int, backwards: bool = False) -> Iterator[tuple[int
 
 
 def items_of(members: Members) -> Iterator[list[Any]]:
-    """Yield all items by position, some at a time."""
+    """Yield all items by position, in pieces."""
     return (members.items(*span) for span in spans(0, len(members)))
 
 
 def texts_of(copy: List, first: int, count: int, backwards: bool = False) -> Iterator[list[bytes]]:
-    """Yield a range of a list, some texts at a time, and use the list up: its ends are found faster than its middle."""
+    """Yield a range of a list in pieces. This consumes the list, because its ends are faster to reach."""
     copy.drop(len(copy) - first - count if backwards else first, left=not backwards)
     for _first, length in spans(0, count):
         yield copy.items(len(copy) - length, length)[::-1] if backwards else copy.items(0, length)
@@ -116,7 +116,7 @@ def texts_of(copy: List, first: int, count: int, backwards: bool = False) -> Ite
 
 
 def part_of(pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[list[Result]]:
-    """Yield up to ``count`` elements of some pieces, from a position on."""
+    """Yield up to ``count`` elements of the pieces, starting at position ``first``."""
     end = first + count
     for piece in pieces:
         yield piece[max(first, 0) : end]
@@ -126,7 +126,7 @@ def part_of(pieces: Iterable[list[Result]], first: int, count: int) -> Iterator[
 
 
 def at_once(steps: Steps[Result]) -> Result:
-    """Do all steps, with pauses, and return the result."""
+    """Run all steps, with pauses, and return the result."""
     while True:
         try:
             next(steps)
@@ -136,20 +136,20 @@ def at_once(steps: Steps[Result]) -> Result:
 
 
 def free(unused: Freed) -> None:
-    """Free what nobody uses any more, with pauses."""
+    """Free an unused structure, with pauses."""
     while unused.free(FREED_BLOCKS):
         pause()
 
 
 def empty(elements: list[Any]) -> None:
-    """Empty a list that nobody uses any more, with pauses: a million elements take 0.1 s to free."""
+    """Empty an unused list, with pauses: a million elements take 0.1 s to free."""
     while len(elements) > LONG_FROM:
         del elements[-LONG_FROM:]
         pause()
 
 
 def with_copy(value: Value, read: Callable[[Value], Steps[Result]]) -> Steps[Result]:
-    """Read a copy of a collection, which is made now, and free it."""
+    """Copy a collection now, and return the steps that read the copy and then free it."""
     if type(value) in STRING_TYPES:
         return read(value)
     return _with_own(cast("Collection", value).copy(), read)
@@ -163,7 +163,7 @@ def _with_own(copy: Collection, read: Callable[[Value], Steps[Result]]) -> Steps
 
 
 class LongRead:
-    """The steps of a read as dispatch/slicing/long_reads takes them."""
+    """Adapts a generator of steps to the ``Walk`` interface, for dispatch/slicing/long_reads."""
 
     def __init__(self, steps: Steps[Reply], keys: Sequence[bytes]) -> None:
         self.used: Sequence[bytes] = ()
@@ -172,7 +172,7 @@ class LongRead:
         self._reply: Reply = None
 
     def step(self, _budget_keys: int) -> bool:
-        """Do the next step; the keys count as used with the first one."""
+        """Run the next step. The first step reports the keys as used."""
         self.used, self._keys = self._keys, ()
         try:
             next(self._steps)
@@ -186,4 +186,4 @@ class LongRead:
         return self._reply
 
     def save_before(self, slot: int) -> None:
-        """Go on: copies do not change."""
+        """Do nothing: the read works on copies."""

@@ -1,6 +1,6 @@
-"""Sorting very many items some at a time: short runs are sorted, and then merged.
+"""Sorting very many items in slices: short runs are sorted first, and then merged.
 
-Guarantees: the order is that of ``sorted``, also of items that are equal.
+Guarantees: the order is that of ``sorted``, also among equal items.
 """
 
 from __future__ import annotations
@@ -13,20 +13,20 @@ from typing import Any, Final
 from kvservice.commands.base.sliced_reads import PIECE
 
 RUN: Final = 1000
-"""So many items are sorted at once: half a millisecond."""
+"""Items in one run: sorting them takes half a millisecond."""
 
 
 class Merger:
-    """Sorts once. It keeps the items until they are freed, because a million take 50 ms to free."""
+    """One sort. It keeps the items until ``free`` is called, because a million take 50 ms to free."""
 
     def __init__(self) -> None:
-        # The garbage collector stops looking at a tuple of texts and numbers, but never at a list.
+        # The garbage collector stops tracking a tuple of strings and numbers, but never a list.
         self._runs: list[tuple[Any, ...]] = []
 
     def in_order(
         self, pieces: Iterable[list[Any]], key: Callable[[Any], Any] | None, reverse: bool
     ) -> Iterator[list[Any]]:
-        """Yield an empty list for each piece that is taken in, and then the items in order, some at a time."""
+        """Yield an empty list for each piece of input, and then the sorted items in pieces."""
         run: list[Any] = []
         for piece in pieces:
             run += piece
@@ -39,6 +39,6 @@ class Merger:
             yield piece
 
     def free(self, blocks: int) -> bool:
-        """Free about so many items; tell whether there are more."""
+        """Free about ``blocks`` items, and return whether any are left."""
         del self._runs[-(blocks // RUN + 1) :]
         return bool(self._runs)

@@ -4,7 +4,7 @@ Layout of a payload: a type byte, the value (rdb/strings, rdb/collections), RDB 
 CRC-64/Redis of all before it (8 bytes), both little endian. The version written is 10: Redis 7.0 and everything after
 it restores that; versions up to 11 (Redis 7.2) are read.
 
-Guarantees: RESTORE accepts or raises RequestError, whatever the payload; no length it names is believed beyond what the
+Guarantees: RESTORE accepts or raises RequestError, whatever the payload; no length in it is trusted beyond what the
 payload can hold.
 Cost (one core, a million elements): DUMP takes 0.2 to 1.5 s in steps of a millisecond, and 10 to 100 ms at its end,
 when the payload is put together. RESTORE pauses too, and takes for elements of some 14 bytes: 0.1 s of the processor
@@ -59,7 +59,7 @@ def dumped(value: Value, limits: EncodingLimits) -> bytes:
 
 
 def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
-    """Make the payload of a value, some elements at a time."""
+    """Build the payload of a value in steps."""
     if type(value) in STRING_TYPES:
         return payload_of(bytes((STRING,)) + encoded_string(bytes(raw_of(value))))
     payload = Payload()
@@ -70,21 +70,21 @@ def dumping(value: Value, limits: EncodingLimits) -> Steps[bytes]:
 
 
 def payload_of(body: bytes) -> bytes:
-    """Return a payload, with version and checksum, of what it is to hold."""
+    """Return ``body`` with the version and the checksum appended."""
     payload = Payload()
     payload.add(body)
     return payload.close()
 
 
 class Payload:
-    """A payload that is put together from pieces."""
+    """A payload that is built from pieces."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
         self._checksum = 0
 
     def add(self, piece: bytes) -> None:
-        """Put a piece behind the others."""
+        """Append a piece."""
         self._pieces.append(piece)
         self._checksum = int(crc64(piece, self._checksum))
 
@@ -95,7 +95,7 @@ class Payload:
 
 
 def body_of_payload(payload: bytes) -> bytes:
-    """Return what a payload holds. Raise RequestError if version or checksum are wrong."""
+    """Return a payload without its footer. Raise RequestError if the version or the checksum is wrong."""
     version = int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
     if len(payload) < FOOTER_BYTES or version > VERSION_READ_MAX:
         raise RequestError(BAD_CHECKSUM)
@@ -116,18 +116,18 @@ def restored(payload: bytes, limits: EncodingLimits) -> Value:
 
 
 def check_restored(args: Args, length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if a compressed payload stands for a string of more than ``bytes_max``.
+    """Raise RequestError if a compressed payload expands to a string of more than ``bytes_max``.
 
-    What elements of a collection stand for is not looked at: that would take as long as restoring them.
+    The elements of a collection are not checked, because that would take as long as restoring them.
     """
     check_length(_length_unpacked(args), 0, bytes_max)
 
 
 def _length_unpacked(args: Args) -> int:
-    """Return the length of the string that a compressed payload stands for; 0 for any other payload."""
+    """Return the uncompressed length of a compressed string, or 0 for any other payload."""
     payload = args[3]
     if payload[:2] == bytes((STRING, LZF)):
-        # What is no payload is refused when it is restored.
+        # A damaged payload is refused later, by RESTORE itself.
         with suppress(BadPayload):
             _, position = length_at(payload, 2)
             return length_at(payload, position)[0]
@@ -135,7 +135,7 @@ def _length_unpacked(args: Args) -> int:
 
 
 def begin_dump(ctx: Context, args: Args) -> LongRead | None:
-    """Begin a DUMP if it is one of a large collection."""
+    """Start DUMP as a read in steps if the value is a large collection."""
     value = ctx.db.get(args[1])
     if value is None or not is_long(value):
         return None
@@ -160,13 +160,13 @@ def dump(ctx: Context, args: Args) -> Reply:
 
 
 def level_of(args: Args) -> int:
-    """Return the feature level of what a RESTORE brings."""
+    """Return the feature level that the payload of a RESTORE needs."""
     kind = args[3][:1]
     return COLLECTIONS_LEVEL if kind and (kind[0] in READERS or kind[0] in STREAMS) else OLDEST_LEVEL
 
 
 class RestoreOptions:
-    """The option words of a RESTORE."""
+    """The options of a RESTORE."""
 
     __slots__ = ("absolute", "counter", "idle_seconds", "replaces")
 
@@ -215,7 +215,7 @@ def restore(ctx: Context, args: Args) -> Reply:
     if ttl_ms < 0 or deadline_ms > INT64_MAX:
         raise RequestError("Invalid TTL value, must be >= 0")
     if level_of(args) > ctx.tables.level:
-        # It stands in the log of a version that knew no collections, and answered so.
+        # The entry was written by a release without collections, which gave this error. Replay must give it too.
         body_of_payload(args[3])
         raise RequestError(BAD_FORMAT)
     value = restored(args[3], ctx.thresholds)
@@ -223,14 +223,14 @@ def restore(ctx: Context, args: Args) -> Reply:
         dropped(ctx, key)
         return OK
     db.replace(key, value, deadline_ms or None)
-    _restore_use(ctx, key, options)
+    _restore_lru_and_lfu(ctx, key, options)
     if ctx.on_event is not None:
         ctx.on_event(GENERIC, b"restore", key)
     return OK
 
 
-def _restore_use(ctx: Context, key: bytes, options: RestoreOptions) -> None:
-    # Local to this node and outside the state, as all of keyspace/access.
+def _restore_lru_and_lfu(ctx: Context, key: bytes, options: RestoreOptions) -> None:
+    # LRU and LFU data is local to this node and not replicated (keyspace/access).
     now_ms = ctx.clock.now_ms
     access = ctx.db.access if options.idle_seconds is None else ctx.db.track_use(now_ms)
     if access is not None:

@@ -1,8 +1,8 @@
-"""Commands that give keys a deadline, take it away, and tell it.
+"""Commands that set, remove and read the expiry time of a key.
 
-Guarantees: a relative time becomes absolute by the stamp of the entry, so that it is the same on every node; a deadline
-that has passed already removes the key.
-Reference: the Redis command pages of EXPIRE, PERSIST, TTL and their kin.
+Guarantees: a relative time is added to the entry's timestamp, so the expiry time is the same on every node. An expiry
+time in the past deletes the key.
+Reference: the Redis command pages of EXPIRE, PERSIST, TTL and their variants.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ command = CommandGroup("generic")
 
 
 def expirer(name: str, unit_ms: int, relative: bool) -> Handler:
-    """Return the function of one command of the EXPIRE family; ``unit_ms`` is 1 or 1000."""
+    """Return the function of one command among EXPIRE and its variants; ``unit_ms`` is 1 or 1000."""
 
     def expire(ctx: Context, args: Args) -> Reply:
         conditions = _conditions(args) if len(args) > 3 else frozenset()
@@ -69,7 +69,7 @@ def _conditions(args: Args) -> frozenset[bytes]:
 
 
 def _allowed(conditions: frozenset[bytes], current_ms: int | None, deadline_ms: int) -> bool:
-    """Tell whether the new deadline may be set; a key without one counts as living for ever."""
+    """Return whether the conditions allow the new expiry time. A key without one has an infinite TTL."""
     if b"NX" in conditions and current_ms is not None:
         return False
     if b"XX" in conditions and current_ms is None:
@@ -108,10 +108,10 @@ def persist(ctx: Context, args: Args) -> Reply:
     return 1
 
 
-def deadline_reader(unit: Callable[[int], int], relative: bool) -> Handler:
-    """Return the function of one command of the TTL family; seconds are rounded to the nearest."""
+def expiry_reader(unit: Callable[[int], int], relative: bool) -> Handler:
+    """Return the function of one command among TTL and its variants; seconds are rounded to the nearest."""
 
-    def read_deadline(ctx: Context, args: Args) -> Reply:
+    def read_expiry(ctx: Context, args: Args) -> Reply:
         if ctx.db.get(args[1]) is None:
             ctx.missed(args[1])
             return MISSING
@@ -121,7 +121,7 @@ def deadline_reader(unit: Callable[[int], int], relative: bool) -> Handler:
             return PERSISTENT
         return unit(deadline_ms - ctx.clock.now_ms if relative else deadline_ms)
 
-    return read_deadline
+    return read_expiry
 
 
 def _seconds(time_ms: int) -> int:
@@ -129,7 +129,7 @@ def _seconds(time_ms: int) -> int:
 
 
 command.add(
-    deadline_reader(_seconds, True), "ttl key:0", "readonly fast", keys="RO access", since="1.0.0", level=1,
+    expiry_reader(_seconds, True), "ttl key:0", "readonly fast", keys="RO access", since="1.0.0", level=1,
     tips="nondeterministic_output", touches_keys=False, summary="Tells how many seconds a key has left.",
 )  # fmt: skip
 
@@ -139,14 +139,14 @@ def _milliseconds(time_ms: int) -> int:
 
 
 command.add(
-    deadline_reader(_milliseconds, True), "pttl key:0", "readonly fast", keys="RO access", since="2.6.0", level=1,
+    expiry_reader(_milliseconds, True), "pttl key:0", "readonly fast", keys="RO access", since="2.6.0", level=1,
     tips="nondeterministic_output", touches_keys=False, summary="Tells how many ms a key has left.",
 )  # fmt: skip
 command.add(
-    deadline_reader(_seconds, False), "expiretime key:0", "readonly fast", keys="RO access", since="7.0.0", level=1,
+    expiry_reader(_seconds, False), "expiretime key:0", "readonly fast", keys="RO access", since="7.0.0", level=1,
     touches_keys=False, summary="Tells the deadline of a key in s.",
 )  # fmt: skip
 command.add(
-    deadline_reader(_milliseconds, False), "pexpiretime key:0", "readonly fast", keys="RO access", since="7.0.0",
+    expiry_reader(_milliseconds, False), "pexpiretime key:0", "readonly fast", keys="RO access", since="7.0.0",
     level=1, touches_keys=False, summary="Tells the deadline of a key in ms.",
 )  # fmt: skip

@@ -1,9 +1,9 @@
 """Commands on keys of any type: existence, removal, renaming, copying, and whole databases.
 
-Guarantees: errors are raised before anything changed; a key keeps its deadline when it is renamed, moved or copied.
-Leaves to the caller: freeing what FLUSHDB and FLUSHALL dropped (keyspace/lazy_free); both are asynchronous by nature,
+Guarantees: errors are raised before anything changed; a key keeps its TTL when it is renamed, moved or copied.
+Leaves to the caller: freeing what FLUSHDB and FLUSHALL dropped (keyspace/lazy_free); that is always done lazily,
 so ASYNC and SYNC mean the same.
-Reference: the Redis command pages of the generic and server groups. Deadlines are in ``expire``, SCAN and KEYS in
+Reference: the Redis command pages of the generic and server groups. Expiry is in ``expire``, SCAN and KEYS in
 ``scan``, DUMP and RESTORE in ``dump``, OBJECT in ``objects``.
 """
 
@@ -29,8 +29,8 @@ from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
-plain: Final = load("kvservice.state_machine.fast_path")
-"""The compiled loops over a database; None where Python does it."""
+_compiled: Final = load("kvservice.state_machine.fast_path")
+"""The compiled loops over a database, or None if they are not built."""
 
 NO_SUCH_KEY: Final = "no such key"
 SAME_OBJECTS: Final = "source and destination objects are the same"
@@ -66,14 +66,14 @@ command.add(
 
 def _delete_some(ctx: Context, keys: Args) -> int:
     if ctx.on_event is not None:
-        return _delete_and_tell(ctx, keys, ctx.on_event)
-    # The compiled loop knows no fork.
-    if plain is not None and type(ctx.db) is Database:
-        return cast(int, plain.delete_all(ctx.db, [*keys]))
+        return _delete_and_notify(ctx, keys, ctx.on_event)
+    # The compiled loop cannot work on a fork of the database.
+    if _compiled is not None and type(ctx.db) is Database:
+        return cast(int, _compiled.delete_all(ctx.db, [*keys]))
     return ctx.db.delete_all(keys)
 
 
-def _delete_and_tell(ctx: Context, keys: Args, on_event: Callable[[bytes, bytes, bytes], None]) -> int:
+def _delete_and_notify(ctx: Context, keys: Args, on_event: Callable[[bytes, bytes, bytes], None]) -> int:
     found = 0
     for key in keys:
         if ctx.db.delete(key):
@@ -140,7 +140,7 @@ def rename(ctx: Context, args: Args) -> Reply:
     value = _existing(ctx, args[1])
     if args[1] != args[2]:
         _move(ctx.db, args[1], ctx.db, args[2], value)
-        _tell_renamed(ctx, args)
+        _notify_renamed(ctx, args)
     return OK
 
 
@@ -154,18 +154,18 @@ def rename_if_absent(ctx: Context, args: Args) -> Reply:
     if args[1] == args[2] or ctx.db.get(args[2]) is not None:
         return 0
     _move(ctx.db, args[1], ctx.db, args[2], value)
-    _tell_renamed(ctx, args)
+    _notify_renamed(ctx, args)
     return 1
 
 
-def _tell_renamed(ctx: Context, args: Args) -> None:
+def _notify_renamed(ctx: Context, args: Args) -> None:
     if ctx.on_event is not None:
         ctx.on_event(GENERIC, b"rename_from", args[1])
         ctx.on_event(GENERIC, b"rename_to", args[2])
 
 
-def _tell_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
-    """Tell what happened to a key of another database than the command's."""
+def _notify_in(ctx: Context, db: Database, name: bytes, key: bytes) -> None:
+    """Send a keyspace notification for a key in another database than the command's."""
     if ctx.on_event is not None:
         own, ctx.db = ctx.db, db
         ctx.on_event(GENERIC, name, key)
@@ -190,7 +190,7 @@ def copy(ctx: Context, args: Args) -> Reply:
     if target.get(target_key) is not None and not replaces:
         return 0
     target.replace(target_key, type_of(value).copied(value), ctx.db.expiry_of(source_key))
-    _tell_in(ctx, target, b"copy_to", target_key)
+    _notify_in(ctx, target, b"copy_to", target_key)
     return 1
 
 
@@ -206,7 +206,7 @@ def move(ctx: Context, args: Args) -> Reply:
     _move(ctx.db, args[1], target, args[1], value)
     if ctx.on_event is not None:
         ctx.on_event(GENERIC, b"move_from", args[1])
-        _tell_in(ctx, target, b"move_to", args[1])
+        _notify_in(ctx, target, b"move_to", args[1])
     return 1
 
 
@@ -244,7 +244,7 @@ def _move(source: Database, key: bytes, target: Database, new_key: bytes, value:
 
 
 def database_number(ctx: Context, text: bytes, message: str = "") -> int:
-    """Return the number of a database that ``text`` names. Raise RequestError, with ``message`` for a bad number."""
+    """Parse a database number. Raise RequestError, with ``message`` if one is given."""
     number = integer(text, message) if message else integer(text)
     if not INT32_MIN <= number <= INT32_MAX:
         raise RequestError(message or f"value is out of range, value must between {INT32_MIN} and {INT32_MAX}")
@@ -252,7 +252,7 @@ def database_number(ctx: Context, text: bytes, message: str = "") -> int:
 
 
 def database_of(ctx: Context, text: bytes) -> Database:
-    """Return the database whose number ``text`` spells. Raise RequestError."""
+    """Return the database with the number in ``text``. Raise RequestError."""
     return _database(ctx, database_number(ctx, text))
 
 

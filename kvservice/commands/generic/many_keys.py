@@ -1,7 +1,7 @@
-"""Reads of very many keys, some at a time: EXISTS and TOUCH; MGET is in types/strings.
+"""EXISTS and TOUCH of very many keys, in steps. MGET builds on this (commands/strings/strings).
 
-Guarantees: the reply is that of the moment at which the read began.
-Leaves to the caller: telling of slots that are about to change (dispatch/slicing/long_reads).
+Guarantees: the reply shows the keys as they were when the read began.
+Leaves to the caller: calling ``save_before`` for each slot that is about to change (dispatch/slicing/long_reads).
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from kvservice.state_machine.context import Context
 
 
 class ManyKeys:
-    """How many of the keys that a command names exist."""
+    """Counts how many of a command's keys exist."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
         self._ctx, self._args = ctx, args
         self._values, self._deadlines = list(ctx.db.values), list(ctx.db.expires)
         self._now_ms = ctx.clock.now_ms
         self._kept: set[int] = set()
-        """Slots that have changed since."""
+        """The slots that were copied because they changed after the read began."""
         self._next = 1
         self._live = 0
         self.used: Sequence[bytes] = ()
 
     def save_before(self, slot: int) -> None:
-        """Keep a slot that is about to change."""
+        """Copy a slot that is about to change."""
         if slot in self._kept:
             return
         self._kept.add(slot)
@@ -58,7 +58,7 @@ class ManyKeys:
         return self._next >= len(self._args)
 
     def take(self, found: list[Value | None]) -> None:
-        """Take the values at the next keys."""
+        """Add the values of the next keys to the result."""
         self._live += len(found) - found.count(None)
 
     def reply(self) -> Reply:

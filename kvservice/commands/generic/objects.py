@@ -1,8 +1,8 @@
-"""OBJECT: what Redis shows of a value's inside.
+"""OBJECT: the encoding, reference count, idle time and access frequency of a value.
 
-Guarantees: ENCODING and REFCOUNT answer as Redis 7.2 does for the same history. IDLETIME and FREQ tell what this node
-has seen since it began to track use: IDLETIME is a lower bound, and where no eviction policy tracks use, the first one
-begins it, and an hour without another one ends it (keyspace/access).
+Guarantees: ENCODING and REFCOUNT answer as Redis 7.2 does after the same commands. IDLETIME and FREQ report what this
+node has seen since it started tracking accesses, so IDLETIME is a lower bound. If no eviction policy tracks accesses,
+the first IDLETIME starts the tracking, and an hour without another one stops it (keyspace/access).
 Reference: the Redis command pages of OBJECT.
 """
 

@@ -1,12 +1,12 @@
-"""SCAN and KEYS: walking the keyspace.
+"""SCAN and KEYS: iterating over the keyspace.
 
-A cursor is a place, not a state: slot times 2^32 plus a position inside the slot, and a key's position is the CRC-32
-of its name. Both depend on the name alone. So a key that is there throughout is met when the walk passes its place,
-however many others come and go, on whatever node, before and after a failover; and a cursor costs nothing to keep.
+A cursor is a position and needs no state on the server: the slot times 2^32, plus a position inside the slot. A key's
+position is the CRC-32 of its name, so both parts depend on the name alone. A key that exists throughout is therefore
+found when the scan passes its position, whatever other keys are added or removed, on any node, and across failovers.
 
-Guarantees: SCAN returns every key that exists from the beginning of a walk to its end. A call returns about COUNT keys
-before filters; those with the same position come together, so that the next cursor can stand behind them.
-Leaves to the caller: nothing; cursors may be used at any time, by anyone.
+Guarantees: SCAN returns every key that exists from the start of an iteration to its end. A call returns about COUNT
+keys before filtering. Keys with the same position are returned together, so that the next cursor can point past them.
+Leaves to the caller: nothing; any client may use a cursor at any time.
 Reference: the Redis command pages of SCAN and KEYS.
 """
 
@@ -30,7 +30,7 @@ from kvservice.protocol.table import Args, Walk
 from kvservice.state_machine.context import Context
 
 AT_ONCE_KEYS: Final = 5_000
-"""So many are looked at without a break: some ms."""
+"""Up to this many keys are read without a pause: a few ms."""
 POSITION_BITS: Final = 32
 COUNT_DEFAULT: Final = 10
 CURSOR_MAX: Final = (1 << 64) - 1
@@ -40,7 +40,7 @@ command = CommandGroup("generic")
 
 
 def parse_cursor(text: bytes) -> int:
-    """Return the cursor that ``text`` spells, as C's strtoul reads it. Raise RequestError."""
+    """Parse a cursor as C's strtoul does. Raise RequestError."""
     if not text:
         return 0
     if not CURSOR_FORM.fullmatch(text) or len(text) > 64:
@@ -73,7 +73,7 @@ def options_of(args: Args, start: int, *, has_type: bool = True) -> tuple[int, b
 
 
 def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
-    """Return the cursor behind about ``count`` keys from ``cursor`` on, 0 at the end, and the live ones of them."""
+    """Scan about ``count`` keys from ``cursor``. Return the next cursor, 0 at the end, and the unexpired keys."""
     slot, position = cursor >> POSITION_BITS, cursor & ((1 << POSITION_BITS) - 1)
     found: list[bytes] = []
     values = db.values
@@ -100,7 +100,7 @@ def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
 
 
 def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[bytes], int | None]:
-    """Return live keys of a slot from a position on; and the last position if ``wanted`` keys were before its end."""
+    """Return unexpired keys of a slot from a position on, and the last position read if the slot has more."""
     crowded = db.crowded.get(slot)
     if crowded is not None:
         ordered = crowded.from_position(position, wanted)
@@ -116,7 +116,7 @@ def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[byt
 
 
 def begin_keys(ctx: Context, args: Args) -> Walk | None:
-    """Begin KEYS in slices where there are very many."""
+    """Start KEYS as a read in steps if the database is large."""
     return None if ctx.db.key_count <= AT_ONCE_KEYS or is_literal(args[1]) else Listing(ctx, args[1])
 
 
@@ -138,7 +138,7 @@ def keys(ctx: Context, args: Args) -> Reply:
 
 
 def begin_scan(ctx: Context, args: Args) -> Walk | None:
-    """Begin SCAN in slices where it asks for very many."""
+    """Start SCAN as a read in steps if COUNT is large."""
     parse_cursor(args[1])
     count, _pattern, _type_name = options_of(args, 2)
     return None if min(count, ctx.db.key_count) <= AT_ONCE_KEYS else LongScan(ctx, args)
@@ -165,7 +165,7 @@ def scan(ctx: Context, args: Args) -> Reply:
 
 
 class Listing:
-    """KEYS in slices: the keys as they are when it begins."""
+    """KEYS in steps. The reply has the keys that existed at the start."""
 
     def __init__(self, ctx: Context, pattern: bytes) -> None:
         self._values, self._deadlines = list(ctx.db.values), list(ctx.db.expires)
@@ -173,17 +173,17 @@ class Listing:
         self._matches = None if pattern == b"*" else matcher(pattern)
         self._slot = 0
         self._early: dict[int, list[bytes]] = {}
-        """What was found in later slots that have changed since."""
+        """The matches of slots that changed before the read reached them."""
         self._found: list[bytes] = []
         self.used: Sequence[bytes] = ()
 
     def save_before(self, slot: int) -> None:
-        """Look at a slot that is about to change."""
+        """Read a slot early, because it is about to change."""
         if slot >= self._slot and slot not in self._early:
             self._early[slot] = self._matching(slot)
 
     def step(self, budget_keys: int) -> bool:
-        """Look at the next slots."""
+        """Read the next slots."""
         while self._slot < SLOTS and budget_keys > 0:
             slot = self._slot
             if size := len(self._values[slot]):
@@ -206,7 +206,7 @@ class Listing:
 
 
 class LongScan:
-    """SCAN with a large COUNT in slices: as several calls, one behind the other."""
+    """SCAN with a large COUNT, run as a series of smaller SCANs."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
         self._ctx, self._db = ctx, ctx.db
@@ -217,10 +217,10 @@ class LongScan:
         self.used: Sequence[bytes] = ()
 
     def save_before(self, _slot: int) -> None:
-        """Keep nothing: a walk meets what is there throughout."""
+        """Save nothing: SCAN promises only the keys that exist throughout."""
 
     def step(self, budget_keys: int) -> bool:
-        """Look at the next keys."""
+        """Scan the next keys."""
         count = min(self._left, budget_keys)
         self._ctx.db = self._db
         page = scan(self._ctx, [b"SCAN", self._cursor, *self._filters, b"COUNT", b"%d" % count])

@@ -1,13 +1,13 @@
-"""HSCAN, SSCAN and ZSCAN: walking the members of a collection.
+"""HSCAN, SSCAN and ZSCAN: iterating over the members of a collection.
 
-A small collection comes in one call, as Redis has it. A large one is walked from its last position down, and the cursor
-says how many positions are left. A member never moves to a later position (kvservice/structures), so one that the walk
-has not met yet stays in front of it.
+As in Redis, a small collection is returned in one call. A large one is scanned from its last position down, and the
+cursor is the number of positions left. A member never moves to a higher position (kvservice/structures), so the scan
+cannot miss one that it has not reached yet.
 
-Guarantees: a walk returns every member that is there from its beginning to its end, whatever is added or removed
-meanwhile, on whatever node, before and after a failover. A cursor costs nothing to keep.
-Leaves to the caller: saying which collections are small; ``in_their_places`` where a command such as SUNIONSTORE
-puts another collection in the place of a large one.
+Guarantees: an iteration returns every member that exists from its start to its end, whatever is added or removed
+meanwhile, on any node, and across failovers. A cursor needs no state on the server.
+Leaves to the caller: deciding which collections are small; calling ``in_their_places`` when a command such as
+SUNIONSTORE replaces a large collection.
 Reference: the Redis command pages of HSCAN, SSCAN and ZSCAN.
 """
 
@@ -37,10 +37,10 @@ def scan_members(
     whole: Callable[[Walked], Sequence[Any] | None],
     texts: Callable[[Sequence[Any]], list[Reply]],
 ) -> Reply:
-    """Answer the next cursor and some members.
+    """Return the next cursor and a page of members. Raise WrongType or RequestError.
 
-    ``whole`` returns all items of a small collection in the order in which Redis shows them, and None of a large one.
-    ``texts`` returns what the reply has for some items. Raise WrongType and RequestError.
+    ``whole`` returns all items of a small collection in Redis's order, and None for a large one. ``texts`` converts
+    items to elements of the reply.
     """
     cursor = parse_cursor(args[2])
     members = read(ctx, args[1], wanted)
@@ -77,9 +77,9 @@ def page(size: int, cursor: int, count: int) -> tuple[int, int]:
 
 
 def in_their_places(before: Placed, after: Placed) -> Placed:
-    """Return what a command is about to put in the place of a collection, in an order that keeps a walk's promise.
+    """Reorder ``after``, which is about to replace ``before``, so that running scans miss no member.
 
-    The members that stay come first, in the same order. ``after`` is used up.
+    The members that stay come first, in their old order. ``after`` is consumed.
     """
     placed = type(after)()
     items: list[Any]

@@ -1,11 +1,11 @@
-"""SORT and SORT_RO: the elements of a list, set or sorted set in another order, or what other keys hold for them.
+"""SORT and SORT_RO: sort the elements of a list, set or sorted set, optionally by values of other keys.
 
-A pattern such as ``weight_*`` or ``user_*->age`` names a key, or the field of a hash, for each element: ``BY`` sorts by
-what is there, ``GET`` answers it.
+A pattern such as ``weight_*`` or ``user_*->age`` names a key, or a field of a hash, for each element. ``BY`` sorts by
+those values, and ``GET`` returns them.
 
-Guarantees: the order is the same on every node, also of elements that weigh the same.
-Departs from Redis: members of a set BY a pattern without a star come in the order in which they were added, also in
-scripts. ALPHA goes by bytes, as Redis does in the locale C.
+Guarantees: the order is the same on every node, also among elements of equal weight.
+Departs from Redis: with a BY pattern without a star, the members of a set come in insertion order, also in scripts.
+ALPHA compares bytes, as Redis does in the C locale.
 Reference: the Redis command pages of SORT and SORT_RO; redis/src/sort.c.
 """
 
@@ -35,7 +35,7 @@ from replication.feature_level import CORRECTED_LEVEL
 Sortable = List | Set | SortedSet
 
 INTSET: Final = 0
-"""The form of a set of integers, which Redis keeps in order."""
+"""The encoding of a set of integers, which Redis keeps in order."""
 STORED_BYTES_MAX: Final = 256 * 1024 * 1024
 """With GET, each of many elements can find the same large value, so the result is not bounded by the data."""
 WORDS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1, b"STORE": 1}
@@ -48,7 +48,7 @@ command = CommandGroup("generic")
 
 
 class Pattern:
-    """A pattern with a star, for which the text of an element is put."""
+    """A BY or GET pattern. Each element replaces its star in turn."""
 
     __slots__ = ("after", "before", "field", "is_element", "is_fixed")
 
@@ -64,13 +64,13 @@ class Pattern:
         self.field = text[arrow + 2 :]
 
     def found(self, ctx: Context, texts: list[bytes]) -> list[bytes | None]:
-        """Return what there is for each of some elements."""
+        """Return the value that the pattern selects for each element, or None."""
         if self.is_element:
             return cast("list[bytes | None]", texts)
         if self.is_fixed:
             return [None] * len(texts)
         before, after, field, find = self.before, self.after, self.field, ctx.db.get
-        # What many equal elements find is copied once.
+        # Equal elements share one lookup and one copy of the value.
         values = {text: find(before + text + after) for text in texts}
         missing = [text for text in texts if values[text] is None]
         for text in missing:
@@ -83,8 +83,8 @@ class Pattern:
         return [*map(found.get, texts)]
 
 
-class Wish:
-    """What the options of a SORT ask for."""
+class SortOptions:
+    """The parsed options of a SORT."""
 
     __slots__ = ("by", "count", "descending", "first", "gets", "is_alpha", "is_sorted", "target")
 
@@ -121,86 +121,86 @@ class Wish:
             self.descending = word == b"DESC"
 
     def part_of(self, length: int) -> tuple[int, int]:
-        """Return the first position and the number of elements that LIMIT leaves of so many."""
+        """Return the first position and the count that LIMIT selects among ``length`` elements."""
         first = min(max(self.first, 0), length)
         return first, min(length - first, length if self.count < 0 else self.count)
 
 
-def sorted_texts(ctx: Context, value: Sortable, wish: Wish) -> list[bytes]:
-    """Return the elements that are asked for, in their order. Raise RequestError."""
-    first, count = wish.part_of(len(value))
-    if not wish.is_sorted:
+def sorted_texts(ctx: Context, value: Sortable, options: SortOptions) -> list[bytes]:
+    """Return the selected elements in sorted order. Raise RequestError."""
+    first, count = options.part_of(len(value))
+    if not options.is_sorted:
         if type(value) is Set:
-            return _members(value, wish)[first : first + count]
-        return _as_they_are(cast("List | SortedSet", value), first, count, wish.descending)
+            return _members(value, options)[first : first + count]
+        return _in_stored_order(cast("List | SortedSet", value), first, count, options.descending)
     texts = _texts_of(value)
-    if wish.by is not None and wish.is_alpha:
-        # An element that finds nothing comes first.
-        compared = _up_to_zero if wish.target is None else bytes
-        keys = [(text is not None, compared(text or b"")) for text in wish.by.found(ctx, texts)]
-        places = sorted(range(len(texts)), key=keys.__getitem__, reverse=wish.descending)
+    if options.by is not None and options.is_alpha:
+        # An element whose BY key is missing sorts first.
+        compared = _up_to_zero if options.target is None else bytes
+        keys = [(text is not None, compared(text or b"")) for text in options.by.found(ctx, texts)]
+        places = sorted(range(len(texts)), key=keys.__getitem__, reverse=options.descending)
         return [texts[at] for at in places[first : first + count]]
-    if wish.is_alpha:
-        is_cut = wish.target is None and any(b"\0" in text for text in texts)
-        texts.sort(key=_up_to_zero if is_cut else None, reverse=wish.descending)
+    if options.is_alpha:
+        is_cut = options.target is None and any(b"\0" in text for text in texts)
+        texts.sort(key=_up_to_zero if is_cut else None, reverse=options.descending)
         return texts[first : first + count]
-    weights = weights_of(texts if wish.by is None else [text or b"0" for text in wish.by.found(ctx, texts)])
-    # Numbers alone are compared several times as fast as pairs. Texts decide only among equal weights.
+    weights = weights_of(texts if options.by is None else [text or b"0" for text in options.by.found(ctx, texts)])
+    # Two stable sorts are several times faster than one sort of pairs. The element breaks ties of weight.
     places = list(range(len(texts)))
     if len(set(weights)) < len(weights):
-        places.sort(key=texts.__getitem__, reverse=wish.descending)
-    places.sort(key=weights.__getitem__, reverse=wish.descending)
+        places.sort(key=texts.__getitem__, reverse=options.descending)
+    places.sort(key=weights.__getitem__, reverse=options.descending)
     return [texts[at] for at in places[first : first + count]]
 
 
 def _up_to_zero(text: bytes) -> bytes:
-    """Return what ALPHA compares of a text. Redis looks behind a zero byte only if it stores the result."""
+    """Return the part that ALPHA compares. Redis compares past a zero byte only with STORE."""
     return text.partition(b"\0")[0]
 
 
-def _is_long(value: Sortable, wish: Wish) -> bool:
-    """Tell whether a read is to be a long reply. One that looks at other keys has no copy of those."""
-    if wish.gets or (wish.is_sorted and wish.by is not None) or (type(value) is Set and value.form == INTSET):
+def _is_long(value: Sortable, options: SortOptions) -> bool:
+    """Return whether to use a long reply. A sort that reads other keys cannot: those keys are not copied."""
+    if options.gets or (options.is_sorted and options.by is not None) or (type(value) is Set and value.form == INTSET):
         return False
-    return len(value) >= LONG_FROM if wish.is_sorted else is_long_part(wish.part_of(len(value))[1], len(value))
+    return len(value) >= LONG_FROM if options.is_sorted else is_long_part(options.part_of(len(value))[1], len(value))
 
 
-def _sorted_later(ctx: Context, value: Sortable, wish: Wish) -> Reply:
-    """Return what ``sorted_texts`` does as a long reply."""
+def _sorted_later(ctx: Context, value: Sortable, options: SortOptions) -> Reply:
+    """Return the result of ``sorted_texts`` as a long reply."""
     merger = Merger()
-    reply = later(list, value, lambda copy: _sorted_in_pieces(ctx, copy, wish, merger))
+    reply = later(list, value, lambda copy: _sorted_in_pieces(ctx, copy, options, merger))
     reply.copies.append(merger)
     return reply
 
 
-def _sorted_in_pieces(ctx: Context, copy: Sortable, wish: Wish, merger: Merger) -> Iterator[list[bytes]]:
-    """Yield what ``sorted_texts`` returns, some at a time. A list is used up."""
-    first, count = wish.part_of(len(copy))
-    if not wish.is_sorted and not (type(copy) is Set and wish.target is not None):
-        return _in_pieces(copy, first, count, wish.descending)
+def _sorted_in_pieces(ctx: Context, copy: Sortable, options: SortOptions, merger: Merger) -> Iterator[list[bytes]]:
+    """Yield the result of ``sorted_texts`` in pieces. This consumes a list."""
+    first, count = options.part_of(len(copy))
+    if not options.is_sorted and not (type(copy) is Set and options.target is not None):
+        return _in_pieces(copy, first, count, options.descending)
     pieces = _in_pieces(copy, 0, len(copy), descending=False)
-    if not wish.is_sorted or (wish.is_alpha and wish.by is None):
-        ordered = merger.in_order(pieces, _up_to_zero if wish.target is None else None, wish.descending)
+    if not options.is_sorted or (options.is_alpha and options.by is None):
+        ordered = merger.in_order(pieces, _up_to_zero if options.target is None else None, options.descending)
     else:
-        weighed = (_weighed(ctx, texts, wish) for texts in pieces)
-        merged = merger.in_order(weighed, itemgetter(0, 1) if wish.is_alpha else None, wish.descending)
+        weighed = (_weighed(ctx, texts, options) for texts in pieces)
+        merged = merger.in_order(weighed, itemgetter(0, 1) if options.is_alpha else None, options.descending)
         ordered = ([each[-1] for each in some] for some in merged)
     # With a count of 0 an element that is no number is still an error, so one element is asked for.
     return part_of(ordered, first, count) if count else ([] for _ in part_of(ordered, 0, 1))
 
 
-def _weighed(ctx: Context, texts: list[bytes], wish: Wish) -> list[tuple[object, ...]]:
-    """Return each element behind what it is sorted by."""
-    found = texts if wish.by is None else wish.by.found(ctx, texts)
-    if not wish.is_alpha:
-        weights = weights_of(texts if wish.by is None else [text or b"0" for text in found])
+def _weighed(ctx: Context, texts: list[bytes], options: SortOptions) -> list[tuple[object, ...]]:
+    """Return a tuple for each element: its sort key, followed by the element."""
+    found = texts if options.by is None else options.by.found(ctx, texts)
+    if not options.is_alpha:
+        weights = weights_of(texts if options.by is None else [text or b"0" for text in found])
         return list(zip(weights, texts, strict=True))
-    compared = _up_to_zero if wish.target is None else bytes
+    compared = _up_to_zero if options.target is None else bytes
     return [(by is not None, compared(by or b""), text) for by, text in zip(found, texts, strict=True)]
 
 
 def _in_pieces(copy: Sortable, first: int, count: int, descending: bool) -> Iterator[list[bytes]]:
-    """Yield a range of elements as they stand, some at a time. A set has no direction."""
+    """Yield a range of elements in stored order, in pieces. ``descending`` has no effect on a set."""
     if isinstance(copy, Set):
         return (copy.items(*span) for span in spans(first, count))
     if descending:
@@ -216,14 +216,14 @@ def _texts_of(value: Sortable) -> list[bytes]:
     return cast("list[bytes]", value.items())
 
 
-def _members(value: Set, wish: Wish) -> list[bytes]:
-    if wish.target is not None:
+def _members(value: Set, options: SortOptions) -> list[bytes]:
+    if options.target is not None:
         # What is stored must not depend on the order of a set.
-        return sorted(value.items(), reverse=wish.descending)
+        return sorted(value.items(), reverse=options.descending)
     return sorted(value.items(), key=int) if value.form == INTSET else value.items()
 
 
-def _as_they_are(value: List | SortedSet, first: int, count: int, descending: bool) -> list[bytes]:
+def _in_stored_order(value: List | SortedSet, first: int, count: int, descending: bool) -> list[bytes]:
     if descending:
         first = len(value) - first - count
     if type(value) is SortedSet:
@@ -234,7 +234,7 @@ def _as_they_are(value: List | SortedSet, first: int, count: int, descending: bo
 
 
 def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
-    wish = Wish(args, may_store)
+    options = SortOptions(args, may_store)
     value = ctx.db.get(args[1])
     ctx.hits += value is not None
     if value is None:
@@ -243,24 +243,24 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
     if type(value) not in (List, Set, SortedSet):
         raise WrongType
     value = cast("Sortable", value)
-    if not may_store and _is_long(value, wish):
-        return _sorted_later(ctx, value, wish)
-    looked_at = wish.part_of(len(value))[1] if not wish.is_sorted and type(value) is not Set else len(value)
-    ctx.expect(looked_at)
-    if not is_long_part(looked_at, len(value)) or (type(value) is Set and value.form == INTSET):
-        return _settled(ctx, [sorted_texts(ctx, value, wish)], wish)
+    if not may_store and _is_long(value, options):
+        return _sorted_later(ctx, value, options)
+    read_count = options.part_of(len(value))[1] if not options.is_sorted and type(value) is not Set else len(value)
+    ctx.expect(read_count)
+    if not is_long_part(read_count, len(value)) or (type(value) is Set and value.form == INTSET):
+        return _reply_or_store(ctx, [sorted_texts(ctx, value, options)], options)
     merger, copy = Merger(), value.copy()
-    reply = _settled(ctx, paced(_sorted_in_pieces(ctx, copy, wish, merger)), wish)
+    reply = _reply_or_store(ctx, paced(_sorted_in_pieces(ctx, copy, options, merger)), options)
     free(merger)
     free(copy)
     return reply
 
 
-def _settled(ctx: Context, parts: Iterable[list[bytes]], wish: Wish) -> Reply:
-    """Answer the sorted elements, or what GET finds for them; or store that."""
-    patterns = [*map(Pattern, wish.gets)]
-    answers = (_got(ctx, texts, patterns) for texts in parts)
-    if wish.target is None:
+def _reply_or_store(ctx: Context, parts: Iterable[list[bytes]], options: SortOptions) -> Reply:
+    """Return the sorted elements, or the values that GET selects for them; with STORE, store them instead."""
+    patterns = [*map(Pattern, options.gets)]
+    answers = (_apply_gets(ctx, texts, patterns) for texts in parts)
+    if options.target is None:
         return [text for texts in answers for text in texts]
     result, size_bytes = List(), 0
     for texts in answers:
@@ -269,16 +269,16 @@ def _settled(ctx: Context, parts: Iterable[list[bytes]], wish: Wish) -> Reply:
         if patterns and size_bytes > STORED_BYTES_MAX and ctx.tables.level >= CORRECTED_LEVEL:
             raise RequestError(f"SORT with GET stores at most {STORED_BYTES_MAX} bytes")
         result.extend(elements)
-    return _stored(ctx, wish.target, result)
+    return _stored(ctx, options.target, result)
 
 
-def _got(ctx: Context, texts: list[bytes], patterns: list[Pattern]) -> Sequence[bytes | None]:
+def _apply_gets(ctx: Context, texts: list[bytes], patterns: list[Pattern]) -> Sequence[bytes | None]:
     columns = [pattern.found(ctx, texts) for pattern in patterns]
-    return [text for spec in zip(*columns, strict=True) for text in spec] if columns else texts
+    return [text for row in zip(*columns, strict=True) for text in row] if columns else texts
 
 
 def _stored(ctx: Context, key: bytes, result: List) -> int:
-    """Put a list in the place of what a key holds; return how long it is."""
+    """Replace a key's value by a list, and return the length of the list."""
     if not len(result):
         dropped(ctx, key)
         return 0

@@ -1,6 +1,6 @@
-"""Numbers as C reads them (``strtod``): what SORT sorts by.
+"""The weights of SORT: numbers parsed as C's ``strtod`` parses them.
 
-Guarantees: blanks in front are skipped, hexadecimal numbers and infinity are read, and a number ends at a zero byte;
+Guarantees: leading spaces are skipped, hexadecimal numbers and infinity are read, and a number ends at a zero byte;
 what is too large or too small for a double is refused.
 Reference: C11 7.22.1.3.
 """
@@ -17,9 +17,9 @@ from kvservice.errors import RequestError
 NOT_NUMBERS: Final = "One or more scores can't be converted into double"
 SMALLEST_NORMAL: Final = 2.0**-1022
 PLAIN_BYTES_MAX: Final = 300
-"""A text of so many digits without an exponent is neither too large nor too small for a double."""
+"""A number of up to this many digits, without an exponent, is within the range of a double."""
 
-# What Python's ``float`` reads otherwise than C: blanks behind, grouped digits, large exponents, "nan".
+# Input that Python's ``float`` parses differently from C: trailing spaces, grouped digits, large exponents, "nan".
 _STRANGE: Final = re.compile(rb"[\s_nN\x00]|[eE][-+]?\d{3}")
 _DECIMAL: Final = re.compile(rb"[+-]?(\d+\.?\d*|\.\d+)(?:[eE][+-]?\d+)?")
 _HEXADECIMAL: Final = re.compile(rb"[+-]?0[xX]([\da-fA-F]+\.?[\da-fA-F]*|\.[\da-fA-F]+)(?:[pP][+-]?\d+)?")
@@ -27,20 +27,20 @@ _INFINITY: Final = re.compile(rb"[+-]?inf(?:inity)?", re.IGNORECASE)
 
 
 def weights_of(texts: list[bytes]) -> list[float]:
-    """Return the numbers that texts spell. Raise RequestError. C speed where all are written in the usual way."""
-    if texts and max(map(len, texts)) <= PLAIN_BYTES_MAX and _is_usual(b",".join(texts)):
+    """Parse weights, without a loop in Python if all are plain decimals. Raise RequestError."""
+    if texts and max(map(len, texts)) <= PLAIN_BYTES_MAX and _is_plain(b",".join(texts)):
         with suppress(ValueError):
             return list(map(float, texts))
     return [weight_of(text) for text in texts]
 
 
-def _is_usual(joined: bytes) -> bool:
-    # The first look is ten times as fast as the second, and most numbers need no other.
+def _is_plain(joined: bytes) -> bool:
+    # The first test is ten times as fast as the second, and is enough for most numbers.
     return not joined.translate(None, b"0123456789.,-") or not _STRANGE.search(joined)
 
 
 def weight_of(text: bytes) -> float:
-    """Return the number that a text spells, 0 if it is empty. Raise RequestError."""
+    """Parse one weight; an empty string is 0. Raise RequestError."""
     shown = text.partition(b"\x00")[0]
     if not shown:
         return 0.0

@@ -1,11 +1,11 @@
-"""Commands of nodes for backups and restores (kvservice/backup). No client may send them.
+"""Internal commands for backups and restores (kvservice/backup).
 
 In the log:
 
     REDAN.BACKUP.BEGIN                                       changes nothing, and answers the index of its entry
-    REDAN.BACKUP <target> <snapshot index> <bytes> <index>   notes a backup (state_machine/tables/backups)
-    REDAN.RESTORED                                           begins a restored cluster: forgets the clients, the
-                                                             backups and the versions of keys of the old one
+    REDAN.BACKUP <target> <snapshot index> <bytes> <index>   records a backup (state_machine/tables/backups)
+    REDAN.RESTORED                                           starts a restored cluster: drops the clients, the
+                                                             backup records and the key versions of the old one
 """
 
 from __future__ import annotations

@@ -1,24 +1,22 @@
-"""Commands of nodes for clients that wait (state_machine/tables/blocked_clients).
+"""Internal commands for blocked clients (state_machine/tables/blocked_clients).
 
-In the log:
+A wait is one blocked command of one client, and has a unique name. In the log:
 
-    REDAN.WAIT.<NAME> <wait> <ms> <command …>   runs a blocking command. If there is nothing for it, its client waits by
-                                                that name, ``ms`` less than it asked, and the answer is WAITS
+    REDAN.WAIT.<NAME> <wait> <ms> <command …>   runs a blocking command. If it finds nothing, the client blocks for its
+                                                timeout minus the ``ms`` already spent, and the answer is WAITS
     REDAN.LOOK.<NAME> <command …>               runs, as a read, a blocking command that changes nothing. Answers 1 and
-                                                its reply, or 0 and the command that is to wait
-    REDAN.UNWAIT <reason> <wait> …              ends waits, and answers how many there were
-    REDAN.UNWAIT.DOUBT <wait> …                 ends none, and answers how many there are; others will never begin
-    REDAN.UNWAIT.EXPIRED <key> …                runs the commands of those who cannot wait without these keys again:
-                                                they end with their error if a key is gone
-    REDAN.UNWAIT.NODE <start> <index>           ends the waits of a node that is gone, whose names begin with that, and
-                                                gives back what they got behind an entry
-    REDAN.GIVE.BACK <reply> <command …>         gives back what one client got that had left
-    REDAN.TOGETHER                              lets the rest of its entry count as one command
+                                                its reply, or 0 and the command to block with
+    REDAN.UNWAIT <reason> <wait> …              ends waits, and answers how many existed
+    REDAN.UNWAIT.DOUBT <wait> …                 ends none, answers how many exist, and keeps the others from starting
+    REDAN.UNWAIT.EXPIRED <key> …                reruns the blocked commands that need these keys to exist: they end with
+                                                their error if a key is gone
+    REDAN.UNWAIT.NODE <prefix> <index>          ends the waits of a node that is gone, whose names have that prefix, and
+                                                puts back the elements that they took after that log index
+    REDAN.GIVE.BACK <reply> <command …>         puts back the elements taken for one client that had disconnected
+    REDAN.TOGETHER                              makes the rest of its entry count as one command
 
-No client may send any of them (``CommandTable.find`` does not know them).
-
-Guarantees: as any command of the log, they do the same on every node.
-Leaves to the caller: names, which are new for each command (dispatch/clients/blocked).
+Guarantees: like every command in the log, they do the same on every node.
+Leaves to the caller: a unique name for each wait (dispatch/clients/blocked).
 """
 
 from __future__ import annotations
@@ -54,14 +52,14 @@ command = CommandGroup()
 
 @command.internal(UNWAIT, -3, "write", level=2)
 def unwait(context: Context, args: Args) -> Reply:
-    """End some waits."""
+    """End these waits, and return how many existed."""
     table = context.tables.of(BlockedClientTable)
     return sum([table.end(name, REASONS[args[1]]) for name in args[2:]])
 
 
 @command.internal(DOUBT, -2, "write", level=2)
 def doubt(context: Context, args: Args) -> Reply:
-    """Tell how many of some waits there are, and let the others never begin."""
+    """Return how many of these waits exist, and prevent the others from ever starting."""
     table = context.tables.of(BlockedClientTable)
     for name in args[1:]:
         if name not in table:
@@ -71,7 +69,7 @@ def doubt(context: Context, args: Args) -> Reply:
 
 @command.internal(EXPIRED, -2, "write", level=2)
 def expired(context: Context, args: Args) -> Reply:
-    """Let those who wait for some keys look whether these are still there."""
+    """Mark these keys as possibly gone, so that the commands that need them run again."""
     table = context.tables.of(BlockedClientTable)
     for key in args[1:]:
         table.lost(context.db.index, bytes(key))
@@ -80,13 +78,13 @@ def expired(context: Context, args: Args) -> Reply:
 
 @command.internal(TOGETHER, 1, "write", level=2)
 def together(context: Context, _args: Args) -> Reply:
-    """Let nobody be served before the entry ends."""
+    """Serve no blocked client before the end of this entry."""
     context.tables.of(BlockedClientTable).are_together = True
     return OK
 
 
 def _keys_from(position: int, table: CommandTable) -> KeyFinder:
-    """Return what finds the keys of a command that stands inside another."""
+    """Return a key finder for the command that is wrapped at ``position``."""
     return lambda args: table.spec_for(args[position:]).keys_of(args[position:])
 
 

@@ -1,12 +1,12 @@
-"""Commands of nodes among themselves: a write that waits and has a request id, and so takes something at most once.
+"""Request-id deduplication for blocking writes, so that a retried BLPOP takes at most one element.
 
-In the log: REDAN.ONCE.WAITING.<NAME> <id> <command …>, inside a wait as any blocking command is
-(commands/internal/blocked_clients). No client may send them: the API makes them of calls with a request id.
+In the log: REDAN.ONCE.WAITING.<NAME> <id> <command …>, wrapped in REDAN.WAIT like any blocking command
+(commands/internal/blocked_clients). The gRPC and HTTP APIs build it from a call with a request id.
 
-Guarantees: the first reply that ends a wait by itself is remembered: what it got, an error, or that its time was over
-(state_machine/tables/blocked_clients). A wait whose caller has left is not remembered, so its repetition waits. What it
-got is never given back, because a repetition is answered with that.
-Leaves to the caller: that the command is a write that may wait, with the right number of arguments (grpc/request_ids).
+Guarantees: the first reply that ends the wait is remembered, be it elements, an error or the timeout
+(state_machine/tables/blocked_clients). Nothing is remembered if the caller disconnects first, so its retry blocks
+again. Elements are never put back, because a retry is answered with them.
+Leaves to the caller: checking that the command is a blocking write with a valid arity (grpc/request_ids).
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ command = CommandGroup()
 
 
 def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
-    """Return the command that lets ``command``, of the row ``spec``, wait once for a request id."""
+    """Wrap a blocking ``command`` so that it runs once for a request id."""
     return [ONCE + spec.name.upper().encode(), request_id, *command]
 
 
 def is_answered(context: Context, args: Args) -> bool:
-    """Tell whether a command is one of these, and its reply is remembered."""
+    """Return whether a command is such a wrapper and its reply is remembered."""
     return args[0].startswith(ONCE) and context.once.knows(args[1])
 
 
@@ -58,5 +58,5 @@ def _spec_around(spec: CommandSpec, inner: Blocking) -> CommandSpec:
 
 @command.derived
 def _specs(table: CommandTable) -> list[CommandSpec]:
-    """Return a row for each write of ``table`` that may wait."""
+    """One wrapper for each blocking write."""
     return [_spec_around(spec, spec.blocking) for spec in table.specs if spec.blocking is not None and spec.is_write]

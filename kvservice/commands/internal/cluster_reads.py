@@ -1,6 +1,6 @@
-"""What CLUSTER asks of the data plane, wherever that is: commands of nodes among themselves, which no client may send.
+"""Internal reads with which CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT, which are node commands, read the data.
 
-Guarantees: reads; a key whose time has come is not there.
+Guarantees: they change nothing, and skip expired keys.
 Leaves to the caller: checking the arguments (node/commands/cluster).
 """
 
@@ -22,7 +22,7 @@ command = CommandGroup()
 
 @command.internal(COUNT_IN_SLOT, 2, "readonly", level=1)
 def count_in_slot(ctx: Context, args: Args) -> Reply:
-    """Answer how many live keys of the database a slot has."""
+    """Return the number of unexpired keys in a slot of the database."""
     db, slot = ctx.db, int(args[1])
     deadlines = db.expires[slot] or {}
     return len(db.values[slot]) - sum(map(db.is_expired, deadlines.values()))
@@ -30,7 +30,7 @@ def count_in_slot(ctx: Context, args: Args) -> Reply:
 
 @command.internal(KEYS_IN_SLOT, 3, "readonly", level=1)
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
-    """Answer some live keys of a slot, the oldest first."""
+    """Return up to a given number of unexpired keys of a slot, the oldest first."""
     db, slot = ctx.db, int(args[1])
     deadlines = db.expires[slot] or {}
     live = (key for key in db.values[slot] if key not in deadlines or not db.is_expired(deadlines[key]))

@@ -1,7 +1,7 @@
-"""What DEBUG asks of the data plane, wherever that is: commands of nodes among themselves, which no client may send.
+"""Internal reads with which DEBUG, a node command, reads the data.
 
-Guarantees: reads; a key whose time has come is not there.
-Leaves to the caller: who may ask (node/commands/debug).
+Guarantees: they change nothing, and treat expired keys as missing.
+Leaves to the caller: checking that the client may use DEBUG (node/commands/debug).
 Reference: Redis ``debug.c``.
 """
 
@@ -34,7 +34,7 @@ command = CommandGroup()
 
 @command.internal(POSITION, 1, "readonly", level=1)
 def position(ctx: Context, _args: Args) -> Reply:
-    """Answer the index of the last entry, once no key is due that the log has not dropped yet."""
+    """Return the index of the last applied entry, once the log's time covers every key that has expired."""
     for database in ctx.databases:
         due_ms = database.expiry.next_expiry_ms()
         if due_ms is not None and ctx.clock.stamp_ms < due_ms <= ctx.clock.now_ms:
@@ -43,7 +43,7 @@ def position(ctx: Context, _args: Args) -> Reply:
 
 
 def begin_digests(ctx: Context, args: Args) -> LongRead | None:
-    """Begin it if one of the values is large."""
+    """Start the digests as a read in steps if one of the values is large."""
     found = [(ctx.db.get(key), ctx.db.expiry_of(key) is not None) for key in args[1:]]
     if not any(is_long(value) for value, _ in found):
         return None
@@ -53,12 +53,12 @@ def begin_digests(ctx: Context, args: Args) -> LongRead | None:
 
 @command.internal(VALUE_DIGESTS, -2, "readonly", level=1, positions=ALL_KEYS, begin=begin_digests)
 def value_digests(ctx: Context, args: Args) -> Reply:
-    """Answer the digest of the value at each key, zeros where there is none."""
+    """Return the digest of each key's value, or zeros for a missing key."""
     return at_once(_digesting([(ctx.db.get(key), ctx.db.expiry_of(key) is not None) for key in args[1:]]))
 
 
 def _digesting(found: list[tuple[Value | None, bool]]) -> Steps[Reply]:
-    """Digest values, of which some have a deadline."""
+    """Digest pairs of a value and whether its key has an expiry time."""
     digests: list[Reply] = []
     for value, has_expiry in found:
         digest = 0 if value is None else (yield from digesting(value, has_expiry=has_expiry))
@@ -67,7 +67,7 @@ def _digesting(found: list[tuple[Value | None, bool]]) -> Steps[Reply]:
 
 
 def begin_inspection(ctx: Context, args: Args) -> LongRead | None:
-    """Begin it if the value is large."""
+    """Start DEBUG OBJECT as a read in steps if the value is large."""
     value = ctx.db.get(args[1])
     if value is None or not is_long(value):
         return None
@@ -77,13 +77,13 @@ def begin_inspection(ctx: Context, args: Args) -> LongRead | None:
 
 @command.internal(INSPECT, 2, "readonly", level=1, positions=ONE_KEY, begin=begin_inspection)
 def inspect(ctx: Context, args: Args) -> Reply:
-    """Answer DEBUG OBJECT's line, or null."""
+    """Return the line of DEBUG OBJECT, or null."""
     value = ctx.db.get(args[1])
     return None if value is None else at_once(_inspecting(value, _line_of(ctx, args[1], value), ctx.thresholds))
 
 
 def _line_of(ctx: Context, key: bytes, value: Value) -> Callable[[int], bytes]:
-    """Return what makes the line of a value, once it is known how long its payload is."""
+    """Return a function that formats the line, given the length of the value's DUMP payload."""
     now_ms, access = ctx.clock.now_ms, ctx.db.access
     idle_ms = access.idle_ms(key, now_ms) if access is not None and not access.lfu else 0
     place, references, encoding = id(value), references_of(value), type_of(value).encoding(value)

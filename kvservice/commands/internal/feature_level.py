@@ -1,10 +1,10 @@
-"""The command of nodes that lets the cluster use what a newer version can read (replication/feature_level).
+"""The internal command that raises the cluster's feature level (replication/feature_level).
 
-In the log: REDAN.NEEDS.NEWER.VERSION 2, REDAN.NEEDS.NEWER.VERSION.3 3, and so on. Each level has a name of its own,
-which earlier programs do not know. So they stop where they find it in their log, and print it, instead of applying the
-entries behind it in their own way.
+In the log: REDAN.NEEDS.NEWER.VERSION 2, REDAN.NEEDS.NEWER.VERSION.3 3, and so on. Each level has its own name, which
+older releases do not know. An older release therefore stops at that entry and prints the name, instead of applying the
+later entries differently.
 
-Leaves to the caller: that every member can read the level (cluster/feature_level).
+Leaves to the caller: checking that every member supports the level (cluster/feature_level).
 """
 
 from __future__ import annotations

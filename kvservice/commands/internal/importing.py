@@ -1,12 +1,12 @@
-"""The commands that `redan import` puts into the log (grpc/migration). No client may send them.
+"""The internal commands that `redan import` puts into the log (grpc/migration).
 
 In the log: REDAN.IMPORT.KEYS and REDAN.IMPORT.PIECE <flags> <key_bytes_max> <value_bytes_max> <RDB records>, which both
 answer [number of expired keys, [[key, reason], …]]; and REDAN.IMPORT.RELEASE <slot>. The limits are arguments because
 nodes may have different settings.
 
-Held deadlines: a replayed command must find the keys that it found in Redis, even if their deadlines have passed since.
-So the import adds HOLD_MS to every deadline, and RELEASE subtracts it at the end. RENAME, COPY, snapshots and failovers
-carry a held deadline like any other, and no other command has to know of imports.
+Held expiry times: a replayed command must find the keys that it found in Redis, even if they have expired since.
+So the import adds HOLD_MS to every expiry time, and RELEASE subtracts it at the end. RENAME, COPY, snapshots and
+failovers carry a held expiry time like any other, so no other command has to know about imports.
 
 Guarantees: a key is stored, counted as expired, or refused with a reason. Only the flag REPLACE overwrites a key.
 Leaves to the caller: sending the pieces of a key in order, each once.
@@ -43,15 +43,15 @@ RELEASE: Final = b"REDAN.IMPORT.RELEASE"
 REPLACE, HOLD, FIRST, LAST = 1, 2, 4, 8
 
 HOLD_MS: Final = 223_000_000_000_000
-"""Moves a deadline into the years 9036 to 9353. Timestamps of protobuf end with 9999."""
+"""Moves an expiry time into the years 9036 to 9353. Protobuf timestamps end with the year 9999."""
 HELD_SPAN_MS: Final = 10_000_000_000_000
-"""A deadline after this, in the year 2286, is not held."""
+"""An expiry time after this, in the year 2286, is not held."""
 
 KEYS_MAX: Final = 10_000
-"""Keys of one command: as many as a Txn has commands."""
+"""The most keys in one command: the same limit as for the commands of a Txn."""
 RELEASED_KEYS_MAX: Final = 5_000
 RELEASED_SLOTS_MAX: Final = 1024
-"""One RELEASE holds a node for some 20 ms."""
+"""With these limits, one RELEASE blocks a node for about 20 ms."""
 
 EXISTS: Final = "the key exists already (--replace overwrites it)"
 DAMAGED: Final = "its value is damaged or empty"
@@ -63,17 +63,17 @@ command = CommandGroup()
 
 
 def held(deadline_ms: int) -> int:
-    """Return the deadline that a key has while commands are replayed."""
+    """Return the expiry time that a key has while commands are replayed."""
     return HOLD_MS + max(0, deadline_ms) if deadline_ms < HELD_SPAN_MS else deadline_ms
 
 
 def released(deadline_ms: int) -> int:
-    """Return the real deadline for one that may be held."""
+    """Return the real expiry time for one that may be held."""
     return deadline_ms - HOLD_MS if 0 <= deadline_ms - HOLD_MS < HELD_SPAN_MS else deadline_ms
 
 
 class _Import:
-    """One command: its options, and the keys that it has left out."""
+    """The options of one import command, and the keys that it has skipped."""
 
     def __init__(self, ctx: Context, args: Args) -> None:
         self._ctx = ctx
@@ -89,14 +89,14 @@ class _Import:
         self._refusals.append([key, reason.encode()])
 
     def is_live(self, deadline_ms: int | None) -> bool:
-        """Tell whether a key has not expired, and count it otherwise."""
+        """Return whether a key is unexpired; an expired key is counted."""
         if deadline_ms is None or self.flags & HOLD or deadline_ms > self._ctx.clock.now_ms:
             return True
         self._expired += 1
         return False
 
     def admits(self, key: bytes) -> bool:
-        """Tell whether a key may be created, and refuse it otherwise."""
+        """Return whether a key may be created; if not, record the reason."""
         if len(key) > self.key_bytes_max:
             self.refuse(key, f"the key has {len(key)} bytes, allowed are {self.key_bytes_max} (key-bytes-max)")
         elif not self.flags & REPLACE and self._ctx.db.get(key) is not None:
@@ -110,7 +110,7 @@ class _Import:
             self._store(key, compact(text), deadline_ms)
 
     def add_other(self, deadline_ms: int | None, key: bytes, body: bytes) -> None:
-        """Take a collection, or a string that is beyond the limits."""
+        """Store a collection, or refuse a string that exceeds the limits."""
         if not (self.is_live(deadline_ms) and self.admits(key)):
             return
         if body[0] == STRING:
@@ -152,7 +152,7 @@ def import_keys(ctx: Context, args: Args) -> Reply:
 
 
 def _storing(ctx: Context, run: _Import) -> Any | None:
-    """Return the compiled loop over keys; None if it is not there, or if somebody has to be told of each key."""
+    """Return the compiled loop over the keys; None if it is not built, or if a listener needs an event per key."""
     db, limits = ctx.db, ctx.thresholds
     listeners = (ctx.on_event, db.watches, db.waits, db.notifications, db.order)
     if _compiled is None or type(db) is not Database or any(listener is not None for listener in listeners):
@@ -181,11 +181,11 @@ def import_piece(ctx: Context, args: Args) -> Reply:
         return run.reply
     value: Collection = opened(ctx, key, wanted)
     cost = value.cost
-    is_sound = _extend(value, bytes((kind,)) + args[4][at:], is_last=bool(run.flags & LAST))
+    is_valid = _extend(value, bytes((kind,)) + args[4][at:], is_last=bool(run.flags & LAST))
     closed(ctx, key, value, cost)
-    if not is_sound:
+    if not is_valid:
         run.refuse(key, DAMAGED)
-    if not (is_sound and run.is_live(deadline_ms)):
+    if not (is_valid and run.is_live(deadline_ms)):
         dropped(ctx, key)
     elif run.flags & LAST:
         run.complete(key, deadline_ms)
@@ -193,7 +193,7 @@ def import_piece(ctx: Context, args: Args) -> Reply:
 
 
 def _extend(value: Collection, body: bytes, *, is_last: bool) -> bool:
-    """Add the elements of a piece to a collection; tell whether the piece was sound."""
+    """Add the elements of a piece to a collection, and return whether the piece was valid."""
     count = len(value)
     items: Any  # of the kind that the class takes
     try:
@@ -211,7 +211,7 @@ def _extend(value: Collection, body: bytes, *, is_last: bool) -> bool:
 
 @command.internal(RELEASE, 2, "write", level=2, checked_as=CheckedAs("restore", EVERY_KEY))
 def release(ctx: Context, args: Args) -> Reply:
-    """Release some held deadlines from a slot on; answer the slot to go on with."""
+    """Release held expiry times from a slot on, and return the slot at which to continue."""
     db, first, budget = ctx.db, int(args[1]), RELEASED_KEYS_MAX
     end = min(SLOTS, first + RELEASED_SLOTS_MAX)
     for slot in range(first, end):

@@ -1,18 +1,18 @@
-"""The commands of nodes about ranges of keys, which gRPC's Range and DeleteRange become.
+"""Internal commands for key ranges, which implement Range and DeleteRange of the gRPC API.
 
-A range is two keys: the first one, and the one behind the last, empty for no end::
+A range is two keys: its inclusive start and its exclusive end, which is empty for an open range::
 
     REDAN.RANGE <first> <end> <count> <KEYS | VALUES> <UP | DOWN>
-    REDAN.INORDER <first> <end>                                in the log: this range will be removed
-    REDAN.ORDERED <first> <end>                                answers when the keys are in order
+    REDAN.INORDER <first> <end>                                in the log: every node starts sorting its keys
+    REDAN.ORDERED <first> <end>                                answers once the keys are sorted
     REDAN.DELETERANGE <first> <end> <count, or 0 for all>      in the log
 
-REDAN.RANGE answers where to go on, nil at the end, and type, key and value of each key in turn. A value is nil where it
-is no string or was not asked for, and 0 where it is too long for a page.
+REDAN.RANGE answers the key to continue after (nil at the end), then type, key and value of each key. A value is nil if
+it is not a string or was not requested, and 0 if it is too long for a page.
 
-Guarantees: REDAN.DELETERANGE removes the same keys on every node, whether that has its keys in order or not: those that
-are live by the stamp of the entry. Keys whose deadline has passed are not counted.
-Leaves to the caller: letting a REDAN.RANGE wait until the keys are in order (dispatch/slicing/key_orders).
+Guarantees: REDAN.DELETERANGE removes the same keys on every node, whether or not the node has sorted its keys: those
+that are unexpired at the entry's timestamp. Expired keys are not counted.
+Leaves to the caller: delaying a REDAN.RANGE until the keys are sorted (dispatch/slicing/key_orders).
 """
 
 from __future__ import annotations
@@ -44,23 +44,23 @@ TOO_LONG: Final = 0
 """Stands for a value that does not fit into a page."""
 
 PAGE_KEYS_MAX: Final = 5_000
-"""So many are looked at for a page: some ms."""
+"""The most keys read for one page: a few ms."""
 PAGE_BYTES_MAX: Final = 2 * 1024 * 1024
-"""Keys and values of a page: it stays under 4 MiB, the longest message clients take by default. A page has one key at
-least, whatever its length."""
+"""Keeps a page under 4 MiB, the largest message that gRPC clients accept by default. A page has at least one key,
+however long."""
 DELETED_MAX: Final = 100_000
-"""Removed by one entry, behind which all others wait: a fifth of a second on a busy node."""
+"""The most keys that one entry removes. Later entries wait for it: a fifth of a second on a busy node."""
 AT_ONCE_KEYS: Final = 5_000
-"""So many keys are put in order without a break: some ms."""
+"""Up to this many keys are sorted without a pause: a few ms."""
 ORDERED_SHARE: Final = 8
-"""Looking at all keys takes as long as the work of putting one in so many in order."""
+"""Scanning all keys takes as long as sorting one in this many."""
 ALL: Final = 1 << 60
 
 command = CommandGroup()
 
 
 class RangeTooLong(RequestError):  # noqa: N818 - named as the rest of the tree
-    """More keys would be removed at once than may be."""
+    """The range has more keys than one entry may remove."""
 
     grpc_status = "FAILED_PRECONDITION"
     reason = "RANGE_TOO_LONG"
@@ -68,7 +68,7 @@ class RangeTooLong(RequestError):  # noqa: N818 - named as the rest of the tree
 
 
 def behind_prefix(prefix: bytes) -> bytes | None:
-    """Return the first key behind all that begin with a prefix; None if there is none."""
+    """Return the smallest key that sorts after all keys with this prefix, or None if there is none."""
     head = prefix.rstrip(b"\xff")
     return head[:-1] + bytes([head[-1] + 1]) if head else None
 
@@ -77,7 +77,7 @@ def behind_prefix(prefix: bytes) -> bytes | None:
     RANGE, 6, "readonly", level=2, counts_as=b"SCAN", needs_order=True, checked_as=CheckedAs("get", KEY_RANGE)
 )
 def read_range(context: Context, args: Args) -> Reply:
-    """Answer a page of keys."""
+    """Return a page of keys."""
     _, first, end, count, what, direction = args
     db = context.db
     order = db.in_order(ALL)
@@ -108,26 +108,26 @@ def read_range(context: Context, args: Args) -> Reply:
 
 @command.internal(IN_ORDER, 3, "write", level=2, checked_as=CheckedAs("del", KEY_RANGE))
 def begin_order(context: Context, _args: Args) -> Reply:
-    """Let this node put its keys in order, if they are not: it takes its time for that (slicing/key_orders)."""
+    """Make this node sort its keys, if it has not yet. It does so in the background (slicing/key_orders)."""
     context.db.in_order()
     context.db.range_logged_ms = context.clock.stamp_ms
     return OK
 
 
 @command.internal(ORDERED, 3, "readonly", level=2, needs_order=True, checked_as=CheckedAs("del", KEY_RANGE))
-def tell_ordered(_context: Context, _args: Args) -> Reply:
-    """Say that the keys are in order, or so few that it does not matter: who asks has waited for that."""
+def confirm_ordered(_context: Context, _args: Args) -> Reply:
+    """Return OK. Dispatch runs this only when the keys are sorted, or are few enough to sort at once."""
     return OK
 
 
 @command.internal(DELETE_RANGE, 4, "write", level=2, counts_as=b"DEL", checked_as=CheckedAs("del", KEY_RANGE))
 def delete_range(context: Context, args: Args) -> Reply:
-    """Remove the first keys of a range, or all; answer how many there were."""
+    """Remove the first keys of a range, or all of them, and return their number."""
     db, count = context.db, int(args[3])
     keys = first_live(db, args[1], args[2] or None, count or DELETED_MAX + 1)
     if not count and len(keys) > DELETED_MAX:
         raise RangeTooLong
-    # Taking them out of the order together is a tenth of the work.
+    # Removing the keys from the sorted index in one call is a tenth of the work.
     order, db.order = db.order, None
     deleted = delete(context, [DELETE_RANGE, *keys])
     if order is not None:
@@ -138,9 +138,10 @@ def delete_range(context: Context, args: Args) -> Reply:
 
 
 def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:
-    """Return the first live keys of a range in order, while an entry is applied."""
+    """Return the first ``count`` unexpired keys of a range, sorted. For use while an entry is applied."""
     order = db.in_order(ALL if db.key_count <= AT_ONCE_KEYS else db.key_count // ORDERED_SHARE)
     if order is None:
+        # The index is not ready, and the entry cannot wait for it: a full scan finds the same keys.
         found: list[bytes] = []
         for slot, keys in each_of(enumerate(db.values)):
             if inside := [key for key in keys if first <= key and (end is None or key < end)]:

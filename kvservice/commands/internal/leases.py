@@ -1,21 +1,21 @@
-"""The commands of nodes about leases (state_machine/tables/leases).
+"""Internal commands for leases (state_machine/tables/leases).
 
 In the log::
 
-    REDAN.LEASE.GRANT <ttl in ms>                makes a lease, and answers its number
-    REDAN.LEASE.KEEP <lease>                     lets it live for its ttl from now on, and answers that
-    REDAN.LEASE.REVOKE <lease>                   ends it with its keys, and answers how many there were
+    REDAN.LEASE.GRANT <ttl in ms>                creates a lease, and answers its number
+    REDAN.LEASE.KEEP <lease>                     renews it for its TTL, and answers the TTL
+    REDAN.LEASE.REVOKE <lease>                   ends it, deletes its keys, and answers their number
     REDAN.LEASE.SET <lease> <key> <text> [NX|XX] [GET]
-                                                 does what SET does, and the key has the lease's deadline
-    REDAN.LEASE.PASSED <lease> …                 the deadlines of these have passed; those of which it is not true stay
+                                                 like SET, but the key expires with the lease
+    REDAN.LEASE.PASSED <lease> …                 removes each of these leases that has expired
 
 As reads::
 
-    REDAN.LEASE.GET <lease> <0|1>                answers the ms that it has left, its ttl, its keys, and its locks
-    REDAN.LEASE.LIST <lease> <count>             answers the numbers of the next leases behind one
+    REDAN.LEASE.GET <lease> <0|1>                answers its remaining ms and its TTL; with 1 also its keys and locks
+    REDAN.LEASE.LIST <lease> <count>             answers the numbers of the leases after the given one
 
-Guarantees: a lease whose deadline has passed is LEASE_NOT_FOUND, forgotten or not.
-Leaves to the caller: checking what the arguments are (grpc/leases).
+Guarantees: an expired lease is LEASE_NOT_FOUND, even before it is removed.
+Leaves to the caller: validating the arguments (grpc/leases).
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ command = CommandGroup()
 
 
 def live(context: Context, number: bytes) -> Lease:
-    """Return a lease that has not passed. Raise LeaseNotFound."""
+    """Return an unexpired lease. Raise LeaseNotFound."""
     return context.tables.of(LeaseTable).live(int(number), context.db.is_expired)
 
 
 @command.internal(GRANT, 2, "write", level=2, checked_as=CheckedAs("set"))
 def grant(context: Context, args: Args) -> Reply:
-    """Make a lease."""
+    """Create a lease."""
     return context.tables.of(LeaseTable).grant(int(args[1]), context.clock.stamp_ms).number
 
 
 @command.internal(KEEP, 2, "write", level=2, checked_as=CheckedAs("set"))
 def keep(context: Context, args: Args) -> Reply:
-    """Put off the deadline of a lease and its keys."""
+    """Renew a lease and the expiry times of its keys."""
     lease = live(context, args[1])
     context.tables.of(LeaseTable).renew(lease, context.clock.stamp_ms, context.databases)
     return lease.ttl_ms
@@ -98,7 +98,7 @@ def set_(context: Context, args: Args) -> Reply:
 
 @command.internal(PASSED, -2, "write", level=2)
 def forget_passed(context: Context, args: Args) -> Reply:
-    """Forget leases that have ended by themselves, as their keys have."""
+    """Remove expired leases. Their keys have expired with them."""
     table, stamp_ms = context.tables.of(LeaseTable), context.clock.stamp_ms
     for number in args[1:]:
         if table.has_passed(int(number), stamp_ms):
@@ -108,7 +108,7 @@ def forget_passed(context: Context, args: Args) -> Reply:
 
 @command.internal(GET, 3, "readonly", level=2, checked_as=CheckedAs("get"))
 def get(context: Context, args: Args) -> Reply:
-    """Answer how long a lease lives, and what it has."""
+    """Return the remaining time and the TTL of a lease, and optionally its keys and locks."""
     lease, table = live(context, args[1]), context.tables.of(LeaseTable)
     times: list[Reply] = [lease.deadline_ms - context.clock.now_ms, lease.ttl_ms]
     if args[2] == b"0":
@@ -119,7 +119,7 @@ def get(context: Context, args: Args) -> Reply:
 
 @command.internal(LIST, 3, "readonly", level=2, checked_as=CheckedAs("get"))
 def list_(context: Context, args: Args) -> Reply:
-    """Answer the numbers of some leases in the order in which they were made."""
+    """Return a page of lease numbers, in the order in which the leases were created."""
     leases = context.tables.of(LeaseTable).behind(int(args[1]))
     live = (lease.number for lease in leases if not context.db.is_expired(lease.deadline_ms))
     return list(islice(live, int(args[2])))

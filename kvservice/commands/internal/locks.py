@@ -1,19 +1,19 @@
-"""The commands of nodes about locks (state_machine/tables/locks).
+"""Internal commands for locks (state_machine/tables/locks).
 
 In the log::
 
-    REDAN.LOCK <name> <lease> <call>          lets a lease hold a lock, and answers the token; 0 if another lease holds
-                                              it. With the name of a call, that waits then, and the answer is WAITS
-    REDAN.LOCK.LEAVE <name> <lease> <call>    lets the call wait no more, and answers the token if the lease has the
+    REDAN.LOCK <name> <lease> <call>          acquires a lock for a lease and answers the fencing token, or 0 if another
+                                              lease holds it. If a call is named, it waits, and the answer is WAITS
+    REDAN.LOCK.LEAVE <name> <lease> <call>    ends the wait of the call, and answers the token if the lease holds the
                                               lock by now, else 0
-    REDAN.UNLOCK <name> <lease>               lets a lease neither hold a lock nor wait for it; answers 1 if it held it
+    REDAN.UNLOCK <name> <lease>               releases the lock or leaves its queue; answers 1 if the lease held it
 
 As reads::
 
     REDAN.LOCK.GET <name>                     answers the lease that holds it, the token, and how many leases wait
 
-Guarantees: whoever asks again for the same lease gets the same token. A lock whose lease has passed is held by nobody.
-Leaves to the caller: names of calls, which are new for each (dispatch/clients/lock_calls).
+Guarantees: a repeated request with the same lease gets the same token. A lock whose lease has expired is free.
+Leaves to the caller: a unique name for each call (dispatch/clients/lock_calls).
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ command = CommandGroup()
 
 @command.internal(LOCK, 4, "write", level=2, checked_as=CheckedAs("set"))
 def lock(context: Context, args: Args) -> Reply:
-    """Take a lock, or wait for it."""
+    """Acquire a lock, or wait for it."""
     lease = live(context, args[2])
     token = context.tables.of(LeaseTable).lock(lease, bytes(args[1]), bytes(args[3]), context.clock.stamp_ms)
     return WAITS if token is None else token
@@ -46,26 +46,26 @@ def lock(context: Context, args: Args) -> Reply:
 
 @command.internal(LEAVE, 4, "write", level=2)
 def leave(context: Context, args: Args) -> Reply:
-    """Wait no more."""
+    """End a call's wait for a lock."""
     context.tables.of(LeaseTable).locks.leave(args[3], 0)
     return _token_of(context, args[1], int(args[2]))
 
 
 def _token_of(context: Context, name: bytes, lease: int) -> int:
-    """Return the token by which a live lease holds a lock; 0 if it does not."""
+    """Return the fencing token if an unexpired lease holds the lock, else 0."""
     held = context.tables.of(LeaseTable).holder(name, context.db.is_expired)
     return held.token if held is not None and held.lease == lease else 0
 
 
 @command.internal(UNLOCK, 3, "write", level=2, checked_as=CheckedAs("set"))
 def unlock(context: Context, args: Args) -> Reply:
-    """Let go of a lock."""
+    """Release a lock."""
     return int(context.tables.of(LeaseTable).unlock(int(args[2]), args[1], context.clock.stamp_ms))
 
 
 @command.internal(GET, 2, "readonly", level=2, checked_as=CheckedAs("get"))
 def get(context: Context, args: Args) -> Reply:
-    """Answer who holds a lock, and how many wait."""
+    """Return the holder's lease, its token, and the number of waiting leases."""
     table = context.tables.of(LeaseTable)
     held, waiting = table.holder(args[1], context.db.is_expired), table.locks.count_waiting(args[1])
     return [0, 0, waiting] if held is None else [held.lease, held.token, waiting]

@@ -1,19 +1,19 @@
-"""The commands of nodes about what happens to keys (state_machine/tables/notifications).
+"""Internal commands for expiry, eviction and the change feed (state_machine/tables/notifications).
 
 In the log::
 
-    REDAN.EXPIRED <key> …    the deadlines of these keys have passed; those of which it is not true stay
-    REDAN.EVICTED <key>      memory is short, and this key has to go
+    REDAN.EXPIRED <key> …    removes each of these keys that has expired by the entry's timestamp
+    REDAN.EVICTED <key>      evicts a key
     REDAN.EVICTED.IF <key> <volatile or allkeys> <digest of the cluster's settings>
-                             the same, unless an entry since the leader's choice has changed the settings, or has taken
-                             the deadline from a key that was chosen for having one
-    REDAN.WATCHED            somebody watches by gRPC: changes are kept
-    REDAN.UNWATCHED          they are kept no more if nobody has said for an hour that he watches
+                             the same, unless the settings have changed since the leader chose the key, or a volatile
+                             policy chose it and it has lost its expiry time since
+    REDAN.WATCHED            a gRPC client uses the change feed, so the history of changes is kept
+    REDAN.UNWATCHED          stops keeping that history if no REDAN.WATCHED came for an hour
 
-Where nobody listens any more when REDAN.EXPIRED is applied, it is left to each node to remove the keys.
+If notifications are off by the time REDAN.EXPIRED is applied, each node removes the expired keys on its own.
 
-Guarantees: every node removes the same keys in the same entry, and tells of each once.
-Leaves to the caller: which keys these are.
+Guarantees: every node removes the same keys in the same entry, and sends one notification for each.
+Leaves to the caller: choosing the keys.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ EVICT_IF: Final = b"REDAN.EVICTED.IF"
 WATCH: Final = b"REDAN.WATCHED"
 UNWATCH: Final = b"REDAN.UNWATCHED"
 KEPT_MS: Final = 3_600_000
-"""So long clients may be away and go on where they were."""
+"""How long a client of the change feed may stay disconnected and still resume."""
 
 command = CommandGroup()
 
@@ -85,5 +85,5 @@ def _unwatched(context: Context, _args: Args) -> Reply:
 
 
 def is_unwatched(table: ListenTable, now_ms: int) -> bool:
-    """Tell whether changes are kept for nobody."""
+    """Return whether the history of changes is kept although no client has used it for ``KEPT_MS``."""
     return 0 < table.watched_ms <= now_ms - KEPT_MS

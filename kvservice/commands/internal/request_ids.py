@@ -1,14 +1,13 @@
-"""Commands of nodes among themselves: a write with a request id, which runs once however often it comes.
+"""Request-id deduplication: a write with a request id runs once, however often it is retried.
 
-In the log: REDAN.ONCE <id> <command> …, one RESP array; or REDAN.ONCE.GROWING if the command may need memory, so that
-it is refused beforehand when maxmemory is reached. REDAN.ONCE.SCRIPTED, for a command that runs Lua, never gets there:
-what its scripts write is logged, and behind it REDAN.ONCE.ANSWER <id> <digest of the command> <reply>. No client may
-send them (``CommandTable.find`` does not know them): the API makes them of calls with a request id.
+In the log: REDAN.ONCE <id> <command> …, one RESP array. The name is REDAN.ONCE.GROWING if the command may need memory,
+so that it is refused in advance at maxmemory. REDAN.ONCE.SCRIPTED, for a command that runs Lua, never enters the log:
+the script's writes do, followed by REDAN.ONCE.ANSWER <id> <digest of the command> <reply>. The gRPC and HTTP APIs build
+these commands from calls with a request id.
 
-Guarantees: whether a node proposed the entry or replays it, the command runs if its id is new, and its reply, an error
-too, is remembered; else the first reply is answered and nothing changes.
-Leaves to the caller: that the command is a write of the data plane with the right number of arguments
-(grpc/request_ids).
+Guarantees: on the proposing node and in replay alike, the command runs if its id is new, and its reply is remembered,
+even an error. Otherwise the first reply is returned and nothing changes.
+Leaves to the caller: checking that the command is a data write with a valid arity (grpc/request_ids).
 """
 
 from __future__ import annotations
@@ -36,14 +35,14 @@ command = CommandGroup()
 
 
 def wrapped(request_id: bytes, spec: CommandSpec, command: Args) -> Args:
-    """Return the command that runs ``command``, of the row ``spec``, once for a request id."""
+    """Wrap ``command`` so that it runs once for a request id."""
     name = _NAMES.scripted if spec.is_script else GROWING if spec.deny_oom else ONCE
     return [name, request_id, *command]
 
 
 @command.internal(ANSWER, 4, "write", level=2)
 def remember(context: Context, args: Args) -> Reply:
-    """Remember the answer to a command that has run Lua."""
+    """Remember the reply of a command that has run Lua."""
     context.once.load(Answer(bytes(args[1]), bytes(args[2]), bytes(args[3])))
     return OK
 
@@ -65,7 +64,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         request_id, arguments = args[1], digest(context, spec, command)
         if (first := context.once.first_reply(request_id, arguments)) is not None:
             return first[0]
-        # The reply becomes a part of the state, so every node needs it, whether anybody waits for it or not.
+        # The reply becomes part of the state, so every node must build it, even if no client waits for it.
         with context.replies.replaced(max(context.replies.bytes_max, MEASURED_BYTES_MAX)):
             reply = context.call(command)
         context.once.remember(request_id, arguments, reply)
@@ -81,7 +80,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
         def settle() -> tuple[Reply, list[Args]]:
             [reply] = replies
             if isinstance(reply, ErrorReply) and isinstance(reply.cause, (NotAppliedError, ScriptStopped)):
-                # Nothing was done: it may run when it comes again.
+                # The script had no effect, so a retry may run it.
                 return reply, []
             return reply, [[ANSWER, request_id, arguments, kept_form(reply)]]
 

@@ -1,8 +1,8 @@
-"""The command of nodes by which CONFIG SET changes settings of the whole cluster.
+"""The internal command with which CONFIG SET changes cluster-wide settings.
 
-In the log: REDAN.SETTINGS <name> <value> …; an empty value ends what was set before.
+In the log: REDAN.SETTINGS <name> <value> …; an empty value unsets the setting.
 
-Leaves to the caller: lawful names and values (node/commands/config).
+Leaves to the caller: validating names and values (node/commands/config).
 """
 
 from __future__ import annotations

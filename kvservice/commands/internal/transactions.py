@@ -1,18 +1,17 @@
-"""Transactions as the log has them: what EXEC becomes, and how it runs.
+"""Transactions in the log: the internal command that EXEC becomes, and those of Redis WATCH.
 
-In the log: REDAN.EXEC <name of a watch or empty> <n> <n arguments> <n> <n arguments> …, one RESP array. It is
-REDAN.EXEC.GROWING if a command inside may need memory. Two never get into the log: REDAN.EXEC.READING, if no command
-changes anything and no key is watched; and REDAN.EXEC.SCRIPTED, if one runs Lua: what it writes is logged.
+In the log: REDAN.EXEC <name of a watch or empty> <n> <n arguments> <n> <n arguments> …, one RESP array. The name is
+REDAN.EXEC.GROWING if a command inside may need memory. Two variants never enter the log: REDAN.EXEC.READING, if no
+command writes and no key is watched; and REDAN.EXEC.SCRIPTED, if a command runs Lua, whose writes are logged instead.
 
-REDAN.WATCH <name> <key> … begins a watch or adds keys to it, and REDAN.WATCH.MORE adds keys only to one that is known.
-REDAN.UNWATCH <name> … forgets some watches, REDAN.UNWATCH.ALL <start> <start> those whose names begin with the first
-and not with the second. No client may send any of these commands (``CommandTable.find`` does not know them).
+REDAN.WATCH <name> <key> … starts a watch or adds keys to it; REDAN.WATCH.MORE adds keys only to an existing watch.
+REDAN.UNWATCH <name> … ends watches. REDAN.UNWATCH.ALL <prefix> <prefix> ends the watches whose names start with the
+first prefix and not with the second.
 
-Guarantees: the commands run one behind the other, at one time, with nothing of others in between. One that fails
-answers its error in its place, and the rest runs. If a watched key was changed, none runs and the null array is the
-reply.
-Leaves to the caller: that the commands are of the data plane, exist and have the right number of arguments
-(dispatch/clients/multi).
+Guarantees: the commands run in order, with one timestamp, and no other client's command runs between them. A command
+that fails puts its error into the reply, and the rest still run. If a watched key was changed, none runs and the reply
+is the null array.
+Leaves to the caller: checking that the commands are known data commands with a valid arity (dispatch/clients/multi).
 Reference: the Redis command pages of MULTI, EXEC and WATCH.
 """
 
@@ -41,7 +40,7 @@ command = CommandGroup()
 
 
 class Whole(Sequence[bytes]):
-    """The arguments of an EXEC, put together when they are asked for: where all goes well, nobody asks."""
+    """The arguments of a REDAN.EXEC, flattened only on demand, which the fast path never does."""
 
     __slots__ = ("_args", "inside", "name", "watch")
 
@@ -53,7 +52,7 @@ class Whole(Sequence[bytes]):
 
     @property
     def args(self) -> list[bytes]:
-        """All of them."""
+        """The flat list of all arguments."""
         if not self._args:
             args = self._args = [self.name, self.watch]
             for command in self.inside:
@@ -90,7 +89,7 @@ def run(context: Context, args: Args) -> Reply:
 
 
 def run_scripted(context: Context, args: Args) -> Several:
-    """Say what is to run where a command inside runs Lua."""
+    """Return the commands to run one by one, because one of them runs Lua."""
     replies: list[Reply] = []
     writes: list[Args] = [[UNWATCH, args[1]]] if args[1] else []
     if args[1] and not context.tables.of(WatchTable).end(args[1], context.databases):
@@ -107,20 +106,20 @@ def watch(context: Context, args: Args) -> Reply:
 
 @command.internal(WATCH_MORE, -3, "write", level=3, counts_as=b"WATCH", positions=KeySpec(2, -1))
 def watch_more(context: Context, args: Args) -> Reply:
-    """Add keys to a watch. One that was forgotten stays unknown, so its EXEC fails: its keys may have changed."""
+    """Add keys to a watch. A dropped watch stays dropped, so its EXEC fails: its keys may have changed."""
     return watch(context, args) if args[1] in context.tables.of(WatchTable) else OK
 
 
 @command.internal(UNWATCH, -2, "write", level=2)
 def unwatch(context: Context, args: Args) -> Reply:
-    """Forget watches."""
+    """End watches."""
     context.tables.of(WatchTable).forget(args[1:])
     return OK
 
 
 @command.internal(UNWATCH_ALL, 3, "write", level=2)
 def unwatch_all(context: Context, args: Args) -> Reply:
-    """Forget the watches of a node, but for those of its present life."""
+    """End the watches of a node, except those of its current process."""
     context.tables.of(WatchTable).forget_others(args[1], args[2])
     return OK
 
@@ -129,15 +128,15 @@ name_for: Final = EXEC.name_for
 
 
 def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
-    """Return the one command that runs ``commands``, of ``specs``; hot."""
+    """Return the REDAN.EXEC that runs ``commands``, whose specs are ``specs``. Hot."""
     return Whole(name_for(set(specs), is_watching=bool(watch)), watch, commands)
 
 
 def encoded(args: Whole, raw: bytes) -> bytes:
-    """Return the RESP of an EXEC; ``raw`` is that of the commands inside, or empty. Hot.
+    """Encode a REDAN.EXEC as RESP. ``raw`` is the RESP of the commands inside, or empty. Hot.
 
-    In ``raw``, the head of each command is turned into the argument that tells its length, which takes a tenth of the
-    time. A head is found by its star, so no argument may have one.
+    Rewriting each array header in ``raw`` into the argument that gives the command's length takes a tenth of the time
+    of encoding anew. The headers are found by their ``*``, so this works only if no argument contains one.
     """
     inside = args.inside
     if not raw or args.watch or raw.count(b"*") != len(inside):

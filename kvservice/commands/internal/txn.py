@@ -1,12 +1,12 @@
-"""Txn of the gRPC API as the log has it: comparisons, and the commands to run if they hold or not.
+"""The gRPC API's Txn in the log: comparisons, the commands to run if all hold, and those to run otherwise.
 
 In the log: REDAN.TXN <number of comparisons> {<word> <key> <text>}… <number of commands if they hold> {<n> <n
-arguments>}…, one RESP array; the commands behind those are for when they do not hold. As with EXEC there are
+arguments>}…, one RESP array; the remaining commands run if a comparison fails. As with EXEC there are
 REDAN.TXN.GROWING, REDAN.TXN.READING and REDAN.TXN.SCRIPTED.
 
 Guarantees: those of EXEC (commands/internal/transactions). The reply is 1 or 0, for whether all comparisons held, and
 the replies of the commands.
-Leaves to the caller: that the commands may run inside others (grpc/txn).
+Leaves to the caller: checking that the commands are allowed in a transaction (grpc/txn).
 Reference: etcd's Txn.
 """
 
@@ -37,12 +37,12 @@ OTHER: Final = b"!"
 GREATER: Final = b">"
 LESS: Final = b"<"
 HELD: Final = b"#"
-"""The key is the name of a lock, and the text its token."""
+"""The key is the name of a lock, and the text is its fencing token."""
 VERSION: Final = b"v"
 OTHER_VERSION: Final = b"!v"
 """With these two the text is a version (state_machine/tables/versions)."""
 DIGEST: Final = b"~"
-"""A read of the key has a reply with a digest. The text is: digest, command, and its argument if any, with blanks."""
+"""Compares the digest of a read's reply. The text is the digest, the command and its argument, space-separated."""
 DIGEST_DIGITS: Final = 32
 OPERATORS: Final[dict[bytes, Callable[[bytes, bytes], bool]]] = {EQUAL: eq, OTHER: ne, GREATER: gt, LESS: lt}
 
@@ -50,7 +50,7 @@ command = CommandGroup()
 
 
 class Comparison(NamedTuple):
-    """What must hold of a key."""
+    """One condition on a key."""
 
     word: bytes
     key: bytes
@@ -63,7 +63,7 @@ def digest_of(value: bytes | float) -> str:
 
 
 def has_digest(read: Args, digest: str | None) -> Comparison:
-    """Return the comparison that GET, HGET, LINDEX or ZSCORE finds a value with a digest; for None, no value."""
+    """Return a comparison: GET, HGET, LINDEX or ZSCORE finds a value with this digest, or no value for None."""
     name, key, *argument = read
     return Comparison(DIGEST, key, b" ".join([(digest or "").encode(), name, *argument]))
 
@@ -76,7 +76,7 @@ def _digest_and_read(key: bytes, text: bytes) -> tuple[str, Args]:
 def composed(
     comparisons: Sequence[Comparison], specs: Sequence[CommandSpec], if_so: Sequence[Args], if_not: Sequence[Args]
 ) -> Args:
-    """Return the one command that runs ``if_so`` or ``if_not``, which are of ``specs``."""
+    """Return the REDAN.TXN that runs ``if_so`` or ``if_not``; ``specs`` are the specs of both."""
     args = [TXN.name_for(set(specs)), b"%d" % len(comparisons)]
     for comparison in comparisons:
         args += comparison
@@ -88,17 +88,17 @@ def composed(
 
 
 def _commands_at(args: Args) -> int:
-    """Return the position behind the comparisons."""
+    """Return the position after the comparisons."""
     return COMPARISONS_AT + 3 * int(args[1])
 
 
 def commands_in(args: Args) -> list[Args]:
-    """Return all commands inside, those that will not run as well."""
+    """Return the commands of both branches."""
     return commands_from(args, _commands_at(args) + 1)
 
 
 def holds(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
-    """Tell whether a comparison holds."""
+    """Return whether a comparison holds."""
     if word == HELD:
         held = context.tables.of(LeaseTable).holder(key, context.db.is_expired)
         return held is not None and held.token == int(text)
@@ -116,7 +116,7 @@ def holds(context: Context, word: bytes, key: bytes, text: bytes) -> bool:
 
 
 def _chosen(context: Context, args: Args) -> tuple[bool, list[Args]]:
-    """Compare; return whether all comparisons hold, and the commands that are for that."""
+    """Return whether all comparisons hold, and the commands of the branch that this selects."""
     at = _commands_at(args)
     is_so = all(holds(context, *args[start : start + 3]) for start in range(COMPARISONS_AT, at, 3))
     commands, count = commands_from(args, at + 1), int(args[at])
@@ -124,27 +124,27 @@ def _chosen(context: Context, args: Args) -> tuple[bool, list[Args]]:
 
 
 def run(context: Context, args: Args) -> Reply:
-    """Compare, and run the commands that are for the outcome."""
+    """Evaluate the comparisons, and run the selected branch."""
     is_so, commands = _chosen(context, args)
     return [int(is_so), context.call_all(commands)]
 
 
 def run_scripted(context: Context, args: Args) -> Several:
-    """Say what is to run where a command inside runs Lua."""
+    """Return the commands to run one by one, because one of them runs Lua."""
     is_so, commands = _chosen(context, args)
     replies: list[Reply] = []
     return Several(commands, replies, [int(is_so), replies], [])
 
 
 def compared_keys(args: Args) -> Sequence[bytes]:
-    """Return the keys that are compared. Names of locks are none."""
+    """Return the keys that are compared, without the names of locks."""
     end = _commands_at(args)
     words, keys = args[COMPARISONS_AT:end:3], args[COMPARISONS_AT + 1 : end : 3]
     return keys if HELD not in words else [key for word, key in zip(words, keys, strict=True) if word != HELD]
 
 
 def compared_reads(args: Args) -> list[Args]:
-    """Return the reads that the comparisons amount to: a user needs the right to them."""
+    """Return the reads that are equivalent to the comparisons, for ACL checks."""
     comparisons = (args[start : start + 3] for start in range(COMPARISONS_AT, _commands_at(args), 3))
     return [
         _digest_and_read(key, text)[1] if word == DIGEST else [b"GET", key]

@@ -1,10 +1,11 @@
-"""The commands of nodes that give users other rules (state_machine/tables/users).
+"""Internal commands that change ACL users (state_machine/tables/users).
 
-In the log: REDAN.USER <name> <rules before> <rules>, none to remove the user. It answers 0, and changes nothing, if the
-user has other rules meanwhile: who asked looks again, so that of two changes at one time none is lost.
+In the log: REDAN.USER <name> <old rules> <new rules>; empty new rules remove the user. It is a compare-and-swap: if the
+user's rules have changed meanwhile, it changes nothing and answers 0, and the caller retries. So neither of two
+concurrent changes is lost.
 
-REDAN.USERS ALWAYS|IFNEW [<name> <rules> …] replaces all users by those of a file, and answers the revision. IFNEW does
-nothing if the same users were loaded last: every node sends it when its copy of the file changes.
+REDAN.USERS ALWAYS|IFNEW [<name> <rules> …] replaces all users by those of an ACL file, and answers the revision. IFNEW
+does nothing if the same users were loaded last, because every node sends it when its copy of the file changes.
 """
 
 from __future__ import annotations

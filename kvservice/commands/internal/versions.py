@@ -1,15 +1,15 @@
-"""The commands of nodes about versions of keys (state_machine/tables/versions). No client may send them.
+"""Internal commands for key versions (state_machine/tables/versions).
 
 As a read::
 
-    REDAN.VERSION <key>        answers the version and the type; the version is null if the log must be asked
+    REDAN.VERSION <key>        answers the version and the type; the version is null if a log entry is needed
 
 In the log::
 
     REDAN.VERSION.GIVE <key>   answers the same, and gives the key a version if it has none
 
-Guarantees: a key that is not there has the version 0, and takes no room.
-Leaves to the caller: sending the second where the first answers null (grpc/versions).
+Guarantees: a missing key has the version 0, which takes no memory.
+Leaves to the caller: sending REDAN.VERSION.GIVE if REDAN.VERSION answers null (grpc/versions).
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ def _noted(context: Context, key: bytes) -> Noted | None:
 
 
 def has_version(context: Context, key: bytes, version: int) -> bool:
-    """Tell whether a key has a version. A key that is there and has none yet will get one that nobody knows."""
+    """Return whether a key has this version. An existing key without a version matches none."""
     if context.db.get(key) is None:
         return version == NO_KEY
     noted = _noted(context, key)
@@ -49,7 +49,7 @@ def has_version(context: Context, key: bytes, version: int) -> bool:
 
 @command.internal(LOOK, 2, "readonly", level=2, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
 def look(context: Context, args: Args) -> Reply:
-    """Answer the version of a key as far as that needs no entry, and its type."""
+    """Return a key's version, or null if a log entry must assign or renew it, and the key's type."""
     value = context.db.get(args[1])
     if value is None:
         return [NO_KEY, NO_TYPE]
@@ -60,7 +60,7 @@ def look(context: Context, args: Args) -> Reply:
 
 @command.internal(GIVE, 2, "write", level=2, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
 def give(context: Context, args: Args) -> Reply:
-    """Answer the version of a key, and its type."""
+    """Return a key's version, assigning one if needed, and the key's type."""
     assert context.applying, "a fork shares the table of versions, and must not change it"
     value = context.db.get(args[1])
     if value is None:

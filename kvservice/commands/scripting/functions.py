@@ -75,7 +75,7 @@ def _call_function(read_only: bool) -> Handler:
         parts = parts_of(args, "Bad number of keys provided")
         return bounded(Work(kept.source, function.name, *parts, read_only, function.flags))
 
-    return run  # type: ignore[return-value]  # rows with is_script return work
+    return run  # type: ignore[return-value]  # commands with is_script return work
 
 
 def _check_functions(libraries: Libraries, coming: Iterable[Library]) -> None:
@@ -94,7 +94,7 @@ def _kept(source: bytes, library: Library) -> Args:
 
 @command.internal(KEEP, -6, "write", level=2)
 def keep(ctx: Context, args: Args) -> Reply:
-    """Have a library from now on."""
+    """Add a library to the replicated state."""
     ctx.tables.of(Libraries).keep(args[1:])
     return OK
 

@@ -1,6 +1,6 @@
-"""EVAL and its kin, as rows that say what a script run needs; SCRIPT and its subcommands.
+"""EVAL and its variants, which describe the script to run; SCRIPT and its subcommands.
 
-A row with ``is_script`` runs on the leader alone (dispatch/scripts/runs): its function returns the ``Work`` for the
+A command with ``is_script`` runs on the leader alone (dispatch/scripts/runs): its function returns the ``Work`` for the
 process that runs Lua, or raises; what follows from the result is a reply, and writes for the log.
 
 Guarantees: texts of Redis 7.2.
@@ -138,7 +138,7 @@ def _evaluate(read_only: bool) -> Handler:
             work.settle = _keeping(source)
         return work
 
-    return run  # type: ignore[return-value]  # rows with is_script return work
+    return run  # type: ignore[return-value]  # commands with is_script return work
 
 
 def _evaluate_known(read_only: bool) -> Handler:
@@ -195,7 +195,7 @@ def load(_ctx: Context, args: Args) -> Work:
 
 @command.internal(KEEP, 3, "write", level=2)
 def keep(ctx: Context, args: Args) -> Reply:
-    """Know a script from now on."""
+    """Add a script to the replicated script cache."""
     ctx.tables.of(Scripts).keep(bytes(args[2]), args[1] == b"lasting", ctx.tables.level)
     return OK
 
