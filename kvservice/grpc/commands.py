@@ -24,11 +24,6 @@ from redan.kv.v1 import kv_pb2
 
 Choice = TypeVar("Choice", bound=int)
 T = TypeVar("T")
-CONNECTION_COMMANDS: Final = frozenset(
-    b"ASKING AUTH DISCARD EXEC HELLO MONITOR MULTI PSUBSCRIBE PSYNC PUNSUBSCRIBE QUIT READONLY READWRITE REPLCONF "
-    b"RESET SELECT SSUBSCRIBE SUBSCRIBE SUNSUBSCRIBE SYNC UNSUBSCRIBE UNWATCH WATCH".split()
-)
-CHECKED_NAMES: Final = CONNECTION_COMMANDS | {b"CLIENT"}
 CLIENT_SUBCOMMANDS: Final = frozenset((b"LIST", b"KILL", b"PAUSE", b"UNPAUSE", b"HELP"))
 """Subcommands of CLIENT that are not about the caller's own connection."""
 
@@ -49,7 +44,7 @@ def refusal(args: Args, config: Config, table: CommandTable) -> RequestError | N
     name = args[0].upper()
     if table.is_internal(name):
         return unknown_command(args)  # internal commands are hidden from clients
-    if name in CONNECTION_COMMANDS or (
+    if name in table.connection_names or (
         name == b"CLIENT" and len(args) > 1 and args[1].upper() not in CLIENT_SUBCOMMANDS
     ):
         shown = b" ".join(args[:2] if name == b"CLIENT" else args[:1])[:64].decode("utf-8", "replace")
@@ -76,7 +71,8 @@ def refusals(
     # Check the batch as a whole first, to avoid a Python call per command.
     if size_bytes <= config.value_bytes_max and 0 not in counts and max(counts, default=0) <= ARGS_MAX:
         names = {name.upper() for name in set(map(NAME_OF, commands))}
-        if names.isdisjoint(CHECKED_NAMES) and not any(map(table.is_internal, names)):
+        is_suspect = b"CLIENT" in names or not names.isdisjoint(table.connection_names)
+        if not is_suspect and not any(map(table.is_internal, names)):
             return []
     refused: list[tuple[int, RequestError]] = []
     is_behind_multi = False

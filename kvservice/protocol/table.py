@@ -212,6 +212,8 @@ class CommandSpec:
     key_count_at: int = 0
     """Position of the ``numkeys`` argument, or 0."""
     more_keys: tuple[KeysAfter | KeysAnywhere, ...] = ()
+    has_key_patterns: bool = False
+    """Whether its BY and GET options read keys that it does not name, which ACL must check (SORT)."""
     channels: slice | None = None
     """The arguments that ACL checks as Pub/Sub channels, or as patterns if ``has_channel_patterns``."""
     has_channel_patterns: bool = False
@@ -298,6 +300,8 @@ class CommandTable:
             self.specs.append(spec)
             self.by_name[upper] = spec
             self.by_name[upper.lower()] = spec
+        self.connection_names = frozenset(spec.name.upper().encode() for spec in self.specs if spec.needs_connection)
+        """The upper-case names of the commands that gRPC and HTTP refuse."""
         self._internal: dict[bytes, CommandSpec] = {}
 
     def add_internal(self, specs: Iterable[CommandSpec]) -> None:

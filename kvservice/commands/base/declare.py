@@ -112,6 +112,7 @@ class Options(Fields, total=False):
     blocking: Blocking
     access: str
     is_script: bool
+    has_key_patterns: bool
     channels: slice
     has_channel_patterns: bool
     touches_keys: bool

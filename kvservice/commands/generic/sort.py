@@ -308,7 +308,7 @@ def keys_of(args: Args) -> Sequence[bytes]:
     "sort key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] [GET=pattern:pattern:1++] "
     "[order<ASC | DESC>] [ALPHA=sorting:token] [STORE=destination:2]", "write denyoom", keys="RO access, OW update",
     since="1.0.0", level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, find_keys=keys_of,
-    makes_collection=True, copies_to=1, more_keys=(_PATTERN_KEYS, _STORE_KEY),
+    makes_collection=True, copies_to=1, more_keys=(_PATTERN_KEYS, _STORE_KEY), has_key_patterns=True,
 )  # fmt: skip
 def sort(ctx: Context, args: Args) -> Reply:
     """Sorts a list, set or sorted set, and may store it."""
@@ -319,7 +319,7 @@ def sort(ctx: Context, args: Args) -> Reply:
     "sort_ro key:0 [BY=pattern:pattern:1] [LIMIT=offset_count(offset:integer count:integer)] "
     "[GET=pattern:pattern:1++] [order<ASC | DESC>] [ALPHA=sorting:token]", "readonly", keys="RO access", since="7.0.0",
     level=2, categories="list set sortedset dangerous", complexity=_OF_SORTED, sliced=True,
-    find_keys=lambda args: args[1:2], more_keys=(_PATTERN_KEYS,),
+    find_keys=lambda args: args[1:2], more_keys=(_PATTERN_KEYS,), has_key_patterns=True,
 )  # fmt: skip
 def sort_ro(ctx: Context, args: Args) -> Reply:
     """Sorts a list, set or sorted set."""

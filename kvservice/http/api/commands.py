@@ -11,7 +11,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from kvservice.commands.internal.txn import ABSENT, EQUAL, PRESENT, VERSION, Comparison, has_digest
 from kvservice.errors import RedanError, RequestError, ScriptMissing, ScriptStopped
-from kvservice.grpc.commands import CONNECTION_COMMANDS, check_value, refusal
+from kvservice.grpc.commands import check_value, refusal
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
 from kvservice.http.api.call import Call
@@ -122,7 +122,7 @@ def _checked(call: Call, command: Command) -> Args:
     """Convert a command to its arguments, and check that this request may run it. Raises RequestError."""
     args = [from_json(argument) for argument in command]
     name = args[0].upper()
-    if name in CONNECTION_COMMANDS:
+    if name in call.service.table.connection_names:
         hint = {b"SELECT": "; set the field db", b"MULTI": "; use /v1/transaction"}.get(name, "")
         raise RequestError(f"'{name.decode()}' needs a connection of the Redis protocol{hint}")
     if (error := refusal(args, call.config, call.service.table)) is not None:

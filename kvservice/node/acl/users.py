@@ -34,7 +34,6 @@ log = Log("authentication")
 DEFAULT: Final = b"default"
 DEFAULT_RULES: Final = b"on nopass sanitize-payload ~* &* +@all"
 """The rules of the default user until they are changed."""
-SORTS: Final = ("sort", "sort_ro")
 FAILURES_FREE: Final = 3
 """This many wrong passwords from one address are answered without delay."""
 FORGIVEN_SECONDS: Final = 60.0
@@ -253,7 +252,7 @@ class Rights:
         for its_spec, command in unwrapped(self._table, spec, args):
             if (found := denial(user, self._table, its_spec, command)) is not None:
                 break
-            if its_spec.name in SORTS and (refusal := sort_refusal(user, its_spec, command)) is not None:
+            if its_spec.has_key_patterns and (refusal := sort_refusal(user, its_spec, command)) is not None:
                 return refusal
         else:
             return None
