@@ -130,7 +130,7 @@ class CommandGroup:
     """
 
     def __init__(self, group: str = "generic", plane: Plane = Plane.DATA) -> None:
-        self._defaults = {"group": group, "plane": plane}
+        self._defaults: dict[str, Any] = {"group": group, "plane": plane}
         self._containers: set[str] = set()
         self.specs: dict[str, CommandSpec] = {}
         self.internal_makers: list[SpecMaker] = []

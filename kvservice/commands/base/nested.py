@@ -147,7 +147,7 @@ class Variants:
 
 def wrapping(prefix: bytes, inner: CommandSpec, run: Handler, arity: int, **fields: Any) -> CommandSpec:
     """Return the spec of the wrapper around one command, with that command's flags, level and statistics."""
-    inherited = {"flags": inner.flags, "group": inner.group, "level": inner.level, "counts_as": inner}
+    inherited: dict[str, Any] = {"flags": inner.flags, "group": inner.group, "level": inner.level, "counts_as": inner}
     return CommandSpec(prefix.decode().lower() + inner.name, run, arity, quick=False, **(inherited | fields))
 
 

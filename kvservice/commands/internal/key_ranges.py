@@ -60,7 +60,7 @@ command = CommandGroup()
 
 
 class RangeTooLong(RequestError):  # noqa: N818 - named as the rest of the tree
-    """The range has more keys than one entry may remove."""
+    """More keys would be removed at once than may be."""
 
     grpc_status = "FAILED_PRECONDITION"
     reason = "RANGE_TOO_LONG"

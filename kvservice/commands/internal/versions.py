@@ -26,6 +26,7 @@ from kvservice.state_machine.tables.versions import RENEWED_MS, Noted, VersionTa
 
 LOOK: Final = b"REDAN.VERSION"
 GIVE: Final = b"REDAN.VERSION.GIVE"
+LEVEL: Final = 2
 NO_KEY: Final = 0
 NO_TYPE: Final = b"none"
 
@@ -47,7 +48,7 @@ def has_version(context: Context, key: bytes, version: int) -> bool:
     return noted is not None and noted.version == version
 
 
-@command.internal(LOOK, 2, "readonly", level=2, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
+@command.internal(LOOK, 2, "readonly", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
 def look(context: Context, args: Args) -> Reply:
     """Return a key's version, or null if a log entry must assign or renew it, and the key's type."""
     value = context.db.get(args[1])
@@ -58,7 +59,7 @@ def look(context: Context, args: Args) -> Reply:
     return [noted.version if noted is not None and is_kept else None, type_of(value).type_name]
 
 
-@command.internal(GIVE, 2, "write", level=2, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
+@command.internal(GIVE, 2, "write", level=LEVEL, positions=ONE_KEY, checked_as=CheckedAs("get", AS_CALL))
 def give(context: Context, args: Args) -> Reply:
     """Return a key's version, assigning one if needed, and the key's type."""
     assert context.applying, "a fork shares the table of versions, and must not change it"
