@@ -57,7 +57,7 @@ class WalRecord(NamedTuple):
     """One record: a kind of the caller (1..239), the log index it belongs to, and its bytes."""
 
     kind: int
-    index: int  # a log index; tuple.index is never needed
+    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
     body: bytes
 
 

@@ -45,7 +45,7 @@ class LogEntry(NamedTuple):
     """A log record in readable form, as ``redan log`` prints it."""
 
     kind: str
-    index: int  # a log index; tuple.index is never needed
+    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
     term: int
     stamp_ms: int
     payload: bytes

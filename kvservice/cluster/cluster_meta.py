@@ -26,7 +26,7 @@ class ClusterMeta(NamedTuple):
     cluster_id: str
     configuration: Configuration
     """The members as of entry ``index``. It applies until the log or a later snapshot has a newer configuration."""
-    index: int = 0  # a log index; tuple.index is never needed
+    index: int = 0  # type: ignore[assignment]  # a log index; tuple.index is never needed
     founders: Mapping[str, str] = MappingProxyType({})
     """The directory id that each initial member had when the cluster was founded, by member name."""
     is_quarantined: bool = False

@@ -31,7 +31,7 @@ class Entry(NamedTuple):
     """One record of the replicated log."""
 
     term: int
-    index: int  # a log index; tuple.index is never needed
+    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
     kind: int
     stamp_ms: int
     payload: bytes
@@ -71,7 +71,7 @@ class AppendReply(NamedTuple):
 
     term: int
     success: bool
-    index: int  # a log index; tuple.index is never needed
+    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
     hint_index: int
     hint_term: int
     read_round: int
@@ -164,7 +164,7 @@ class ReadReady(NamedTuple):
     """A read that may be served as soon as the entry ``index`` is applied."""
 
     context: int
-    index: int  # a log index; tuple.index is never needed
+    index: int  # type: ignore[assignment]  # a log index; tuple.index is never needed
 
 
 class Ready(NamedTuple):
