@@ -1,4 +1,4 @@
-"""The rules of the house that no reader can check by eye: imports, purity, lock files."""
+"""Checks of the source tree: import direction, import cycles, determinism of replicated code, and the lock files."""
 
 import ast
 import re
@@ -16,10 +16,13 @@ ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = ("kvservice", "replication", "persistence")
 CYTHON_SUFFIXES = (".pyx", ".pxd", ".pxi")
 CYTHON_IMPORT = re.compile(
-    r"^\s*(?:from ([\w.]+) c?import (\w*)|c?import ([\w.]+(?:, [\w.]+)*)(?: as \w+)?$)", re.MULTILINE
+    r"^\s*(?:from ([\w.]+) c?import (\([^)]*\)|[^#\n]*)|c?import ([\w.]+(?: as \w+)?(?:, [\w.]+)*) *(?:#.*)?$)",
+    re.MULTILINE,
 )
+CYTHON_INCLUDE = re.compile(r'^include "(.+)"', re.MULTILINE)
+COMPILED_LOAD = re.compile(r'\b(?:load|import_module)\(\s*"([\w.]+)"')
 
-# Imports go one way: a package may import itself and what stands to its right.
+# The top-level packages that each of them may import.
 MAY_IMPORT = {
     "kvservice": {"kvservice", "replication", "persistence"},
     "replication": {"replication", "persistence"},
@@ -27,8 +30,8 @@ MAY_IMPORT = {
 }
 IMPURE = {"asyncio", "time", "random", "os", "socket", "grpc", "threading", "secrets", "uvloop", "datetime"}
 IMPURE_IN_C = ("libc.time", "cpython.time", "cpython.datetime", "posix.")
-# The commands about the server itself (INFO, CLIENT, DEBUG …) are answered by the node and not by the replicated state:
-# they say so by importing the door to the node. All other commands must be pure.
+# Commands about the server itself (INFO, CLIENT, DEBUG …) run on the node and not in the replicated state machine.
+# They are recognised by importing this module. All other commands must be deterministic.
 SERVER_PLANE = "kvservice.node.ports"
 PURE_FOLDERS = (
     "replication/core",
@@ -37,6 +40,20 @@ PURE_FOLDERS = (
     "kvservice/commands",
     "kvservice/keyspace",
 )
+# The modules of kvservice/dispatch that belong to the connections. All others belong to the replica.
+CONNECTIONS_SIDE = {
+    f"kvservice.dispatch.{name}"
+    for name in (
+        "connections",
+        "admitter",
+        "node_commands",
+        "clients.monitors",
+        "clients.multi",
+        "clients.pubsub",
+        "clients.tracking",
+        "clients.watch",
+    )
+}
 SHARED_NAMES = {
     "google.protobuf": "protobuf",
     "google.rpc": "googleapis-common-protos",
@@ -45,8 +62,8 @@ SHARED_NAMES = {
     "grpc_reflection": "grpcio-reflection",
     "grpc_status": "grpcio-status",
 }
-# The rooms of kvservice from top to bottom: each uses those below it. The forwarding room has the leader's side.
-ROOMS = (
+# The packages of kvservice from top to bottom. Each may import only those below it.
+LAYERS = (
     "cli",
     "migration",
     "process",
@@ -87,7 +104,7 @@ def source_files(*folders: str) -> list[Path]:
 
 
 class Outline(NamedTuple):
-    """What the rules look at in a module."""
+    """The modules that a source file imports: all of them, and those outside `if TYPE_CHECKING:`."""
 
     imports: frozenset[str]
     run_time_imports: frozenset[str]
@@ -95,7 +112,7 @@ class Outline(NamedTuple):
 
 @cache
 def outline_of(path: Path) -> Outline:
-    """Read a module; every rule asks for it again, and its tree would take a hundred times the memory."""
+    """Parse a file once. Only its imports are cached, because the syntax trees would take far more memory."""
     if path.suffix in CYTHON_SUFFIXES:
         modules = frozenset(cython_imports(path.read_text(encoding="utf-8")))
         return Outline(modules, modules)
@@ -103,14 +120,20 @@ def outline_of(path: Path) -> Outline:
     return Outline(frozenset(imported_modules(ast.walk(tree))), frozenset(imported_modules(at_run_time(tree))))
 
 
+def cython_import_statements(text: str) -> Iterator[tuple[str, list[str]]]:
+    """Yield each module that Cython source imports, with the names taken from it. Python's parser cannot read it."""
+    for package, names, modules in CYTHON_IMPORT.findall(text):
+        listed = [item.split()[0] for item in (names.strip("()") or modules).split(",") if item.strip()]
+        yield from [(package, listed)] if package else [(module, []) for module in listed]
+
+
 def cython_imports(text: str) -> Iterator[str]:
-    """Yield the modules that Cython source imports; Python's parser cannot read it."""
-    for package, name, modules in CYTHON_IMPORT.findall(text):
-        yield from [f"{package}.{name}" if package in PACKAGES else package] if package else modules.split(", ")
+    for module, names in cython_import_statements(text):
+        yield from [f"{module}.{name}" for name in names] if module in PACKAGES else [module]
 
 
 def at_run_time(tree: ast.Module) -> Iterator[ast.AST]:
-    """Walk a module without what stands under `if TYPE_CHECKING:`."""
+    """Walk a module, skipping the bodies of `if TYPE_CHECKING:`."""
     waiting: list[ast.AST] = [tree]
     while waiting:
         node = waiting.pop()
@@ -132,6 +155,61 @@ def imported_modules(nodes: Iterable[ast.AST]) -> set[str]:
     return modules
 
 
+def import_statements(path: Path) -> Iterator[tuple[str, list[str]]]:
+    """Yield every import of a file, wherever it stands, including compiled modules that are loaded by name."""
+    text = path.read_text(encoding="utf-8")
+    yield from ((module, []) for module in COMPILED_LOAD.findall(text))
+    if path.suffix in CYTHON_SUFFIXES:
+        yield from cython_import_statements(text)
+        for included in CYTHON_INCLUDE.findall(text):
+            yield from import_statements(path.parent / included)
+        return
+    for node in ast.walk(ast.parse(text, str(path))):
+        if isinstance(node, ast.Import):
+            yield from ((alias.name, []) for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            yield node.module or "", [alias.name for alias in node.names]
+
+
+def import_graph(root: Path, paths: Iterable[Path]) -> dict[str, set[str]]:
+    """Map each module to those that it imports. A .pyx file, its .pxd and the files it includes are one module."""
+    modules = {
+        path: ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        for path in paths
+        if path.suffix != ".pxi"
+    }
+    graph: dict[str, set[str]] = {module: set() for module in modules.values()}
+    for path, importer in modules.items():
+        for module, names in import_statements(path):
+            # `from package import name` imports the submodule of that name if there is one, and else the package.
+            targets = {f"{module}.{name}" if f"{module}.{name}" in graph else module for name in names} or {module}
+            graph[importer] |= (targets & graph.keys()) - {importer}
+    return graph
+
+
+@cache
+def product_graph() -> dict[str, set[str]]:
+    return import_graph(ROOT, source_files(*PACKAGES))
+
+
+def reachable(graph: dict[str, set[str]], start: str) -> set[str]:
+    """Return the modules that a module imports, directly or through others."""
+    found: set[str] = set()
+    waiting = [start]
+    while waiting:
+        new = graph[waiting.pop()] - found
+        found |= new
+        waiting += new
+    return found
+
+
+def cycles_in(graph: dict[str, set[str]]) -> list[list[str]]:
+    """Return each group of modules that all import each other, directly or indirectly."""
+    reach = {module: reachable(graph, module) for module in graph}
+    groups = {frozenset(other for other in reach[module] if module in reach[other]) for module in graph}
+    return sorted(sorted(group) for group in groups if group)
+
+
 def named(path: Path) -> str:
     return str(path.relative_to(ROOT))
 
@@ -147,19 +225,56 @@ def test_imports_point_one_way(package: str) -> None:
     assert wrong == []
 
 
-def test_no_room_imports_from_one_above_it() -> None:
+def test_no_package_of_kvservice_imports_one_above_it() -> None:
     wrong = [
         f"{named(path)} imports {module}"
         for path in source_files("kvservice")
-        if len(parts := path.relative_to(ROOT / "kvservice").with_suffix("").parts) > 1 or parts[0] in ROOMS
+        if len(parts := path.relative_to(ROOT / "kvservice").with_suffix("").parts) > 1 or parts[0] in LAYERS
         for module in outline_of(path).imports
-        if module.startswith("kvservice.") and ROOMS.index(module.split(".")[1]) < ROOMS.index(parts[0])
+        if module.startswith("kvservice.") and LAYERS.index(module.split(".")[1]) < LAYERS.index(parts[0])
     ]
     assert wrong == []
 
 
+def test_the_replica_does_not_import_the_connections() -> None:
+    graph = product_graph()
+    assert reachable(graph, "kvservice.dispatch.connections") >= CONNECTIONS_SIDE - {"kvservice.dispatch.connections"}
+    users = ("kvservice.dispatch.", "kvservice.cluster.", "kvservice.snapshots.")
+    replica_side = {module for module in graph if module.startswith(users)} - CONNECTIONS_SIDE
+    assert "kvservice.dispatch.replica" in replica_side
+    assert {module: found for module in replica_side if (found := graph[module] & CONNECTIONS_SIDE)} == {}
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        pytest.param({"b.py": "import p.a"}, id="import"),
+        pytest.param({"b.py": "from p.a import x"}, id="name from a module"),
+        pytest.param({"b.py": "from p import other, a as x"}, id="module from a package"),
+        pytest.param({"b.py": "if TYPE_CHECKING:\n    from p.a import x"}, id="TYPE_CHECKING"),
+        pytest.param({"b.py": "def f():\n    import p.a"}, id="inside a function"),
+        pytest.param({"b.py": "from p import x", "__init__.py": "from p.a import x"}, id="through __init__"),
+        pytest.param({"b.pyx": "cimport p.a as x  # why"}, id="cimport"),
+        pytest.param({"b.pyx": "cdef f():\n    from p import (\n        other,\n        a,\n    )"}, id="pyx"),
+        pytest.param({"b.pyx": "", "b.pxd": "from p.a cimport x"}, id="pxd"),
+        pytest.param({"b.pyx": 'include "c.pxi"', "c.pxi": "from p.a import x"}, id="pxi"),
+        pytest.param({"b.py": 'compiled = load("p.c")', "c.pyx": "from p.a import x"}, id="load"),
+    ],
+)
+def test_each_kind_of_cycle_is_found(tmp_path: Path, files: dict[str, str]) -> None:
+    package = tmp_path / "p"
+    package.mkdir()
+    for name, text in {"__init__.py": "", "a.py": "", "other.py": "", **files}.items():
+        (package / name).write_text(text + "\n")
+    assert cycles_in(import_graph(tmp_path, package.iterdir())) == []
+    (package / "a.py").write_text("import p.b\n")
+    [cycle] = cycles_in(import_graph(tmp_path, package.iterdir()))
+    assert {"p.a", "p.b"} <= set(cycle)
+    assert "p.other" not in cycle
+
+
 @pytest.mark.parametrize("folder", PURE_FOLDERS)
-def test_pure_modules_reach_neither_clock_nor_chance_nor_the_world(folder: str) -> None:
+def test_replicated_code_imports_no_clock_randomness_or_io(folder: str) -> None:
     wrong = [
         f"{named(path)} imports {module}"
         for path in source_files(folder)
@@ -170,7 +285,7 @@ def test_pure_modules_reach_neither_clock_nor_chance_nor_the_world(folder: str) 
     assert wrong == []
 
 
-def test_the_keyspace_does_not_reach_the_node() -> None:
+def test_the_keyspace_and_the_raft_core_do_not_import_the_node() -> None:
     wrong = [
         named(path)
         for path in source_files("kvservice/keyspace", "replication/core")
@@ -179,12 +294,12 @@ def test_the_keyspace_does_not_reach_the_node() -> None:
     assert wrong == []
 
 
-def test_persistence_knows_no_event_loop() -> None:
+def test_persistence_does_not_import_asyncio() -> None:
     wrong = [path for path in source_files("persistence") if "asyncio" in outline_of(path).imports]
     assert wrong == []
 
 
-def test_gateway_and_api_never_import_each_other() -> None:
+def test_gateway_and_grpc_never_import_each_other() -> None:
     wrong = [
         f"{named(path)} imports {module}"
         for folder, other in (("kvservice/gateway", "kvservice.grpc"), ("kvservice/grpc", "kvservice.gateway"))
@@ -212,7 +327,7 @@ def test_the_lock_files_pin_what_is_declared_and_name_no_registry() -> None:
     assert {name: version(name) for name in names} == {name: pins[name] for name in names}
 
 
-def test_the_rules_see_what_they_forbid() -> None:
+def test_imports_are_found_in_python_and_cython_source() -> None:
     text = "import time\nfrom os import path\nif TYPE_CHECKING:\n    import random\ndef later():\n    import socket.x\n"
     assert imported_modules(at_run_time(ast.parse(text))) == {"time", "os", "socket.x"}
     text = "from libc.time cimport time\ncimport cython\nimport os, a.b\ndef f():\n    from kvservice import cli\n"
@@ -230,7 +345,7 @@ def test_every_declared_dependency_is_imported_and_every_import_is_declared() ->
     tops = {module.partition(".")[0] for module in modules} - {*PACKAGES, "redan", "redan_client", "google", "grpc"}
     distributions = packages_distributions()
     imported = {distributions[top][0].lower().replace("_", "-") for top in tops if top not in sys.stdlib_module_names}
-    # Two names that many distributions share: which of them is meant shows in the next part of the name.
+    # Several distributions share the names `google` and `grpc`; the rest of the module's name tells them apart.
     for prefix, name in SHARED_NAMES.items():
         if any(module == prefix or module.startswith(prefix + ".") for module in modules):
             imported.add(name)

@@ -22,7 +22,8 @@ from kvservice.settings.values import ANY_HOSTS, HostPort, is_reachable, parse_a
 from replication.core.membership import Change, ChangeKind
 
 if TYPE_CHECKING:
-    from kvservice.cluster.peer_plane import PeerPlane
+    from collections.abc import Callable, Mapping
+
     from replication.node import Node
 
 
@@ -75,16 +76,17 @@ def can_be_dialed(peer_address: str) -> bool:
 class Movers:
     """Updates the configured addresses of members that have moved."""
 
-    def __init__(self, members: Members, peers: PeerPlane) -> None:
+    def __init__(self, members: Members, reached: Callable[[], Mapping[str, str]]) -> None:
+        # reached: returns the address at which each connected peer was reached.
         self._members = members
-        self._peers = peers
+        self._reached = reached
 
     def look(self, node: Node) -> None:
         """Propose one address change, if this node is the leader and a member has moved."""
         members = self._members
         if not node.is_leader or len(members.configuration.members) < 2:
             return
-        for name, address in {members.name: members.own.peer, **self._peers.reached()}.items():
+        for name, address in {members.name: members.own.peer, **self._reached()}.items():
             if can_be_dialed(address) and members.configuration.addresses.get(name) != address:
                 node.change([Change(ChangeKind.CHANGE_ADDRESS, name, address)], lambda _error: None)
                 return

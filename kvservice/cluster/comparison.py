@@ -23,7 +23,7 @@ from msgspec import DecodeError, Struct, msgpack
 
 from kvservice.cluster.errors import RepairRefused
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.state_machine.key_digests import BUCKETS, KeyDigest, KeyDigests
 from kvservice.state_machine.snapshot import SnapshotWalk
 from kvservice.state_machine.tables.registry import FORMS, StateTable
@@ -77,8 +77,8 @@ class Differences(NamedTuple):
 class Comparison:
     """Requests key digests from the members, and answers their requests."""
 
-    def __init__(self, service: Service, node: Node, peers: PeerPlane) -> None:
-        self._service = service
+    def __init__(self, replica: Replica, node: Node, peers: PeerPlane) -> None:
+        self._replica = replica
         self._node = node
         self._peers = peers
         self._is_walking = False
@@ -150,10 +150,10 @@ class Comparison:
             question = msgpack.decode(content, type=Question)
         except DecodeError:
             return b""
-        if self._is_walking or self._service.runner.follow is not None or len(question.buckets) > BUCKETS:
+        if self._is_walking or self._replica.runner.follow is not None or len(question.buckets) > BUCKETS:
             return b""
         self._is_walking = True
-        walk = _Walk(self._service, question)
+        walk = _Walk(self._replica, question)
         try:
             await self._begin_at_the_moment(walk, question)
             return await walk.answer(self._node)
@@ -162,7 +162,7 @@ class Comparison:
             self._is_walking = False
 
     async def _begin_at_the_moment(self, walk: _Walk, question: Question) -> None:
-        runner, node = self._service.runner, self._node
+        runner, node = self._replica.runner, self._node
 
         def before(entry: Entry) -> None:
             if entry.stamp_ms >= question.stamp_ms:
@@ -183,8 +183,8 @@ class Comparison:
 class _Walk:
     """One pass over this node's keys."""
 
-    def __init__(self, service: Service, question: Question) -> None:
-        self._machine = service.machine
+    def __init__(self, replica: Replica, question: Question) -> None:
+        self._machine = replica.machine
         self._buckets = question.buckets
         self._walk: SnapshotWalk | None = None
         self._stamp_ms = 0

@@ -28,8 +28,7 @@ from kvservice.cluster.repair_files import Record, RepairFiles
 from kvservice.cluster.standing import Standing, last_equal_index, standing_of
 from kvservice.commands.internal.blocked_clients import UNWAIT_NODE
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.inner_caller import InnerCaller
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, RedanError, ShuttingDown
 from kvservice.observability.logs import Event, Log
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS, BlockedClientTable
@@ -66,7 +65,7 @@ class Containment:
 
     def __init__(
         self,
-        service: Service,
+        replica: Replica,
         node: Node,
         files: RepairFiles,
         found: Record,
@@ -80,8 +79,8 @@ class Containment:
         self.statuses: dict[str, Status] = {}
         """The last status of each peer, except for peers whose version sends none."""
         self.standing = Standing.UNKNOWN
-        self._service = service
-        self._divergence = service.divergence
+        self._replica = replica
+        self._divergence = replica.divergence
         self._node = node
         self._files = files
         self._other_refusal = other_refusal
@@ -99,7 +98,7 @@ class Containment:
         """No write after this index was acknowledged here, whether as a follower or in an earlier run."""
         self._has_answered = False
         """Whether a write was acknowledged since ``_answered_index`` was last updated."""
-        service.runner.on_write_answered = self._write_answered
+        replica.runner.on_write_answered = self._write_answered
         if found.is_contained:
             self._begin("it differed before the restart")
 
@@ -107,7 +106,7 @@ class Containment:
 
     def look(self) -> None:
         """Compare the peer digests that were ahead of this node, and act on the result. Call once a second."""
-        machine = self._service.machine
+        machine = self._replica.machine
         self._looks += 1
         # An idle cluster may never reach the next regular checkpoint, so make one at the current index.
         if machine.index == self._index_told and not machine.is_paused:
@@ -123,7 +122,7 @@ class Containment:
 
     def digest(self) -> StateDigest:
         """Return the digest and status to broadcast."""
-        newest = self._service.machine.digests.checkpoint()
+        newest = self._replica.machine.digests.checkpoint()
         digest = StateDigest(*newest) if newest is not None else NO_DIGEST
         return digest._replace(containment=msgpack.encode(self.status))
 
@@ -168,9 +167,9 @@ class Containment:
     @property
     def may_have_answered(self) -> bool:
         """Whether this node may have acknowledged a write since its digest last matched a majority, or still may."""
-        service, node = self._service, self._node
+        replica, node = self._replica, self._node
         # A call in flight may still be acknowledged from this node's state.
-        if service.forwarder.calls_pending or service.router.calls_open or node.proposals_pending or self._has_waits:
+        if replica.forwarder.calls_pending or replica.router.calls_open or node.proposals_pending or self._has_waits:
             return True
         self._note_answers()
         answered_index = max(self._answered_index, node.proposed_index)
@@ -232,49 +231,49 @@ class Containment:
             self.hand_over()
 
     def _begin(self, reason: str) -> None:
-        service, refusal = self._service, Diverged()
-        log.error(Event.SERVING_STOPPED, reason=reason, index=service.machine.index)
+        replica, refusal = self._replica, Diverged()
+        log.error(Event.SERVING_STOPPED, reason=reason, index=replica.machine.index)
         self.status = replace(self.status, is_contained=True)
         self._contained_at = self._looks
         self._node.raft.is_contained = True
         # Lock waiters leave their queues by sending commands, so do this before commands are refused.
-        service.lock_calls.send_away(refusal)
+        replica.lock_calls.end_all(refusal)
         self._divergence.refusal = refusal
-        if not isinstance(service.refusal, (Loading, ShuttingDown)):
-            service.refusal = refusal
+        if not isinstance(replica.status.refusal, (Loading, ShuttingDown)):
+            replica.status.refusal = refusal
         for listener in self._divergence.on_refusing:
             listener()
 
     def _end(self) -> None:
-        service = self._service
-        log.info(Event.SERVING_RESUMED, index=service.machine.index)
+        replica = self._replica
+        log.info(Event.SERVING_RESUMED, index=replica.machine.index)
         self.status = replace(self.status, is_contained=False)
         self._node.raft.is_contained = False
-        if service.refusal is self._divergence.refusal:
-            service.refusal = self._other_refusal()
+        if replica.status.refusal is self._divergence.refusal:
+            replica.status.refusal = self._other_refusal()
         self._divergence.refusal = None
 
     @property
     def _has_waits(self) -> bool:
-        return self._service.watching.life in self._service.machine.tables.of(BlockedClientTable).lives
+        return self._replica.ids.incarnation in self._replica.machine.tables.of(BlockedClientTable).lives
 
     def _send_away(self) -> None:
         """Drop blocked, subscribed and tracking clients, which would get data from this node without a new request."""
-        service = self._service
+        replica = self._replica
         if self._has_waits:
             # Bypass admission, which refuses everything now. The released clients retry, and are refused.
-            command = [UNWAIT_NODE, service.watching.life, b"%d" % NEVER_MS]
-            row = service.table.find_any(UNWAIT_NODE)
+            command = [UNWAIT_NODE, replica.ids.incarnation, b"%d" % NEVER_MS]
+            row = replica.table.find_any(UNWAIT_NODE)
             assert row is not None
-            caller = InnerCaller(service, 0, lambda _replies: None)
+            caller = replica.client.new_session(0)
             caller.waiting.append((1, lambda _replies: None))
-            service.dispatch(caller, [row], [command], perf_counter_ns())
+            replica.dispatch(caller, [row], [command], perf_counter_ns())
         is_overdue = self._looks - self._contained_at >= WAITING_LOOKS
-        for session in [*service.this_node.sessions.values(), *service.this_node.held_calls]:
+        for session in [*replica.this_node.sessions.values(), *replica.this_node.held_calls]:
             if (
                 session.subscribed_names
                 or session.tracking is not None
-                or (is_overdue and service.blocked.waits(session))
+                or (is_overdue and replica.blocked.waits(session))
             ):
                 session.close(after_replies=False)
 

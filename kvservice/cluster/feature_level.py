@@ -20,7 +20,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.commands.internal.feature_level import raising
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.reply import Reply
 from kvservice.snapshots.scheduler import EVENT_LOOP, Scheduler
@@ -37,10 +37,10 @@ log = Log("cluster")
 class Levels:
     """Watches the feature level on one node, and raises it if the node is the leader."""
 
-    def __init__(self, service: Service, said_by: Callable[[str], int], own: int = NEWEST_LEVEL) -> None:
+    def __init__(self, replica: Replica, said_by: Callable[[str], int], own: int = NEWEST_LEVEL) -> None:
         # said_by: the level that a peer last announced; 0 if it has not greeted since this node started. own: the
         # newest level that this node supports.
-        self._service = service
+        self._replica = replica
         self._said_by = said_by
         self._own = own
         self._is_asked = False
@@ -48,14 +48,14 @@ class Levels:
 
     def look(self, node: Node) -> None:
         """Raise the level, if this node is the leader and every member supports a higher one."""
-        reached = self._service.machine.tables.level
+        reached = self._replica.machine.tables.level
         if reached != self._seen:
             self._seen = reached
             log.info(Event.FEATURE_LEVEL_REACHED, feature_level=reached)
         readable = min([self._own, *map(self._said_by, node.raft.peers)])
         if node.is_leader and not self._is_asked and readable > reached:
             self._is_asked = True
-            self._service.ask(0, [raising(readable)], self._answered)
+            self._replica.client.ask(0, [raising(readable)], self._answered)
 
     def _answered(self, _replies: list[Reply]) -> None:
         # If the entry was refused, the next check proposes it again.
@@ -65,7 +65,7 @@ class Levels:
         """Wait for the newest level, if it can be expected; see the module header."""
         until = scheduler.now() + SETTLE_SECONDS
         self.look(node)
-        while self._service.machine.level < self._own and not node.is_stopped:
+        while self._replica.machine.level < self._own and not node.is_stopped:
             levels = list(map(self._said_by, node.raft.peers))
             if levels and (scheduler.now() >= until or any(0 < level < self._own for level in levels)):
                 return

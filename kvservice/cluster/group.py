@@ -30,10 +30,10 @@ from kvservice.cluster.readiness import reasons_of
 from kvservice.cluster.removal import Removal
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_transfers import RepairTransfers
-from kvservice.cluster.replica import Replica
+from kvservice.cluster.state_loader import StateLoader
 from kvservice.cluster.ticks import Ticks
 from kvservice.dispatch.forwarding.streams import dial, serve_forward
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import RedanError, RequestError
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
@@ -79,7 +79,7 @@ class RaftGroup:
         config: Config,
         directory: DataDir,
         disk: Disk,
-        service: Service,
+        replica: Replica,
         members: Members,
         peers: PeerPlane,
         loop: asyncio.AbstractEventLoop,
@@ -96,7 +96,7 @@ class RaftGroup:
         self._config = config
         self._directory = directory
         self._disk = disk
-        self._service = service
+        self._replica = replica
         self._members = members
         self._peers = peers
         self._loop = loop
@@ -115,18 +115,18 @@ class RaftGroup:
         self._is_quarantined = False
         self._is_replacing_snapshot = False
         self._busy_peers = BusyPeers(self._spawn)
-        self._movers = Movers(members, peers)
-        self._removal = Removal(service, members, lambda: self._spawn(self._ask_whether_removed()))
-        self._replica = Replica(
+        self._movers = Movers(members, peers.reached)
+        self._removal = Removal(replica.status, members, lambda: self._spawn(self._ask_whether_removed()))
+        self._loader = StateLoader(
             Opening(config, directory, disk),
-            service,
+            replica,
             spawn=self._spawn,
             on_failed=on_failed,
             other_refusal=lambda: self._removal.refusal,
             crash_point=crash_point,
         )
-        self._levels = Levels(service, self._level_said_by)
-        peers.identity.cluster_level = lambda: service.machine.level
+        self._levels = Levels(replica, self._level_said_by)
+        peers.identity.cluster_level = lambda: replica.machine.level
         self._on_durable: Callable[[int], None] = lambda _token: None
 
     # -- opening -------------------------------------------------------------------------------------------------------
@@ -136,32 +136,32 @@ class RaftGroup:
 
         Raises BootstrapRefused, StorageError, OSError.
         """
-        config, service = self._config, self._service
+        config, replica = self._config, self._replica
         cluster_meta = await cluster_meta_of(
             config, self._directory, self._disk, self._peers, is_unreadable=self.is_unreadable
         )
         self._peers.enter(cluster_meta)
-        opened = await self._replica.open(cluster_meta, self._start_log, self._until_durable)
+        opened = await self._loader.open(cluster_meta, self._start_log, self._until_durable)
         try:
             await refuse_copy(config, self._peers, opened)
         except BootstrapRefused:
             await self.close(seal=False)
             raise
         self.node = self._new_node(opened)
-        seen = service.this_node
+        seen = replica.this_node
         seen.wal_stats = opened.wal.stats
         self.snapshots = Snapshots(
-            self._directory.snapshots, self._disk, config, service.machine, self.node, opened.wal.stats, self._loop
+            self._directory.snapshots, self._disk, config, replica.machine, self.node, opened.wal.stats, self._loop
         )
-        self._replica.attach(self.node, self.snapshots)
+        self._loader.attach(self.node, self.snapshots)
         seen.snapshots = self.snapshots
         seen.save = self.snapshots.save
         seen.reload = Reload(
             self._directory.snapshots,
             self._disk,
-            service.runner,
+            replica.runner,
             self.snapshots,
-            self._replica.new_machine,
+            self._loader.new_machine,
             self._spawn,
         ).start
         log_opened()
@@ -173,7 +173,7 @@ class RaftGroup:
     async def replay(self) -> None:
         """Apply what the log holds; see snapshots/replay."""
         assert self.node is not None
-        await self._replica.replay()
+        await self._loader.replay()
         await self._levels.settle(self.node)
 
     def _start_log(self, opened: Opened) -> None:
@@ -198,7 +198,7 @@ class RaftGroup:
         node = kind(
             opened.raft,
             opened.storage,
-            self._service.runner,
+            self._replica.runner,
             self._peers.peers,
             wall_clock_ms=self._wall_clock_ms,
             steady_clock_ms=_steady_clock_ms,
@@ -216,27 +216,27 @@ class RaftGroup:
         return node
 
     def _attach(self, node: Node) -> None:
-        service = self._service
-        service.runner.on_configuration.append(self._configuration_changed)
-        dial(service.forwarder, self._peers.peers.open_forward)
+        replica = self._replica
+        replica.runner.on_configuration.append(self._configuration_changed)
+        dial(replica.forwarder, self._peers.peers.open_forward)
         self._peers.on_met = self._met
         self._peers.on_useless_snapshot = self._snapshot_useless
-        self._peers.attach(node, lambda stream: serve_forward(service, stream), self._digest_received)
-        self._members.is_contained = self._replica.containment.is_contained
+        self._peers.attach(node, lambda stream: serve_forward(replica, stream), self._digest_received)
+        self._members.is_contained = self._loader.containment.is_contained
         self._transfers = RepairTransfers(node, self._peers, self._directory, self._disk, self.snapshots, self._tell)
         repair = Repair(
-            service,
+            replica,
             node,
-            self._replica,
-            self._replica.containment,
+            self._loader,
+            self._loader.containment,
             self._transfers,
             EVENT_LOOP,
             spawn=self._spawn,
             on_failed=self._on_failed,
         )
-        receiver = SnapshotReceiver(self._replica.repair_files.received, self._disk, repair.received)
+        receiver = SnapshotReceiver(self._loader.repair_files.received, self._disk, repair.received)
         self._peers.take_repairs(receiver, repair.wants)
-        self.repairs = Repairs(Comparison(service, node, self._peers), repair)
+        self.repairs = Repairs(Comparison(replica, node, self._peers), repair)
 
     # -- what it is ----------------------------------------------------------------------------------------------------
 
@@ -248,7 +248,7 @@ class RaftGroup:
     def reasons_not_ready(self) -> list[str]:
         """Return why clients should not be sent here, once the log is read; empty when they should."""
         reasons = reasons_of(self.node)
-        if self._service.divergence.refusal is not None:
+        if self._replica.divergence.refusal is not None:
             reasons.append("diverged")
         if self._removal.is_removed or (self._members.cluster_id and self._members.name not in self._members):
             reasons.append("not a member")
@@ -257,7 +257,7 @@ class RaftGroup:
     @property
     def refusal(self) -> RedanError | None:
         """The error that clients get instead of service, once the log is read; normally None."""
-        return self._replica.refusal
+        return self._loader.refusal
 
     # -- running -------------------------------------------------------------------------------------------------------
 
@@ -274,7 +274,7 @@ class RaftGroup:
         for peer in node.raft.overdue_peers():
             self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
         self._removal.passed(node, ticks)
-        self._replica.containment.hand_over()
+        self._loader.containment.hand_over()
         if self._is_quarantined and not node.raft.is_quarantined:
             self._is_quarantined = False
             log.info(Event.QUARANTINE_ENDED, index=node.applied_index)
@@ -288,7 +288,7 @@ class RaftGroup:
 
     def _met(self, peer: Introduction) -> None:
         """Process the greeting that a peer sends at the start of a stream."""
-        machine = self._service.machine
+        machine = self._replica.machine
         machine.level_told = max(machine.level_told, peer.cluster_level)
         if self.node is not None:
             self._levels.look(self.node)
@@ -300,14 +300,14 @@ class RaftGroup:
     def _exchange_digests(self) -> None:
         """Compare the peer checkpoints that were ahead of this node, act on the result, and broadcast our newest."""
         assert self.repairs is not None
-        self._replica.containment.look()
+        self._loader.containment.look()
         self.repairs.repair.look()
         self._report = self._peers.own_report()
         self._tell()
 
     def _tell(self) -> None:
         # Send even without a checkpoint: followers receive nothing else from each other (cluster/liveness).
-        self._peers.peers.send_digest(self._replica.containment.digest()._replace(report=self._report))
+        self._peers.peers.send_digest(self._loader.containment.digest()._replace(report=self._report))
 
     async def _ask_whether_removed(self) -> None:
         is_removed = await self._peers.is_removed()
@@ -318,7 +318,7 @@ class RaftGroup:
         """Take a checkpoint of a peer's state."""
         if peer in self._members and self.repairs is not None:
             self._peers.hearing.told(peer, digest.covered_index)
-            containment = self._replica.containment
+            containment = self._loader.containment
             status = containment.status
             containment.heard(peer, digest)
             if containment.status != status:
@@ -328,7 +328,7 @@ class RaftGroup:
             self._peers.on_report(peer, digest.report)
 
     def _configuration_changed(self, configuration: Configuration) -> None:
-        self._peers.configuration_changed(configuration, self._service.machine.index)
+        self._peers.configuration_changed(configuration, self._replica.machine.index)
 
     def _old_entries_damaged(self, error: StorageError) -> None:
         """Take a snapshot for the peer that needed entries which cannot be read."""
@@ -396,7 +396,7 @@ class RaftGroup:
         if self._transfers is not None:
             self._transfers.stop()
             if seal:
-                self._replica.containment.stopped()
+                self._loader.containment.stopped()
         if self._reader is not None:
             reader, self._reader = self._reader, None
             await asyncio.to_thread(reader.close)

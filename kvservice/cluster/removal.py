@@ -19,7 +19,7 @@ from kvservice.observability.logs import Event, Log
 
 if TYPE_CHECKING:
     from kvservice.cluster.members import Members
-    from kvservice.dispatch.service import Service
+    from kvservice.dispatch.status import ReplicaStatus
     from replication.node import Node
 
 ASK_TICKS: Final = 200
@@ -31,9 +31,9 @@ log = Log("cluster")
 class Removal:
     """Tracks whether this node was removed."""
 
-    def __init__(self, service: Service, members: Members, ask: Callable[[], None]) -> None:
+    def __init__(self, status: ReplicaStatus, members: Members, ask: Callable[[], None]) -> None:
         # ask: starts asking the other members; the result arrives through `answered`.
-        self._service = service
+        self._status = status
         self._members = members
         self._ask = ask
         self._leaderless_ticks = 0
@@ -73,10 +73,10 @@ class Removal:
             return
         self._is_removed = True
         log.error(Event.REMOVED_FROM_CLUSTER, cluster=self._members.cluster_id)
-        if self._service.refusal is None:
-            self._service.refusal = self._refusal
+        if self._status.refusal is None:
+            self._status.refusal = self._refusal
 
     def _belong(self) -> None:
         self._is_removed = False
-        if self._service.refusal is self._refusal:
-            self._service.refusal = None
+        if self._status.refusal is self._refusal:
+            self._status.refusal = None

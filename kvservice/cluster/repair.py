@@ -24,10 +24,10 @@ from msgspec.structs import replace
 
 from kvservice.cluster.containment import SILENT_LOOKS, Containment, Status
 from kvservice.cluster.errors import ChangeInProgress, RepairRefused, UnknownMember
-from kvservice.cluster.replica import Replica
 from kvservice.cluster.standing import Standing, agree_since_difference
+from kvservice.cluster.state_loader import StateLoader
 from kvservice.dispatch.divergence import Agreement
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from kvservice.snapshots.scheduler import Scheduler
 from persistence.errors import StorageError
@@ -77,9 +77,9 @@ class Repair:
 
     def __init__(
         self,
-        service: Service,
-        node: Node,
         replica: Replica,
+        node: Node,
+        loader: StateLoader,
         containment: Containment,
         courier: Courier,
         scheduler: Scheduler,
@@ -87,11 +87,11 @@ class Repair:
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_failed: Callable[[StorageError], None],
     ) -> None:
-        self._service = service
-        self._divergence = service.divergence
+        self._replica = replica
+        self._divergence = replica.divergence
         self._node = node
         self._name = containment.name
-        self._replica = replica
+        self._loader = loader
         self._containment = containment
         self._courier = courier
         self._scheduler = scheduler
@@ -142,7 +142,7 @@ class Repair:
     def obstacle(self) -> str:
         """Return why this contained node may not repair itself; "" if it may."""
         containment, divergence, voters = self._containment, self._divergence, self._other_voters()
-        if self._service.machine.tables.level < REPAIR_LEVEL:
+        if self._replica.machine.tables.level < REPAIR_LEVEL:
             return "not every member runs a version that repairs"
         if silent := [voter for voter in voters if not containment.hears(voter)]:
             return f"{silent[0]} does not answer"
@@ -194,7 +194,7 @@ class Repair:
             self._spawn(self._repair(source, is_automatic=is_automatic))
 
     async def _repair(self, source: str, *, is_automatic: bool) -> None:
-        node, replica = self._node, self._replica
+        node, loader = self._node, self._loader
 
         async def until(condition: Callable[[], bool]) -> None:
             while True:
@@ -208,27 +208,27 @@ class Repair:
             # Save the old state first: it is evidence, and may be the only record of what clients were told.
             if not await self._courier.take_snapshot():
                 raise GivenUp("this node's own state could not be saved")
-            await self._scheduler.in_thread(replica.repair_files.clear_received)
+            await self._scheduler.in_thread(loader.repair_files.clear_received)
             # Keep the log from being purged: the entries after the source's snapshot have to be applied again.
             node.keeps_log, self._received = True, []
             self._say(wants_state_of=source)
             await until(lambda: bool(self._received))
             snapshot = self._received.pop()
             # Catch up with the snapshot before pausing, so that the repair does not move the applied index.
-            await until(lambda: node.applied_index >= snapshot.last_index and replica.hold())
+            await until(lambda: node.applied_index >= snapshot.last_index and loader.hold())
             try:
-                await until(lambda: replica.is_settled or node.has_newer_snapshot)
+                await until(lambda: loader.is_settled or node.has_newer_snapshot)
                 # Reapplying needs this node's log to continue exactly where the received snapshot ends.
                 if node.has_newer_snapshot or node.raft.log.term_of(snapshot.last_index) != snapshot.last_term:
                     raise GivenUp(f"this node's log does not reach back to the state of {source}")
             except GivenUp:
-                replica.go_on()
+                loader.go_on()
                 raise
             # The point of no return: from here on the repair finishes, or a disk error stops the node.
-            kept = await replica.replace_by_repair(snapshot)
+            kept = await loader.replace_by_repair(snapshot)
             self._containment.state_repaired()
             log.warning(Event.REPAIR_FINISHED, source=source, index=snapshot.last_index, kept=str(kept))
-            replica.go_on()
+            loader.go_on()
         except GivenUp as reason:
             log.error(Event.REPAIR_FAILED, source=source, error=str(reason))
             await self._scheduler.sleep(RESEND_SECONDS)

@@ -10,7 +10,7 @@ from kvservice.cluster.errors import Removed
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.node.ports import MemberView, PeerView, Sighting
 from kvservice.node.starting import StartingNode
 
@@ -18,8 +18,8 @@ from kvservice.node.starting import StartingNode
 class GroupView:
     """The cluster as one node sees it."""
 
-    def __init__(self, service: Service, members: Members, hearing: PeerLiveness) -> None:
-        self._service = service
+    def __init__(self, replica: Replica, members: Members, hearing: PeerLiveness) -> None:
+        self._replica = replica
         self._members = members
         self._hearing = hearing
 
@@ -31,7 +31,7 @@ class GroupView:
     @property
     def role(self) -> str:
         """The node's role: leader, follower, candidate or learner."""
-        node = self._service.node
+        node = self._replica.node
         if self._members.is_learner:
             return "learner"
         return "follower" if isinstance(node, StartingNode) else node.raft.role.value
@@ -39,38 +39,38 @@ class GroupView:
     @property
     def is_quarantined(self) -> bool:
         """Whether the node may have lost acknowledged entries, and does not vote until it has caught up."""
-        node = self._service.node
+        node = self._replica.node
         return not isinstance(node, StartingNode) and node.raft.is_quarantined
 
     @property
     def is_removed(self) -> bool:
         """Whether the node is no longer a member, and refuses data commands."""
-        return isinstance(self._service.refusal, Removed)
+        return isinstance(self._replica.status.refusal, Removed)
 
     @property
     def durable_index(self) -> int:
         """Index of the last entry that is on this node's own disk."""
-        node = self._service.node
+        node = self._replica.node
         return 0 if isinstance(node, StartingNode) else node.raft.log.durable
 
     @property
     def agreement(self) -> str:
         """The result of comparing digests with all peers: equal, diverged or unknown. Unknown on a removed node."""
-        return Agreement.UNKNOWN.value if self.is_removed else self._service.divergence.agreement.value
+        return Agreement.UNKNOWN.value if self.is_removed else self._replica.divergence.agreement.value
 
     def agreement_with(self, name: str) -> str:
         """The result of comparing digests with one member: equal, diverged or unknown."""
-        return self._service.divergence.with_peer(name).agreement.value
+        return self._replica.divergence.with_peer(name).agreement.value
 
     @property
     def checkpoint(self) -> tuple[int, int] | None:
         """Index and digest of the newest checkpoint that is sent to peers."""
-        return self._service.machine.digests.checkpoint()
+        return self._replica.machine.digests.checkpoint()
 
     @property
     def requests_remembered(self) -> int:
         """The number of replies kept for request-id deduplication."""
-        return len(self._service.machine.once)
+        return len(self._replica.machine.once)
 
     def members(self) -> list[MemberView]:
         """Return every member, voters first; this node alone before any are known."""
@@ -82,7 +82,7 @@ class GroupView:
 
     def sighting(self, name: str) -> Sighting:
         """Return this node's own view of another member's liveness and progress."""
-        node = self._service.node
+        node = self._replica.node
         if isinstance(node, StartingNode):
             return Sighting(False, 0)
         if node.is_leader:
@@ -95,11 +95,11 @@ class GroupView:
 
     def peers(self) -> list[PeerView]:
         """Return the replication progress of the other members, sorted by name; empty except on the leader."""
-        node = self._service.node
+        node = self._replica.node
         if isinstance(node, StartingNode) or not node.is_leader:
             return []
         last_index = node.last_index
-        divergence = self._service.divergence
+        divergence = self._replica.divergence
         return [
             PeerView(
                 name,

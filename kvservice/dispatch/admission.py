@@ -1,9 +1,9 @@
-"""Whether a command may run, decided once, in one place and one order, before anything is proposed.
+"""The rules that decide whether a command may run. They are applied before anything is proposed, always in one order.
 
-Order (as in Redis's processCommand): known → arity → authentication → rights of the user → state of the node →
-feature level → key sizes → memory.
+The order is that of Redis: known command → arity → authentication → ACL → state of the node → state of the session →
+feature level → key sizes → memory. dispatch/admitter looks the command up, and checks memory.
 
-Guarantees: what is refused here was not applied. Texts are those of Redis.
+Guarantees: a command that is refused here was not applied. Where Redis has the same error, the text is that of Redis.
 Reference: Redis ``server.c``, processCommand.
 """
 
@@ -23,7 +23,7 @@ from kvservice.state_machine.machine import Machine
 CARRIED_BYTES_MAX: Final = CLUSTER_VALUE_BYTES_MAX + 1024 * 1024
 """Longest command in a cluster: the longest value, with room for its key and options."""
 ALONE_BYTES_MAX: Final = 960 * 1024 * 1024
-"""Longest command of a node that is the only voter: one that joins later gets it in a message, of 1 GiB at most."""
+"""Longest command on a single voter. A member that joins later must receive it in one message of at most 1 GiB."""
 
 QUEUED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Writes are refused while more than this waits for the disk: two seconds of a disk that writes 128 MB/s."""
@@ -33,21 +33,21 @@ def _given(_context: object, args: list[Reply]) -> Reply:
     return args[0]
 
 
-OF_SUBSCRIBERS: Final = frozenset(
+SUBSCRIBER_COMMANDS: Final = frozenset(
     ["subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe", "ping", "quit", "reset"]
 )
-"""What a subscriber in RESP2 may ask."""
+"""The commands that a RESP2 subscriber may send."""
 ANSWERED: Final = CommandSpec("answered", _given, 1, frozenset({"fast"}))  # type: ignore[arg-type]
-"""Row that stands in for a command whose reply is known when it is admitted, so that it is answered in order."""
+"""Stands in for a command whose reply is known at admission, such as an error, so that it is answered in order."""
 
 
 def answered(reply: Reply) -> Args:
-    """Return the one argument of ANSWERED."""
+    """Return the arguments with which ANSWERED gives this reply."""
     return [reply]  # type: ignore[list-item]
 
 
 def length_of(machine: Machine, now_ms: int, db: int, key: bytes) -> int:
-    """Return how many bytes the string at a key has, without what is not applied yet; 0 if there is none."""
+    """Return the length of the string at a key in the applied state; 0 if there is none."""
     machine.begin_read(now_ms)
     try:
         return len(raw_of(machine.databases[db].get(key)))
@@ -56,12 +56,12 @@ def length_of(machine: Machine, now_ms: int, db: int, key: bytes) -> int:
 
 
 def ping_of_subscriber(args: Args) -> Reply:
-    """Return what PING answers a subscriber in RESP2, whose replies look like messages."""
+    """Return the reply to PING for a RESP2 subscriber, which has the form of a message."""
     return [b"pong", args[1] if len(args) > 1 else b""]
 
 
 def too_long(spec: CommandSpec, args: Args, *, is_alone: bool) -> RequestError | None:
-    """Return why a command cannot travel between nodes, or None; ``is_alone``: no other node has to have it now."""
+    """Return the error for a command that is too long to replicate, or None. ``is_alone``: this is the only voter."""
     name = spec.name if spec.counts_as is None else spec.counts_as.name
     size = sum(map(len, args))
     allowed = ALONE_BYTES_MAX if is_alone else CARRIED_BYTES_MAX
@@ -74,10 +74,7 @@ def too_long(spec: CommandSpec, args: Args, *, is_alone: bool) -> RequestError |
 def refusal(
     spec: CommandSpec, args: Args, session: Session, node_refusal: RedanError | None, key_bytes_max: int, level: int
 ) -> RedanError | None:
-    """Return why a known command may not run, or None; memory is checked by the service.
-
-    ``level`` is the feature level of the cluster.
-    """
+    """Return why a known command may not run, or None. ``level`` is the feature level of the cluster."""
     count = len(args)
     if count < spec.arity_min or count > spec.arity_max:
         return spec.arity_error()
@@ -85,17 +82,20 @@ def refusal(
         return NoAuthentication()
     if session.forbids is not None and (forbidden := session.forbids(spec, args)) is not None:
         return forbidden
+    # Commands such as INFO, AUTH and SCRIPT KILL must work on a node that is loading, busy or shutting down.
     if node_refusal is not None and not {"loading", "no_auth", "allow_busy"} & spec.flags:
         return node_refusal
-    if session.is_confined and spec.name not in OF_SUBSCRIBERS:
+    if session.is_confined and spec.name not in SUBSCRIBER_COMMANDS:
+        # In RESP2, a subscriber could not tell other replies from messages.
         return RequestError(
             f"Can't execute '{spec.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "
             "this context"
         )
     if session.is_monitor and spec.needs_leader:
+        # Redis treats a monitor as a replica, hence the text.
         return RequestError("Replica can't interact with the keyspace")
     if spec.level > level or (spec.find_level is not None and spec.find_level(args) > level):
-        # A node that starts may still reach it before it serves.
+        # A node that is loading may still reach that level, so its client is told to retry.
         return node_refusal or NewerVersionNeeded(
             f"'{spec.name}' needs every member of the cluster to run a newer version; it works once the last is renewed"
         )

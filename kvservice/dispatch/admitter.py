@@ -1,13 +1,13 @@
-"""Admits the commands that a node looks at one by one: by the rules of dispatch/admission, and by its state just now.
+"""Admits single commands: applies the rules of dispatch/admission, then those that depend on the node's current state.
 
-Guarantees: what is refused here was not applied. The leader alone decides about memory and the length of values.
-Leaves to the caller: the order of a caller's commands (dispatch/service).
+Guarantees: a command that is refused here was not applied. Only the leader decides about memory and value sizes.
+Leaves to the caller: the order of a session's commands (dispatch/connections).
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.admission import (
@@ -20,80 +20,87 @@ from kvservice.dispatch.admission import (
     too_long,
 )
 from kvservice.dispatch.batch import Call
-from kvservice.dispatch.clients.multi import discarded
+from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.multi import Transactions, discarded
+from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.admitted_writes import NO_GROWTH, Growth, bytes_of
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import OutOfMemory, Overloaded, RedanError, RequestError
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
 from kvservice.state_machine.defects import InternalError
 
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-
-ASKED_OF_LEADER: Final = frozenset({"wait", "waitaof", "script|kill", "function|kill", "function|stats"})
-"""Commands of the server plane that another node may ask: the leader alone knows each copy, and runs scripts."""
+FORWARDED_NODE_COMMANDS: Final = frozenset({"wait", "waitaof", "script|kill", "function|kill", "function|stats"})
+"""The node commands that another node may forward: only the leader knows each member's progress, and runs scripts."""
 
 
 class Admitter:
-    """That of one node."""
+    """Decides whether each command may run, and replaces a refused one by its error reply."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
+    def __init__(self, replica: Replica, watches: ClientWatches, monitors: Monitors) -> None:
+        self._replica = replica
+        self._watches = watches
+        self.transactions = Transactions(replica, watches, monitors, self.refusal_of)
 
     def admit(self, session: Session, args: Args) -> tuple[CommandSpec, Args]:
-        """Return the row and arguments to run: those of the command, or of its reply if that is known already."""
-        service = self._service
-        spec = service.table.find_any(args[0]) if session.is_trusted else service.table.find(args[0])
+        """Return the spec and the arguments to run: the command's own, or ``ANSWERED`` if its reply is known now."""
+        replica = self._replica
+        spec = replica.table.find_any(args[0]) if session.is_trusted else replica.table.find(args[0])
         error: RedanError | None = None
         if spec is None:
             error = unknown_command(args)
         else:
             try:
-                # A subcommand is counted, and checked, by its own row.
+                # A subcommand is counted, and checked, by its own spec.
                 spec = leaf(spec, args) if spec.subcommands else spec
                 error = self.refusal_of(session, spec, args)
             except RequestError as refused:
                 error = refused
             except Exception as defect:
                 error = self._defect(spec, defect)
+        # Refused commands go there too: inside MULTI, an error makes the later EXEC fail.
         if session.transaction is not None or session.watch or (spec is not None and spec.group == "transactions"):
-            spec, args, error = service.transactions.admit(session, spec, args, error)
+            spec, args, error = self.transactions.admit(session, spec, args, error)
         if error is None:
             assert spec is not None
             if session.is_confined and spec.name == "ping" and len(args) <= 2:
                 return ANSWERED, answered(ping_of_subscriber(args))
             return spec, args
-        service.stats.rejected(spec, error)
+        replica.stats.rejected(spec, error)
         return ANSWERED, answered(ErrorReply(error))
 
     def refusal_of(self, session: Session, spec: CommandSpec, args: Args) -> RedanError | None:
         """Return why a known command may not run now, or None."""
-        service = self._service
-        error = refusal(spec, args, session, service.refusal, service.config.key_bytes_max, service.machine.level)
+        replica, status = self._replica, self._replica.status
+        error = refusal(spec, args, session, status.refusal, replica.config.key_bytes_max, replica.machine.level)
         if error is None and spec.group == "pubsub":
-            # Redis allows these while it loads. A node that has diverged may tell of changes that did not happen.
-            error = service.divergence.refusal
+            # Redis allows these while it loads. But a diverged node might publish changes that did not happen.
+            error = replica.divergence.refusal
         if error is None and spec.needs_leader:
-            error = too_long(spec, args, is_alone=service.node.is_sole_voter)
-        if session.kind == "remote" and not spec.is_data and spec.name not in ASKED_OF_LEADER:
+            error = too_long(spec, args, is_alone=status.node.is_sole_voter)
+        if session.kind == "remote" and not spec.is_data and spec.name not in FORWARDED_NODE_COMMANDS:
+            # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
-        if error is None and spec.is_write and service.node.bytes_pending > QUEUED_BYTES_MAX:
+        if error is None and spec.is_write and status.node.bytes_pending > QUEUED_BYTES_MAX:
+            # Backpressure: writes arrive faster than the log commits them.
             error = Overloaded()
-        if error is None and spec.is_write and not service.is_forwarding:
+        if error is None and spec.is_write and not replica.router.is_forwarding:
+            # A follower's keys may be out of date. The leader checks a forwarded write when it arrives there.
             error = self._refusal_of_leader(session.db, spec, args, is_queued=session.transaction is not None)
         return error
 
     def _refusal_of_leader(
         self, db: int, spec: CommandSpec, args: Args, *, is_queued: bool = False
     ) -> RedanError | None:
-        """Return why a write may not run by what the leader alone decides: the length of values, and memory."""
-        service = self._service
+        """Return why the leader refuses a write, or None: a value would grow too large, or memory is full."""
+        replica = self._replica
         try:
+            # A queued command runs at EXEC, when the value may have another length.
             if spec.check_growth is not None and not is_queued:
-                length = partial(length_of, service.machine, service.runner.wall_clock_ms(), db)
-                spec.check_growth(args, length, service.config.value_bytes_max)
-            if spec.deny_oom and service.maxmemory and not service.make_room([args], 0):
+                length = partial(length_of, replica.machine, replica.runner.wall_clock_ms(), db)
+                spec.check_growth(args, length, replica.config.value_bytes_max)
+            if spec.deny_oom and replica.status.maxmemory and not replica.make_room([args], 0):
                 return OutOfMemory()
         except RequestError as refused:
             return refused
@@ -102,30 +109,31 @@ class Admitter:
         return None
 
     def growth_of(self, db: int, spec: CommandSpec, args: Args) -> Growth:
-        """Return what an admitted command will do to the sizes of keys."""
+        """Estimate how an admitted command will change the sizes of keys."""
         if not spec.is_write or spec.is_script:
             return NO_GROWTH
         try:
-            return self._service.coming.growth_of(db, spec, args)
+            return self._replica.admitted_writes.growth_of(db, spec, args)
         except Exception as defect:
             self._defect(spec, defect)
             return NO_GROWTH
 
     def reserve(self, spec: CommandSpec, args: Args, growth: Growth) -> tuple[CommandSpec, Args]:
-        """Count what a write will add that does not wait for room; return it, or its refusal in its place."""
-        service, coming = self._service, self._service.coming
-        if service.is_forwarding or not (growth.sizes or (spec.deny_oom and service.maxmemory)):
+        """Reserve memory for a write that need not wait for room. Return the write, or its refusal in its place."""
+        replica, admitted = self._replica, self._replica.admitted_writes
+        if replica.router.is_forwarding or not (growth.sizes or (spec.deny_oom and replica.status.maxmemory)):
             return spec, args
-        error = coming.refusal(growth) if spec.deny_oom else None
-        if error is None and spec.deny_oom and growth.added_bytes and coming.is_full:
+        error = admitted.refusal(growth) if spec.deny_oom else None
+        if error is None and spec.deny_oom and growth.added_bytes and admitted.is_full:
+            # It should have waited for room but could not, being in the middle of a call.
             error = OutOfMemory()
         if error is not None:
             return self._refused(spec, args, error)
-        coming.reserve(bytes_of([args]), growth)
+        admitted.reserve(replica.router.open_batch(), bytes_of([args]), growth)
         return spec, args
 
-    def admit_locally(self, call: Call) -> Call:
-        """Check, of a call that was meant for another leader, what the leader alone decides."""
+    def admit_as_leader(self, call: Call) -> Call:
+        """Apply the leader's checks to a call that was admitted while another node was the leader."""
         specs, commands = [*call.specs], [*call.commands]
         for at, (spec, args) in enumerate(zip(call.specs, call.commands, strict=True)):
             if not spec.is_write:
@@ -139,15 +147,15 @@ class Admitter:
         return call._replace(specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)
 
     def _refused(self, spec: CommandSpec, args: Args, error: RedanError) -> tuple[CommandSpec, Args]:
-        """Return what stands for a write that was admitted at first."""
+        """Return the error reply that replaces a write which had passed ``admit``."""
         if spec.inside is not None and spec.group == "transactions":
             error = discarded(error)
             if type(args) is Whole:
-                self._service.watching.forget(args.watch)
-        self._service.stats.rejected(spec, error)
+                self._watches.forget(args.watch)
+        self._replica.stats.rejected(spec, error)
         return ANSWERED, answered(ErrorReply(error))
 
     def _defect(self, spec: CommandSpec, error: Exception) -> InternalError:
-        """Log a defect that was met before a command ran, and return what its caller is told."""
-        self._service.machine.on_defect(spec, error)
+        """Log a bug that occurred before a command ran, and return the error for its client."""
+        self._replica.machine.on_defect(spec, error)
         return InternalError.of(spec, error)

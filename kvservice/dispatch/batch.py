@@ -1,10 +1,12 @@
-"""The calls that become one entry of the log, or are read after one round.
+"""The units in which commands travel: calls, and batches of calls.
 
-A call is what one caller sent. A group is what the gateway's front gathered of many: plain commands that run without a
-Python call for each. A group can be unfolded into calls; whatever is unusual is done with these.
+A ``Call`` holds consecutive commands of one session. A ``Batch`` holds the calls that become one log entry, or that
+share one ReadIndex round. A ``CommandBatch`` holds fast-path commands that the compiled front has collected from many
+sessions, which run without a Python call each. It stands among the calls of a batch, and is unfolded into ordinary
+calls when anything unusual happens, such as a change of leader.
 
-Order: calls run and are answered in the order they were added; reads ride between writes and are not stored. A batch
-without payload changes nothing, so it may be tried again whatever became of it.
+Order: calls run and are answered in the order in which they were added. Reads may stand between writes, but are not
+stored in the entry. A batch without payload changes nothing, so it is always safe to retry.
 """
 
 from __future__ import annotations
@@ -23,11 +25,11 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable
 
 COMMAND_BYTES: Final = 100
-"""What a write costs besides its bytes: objects and an entry of a dict."""
+"""The estimated memory of a write beyond its bytes: objects and a dictionary entry."""
 
 
 class Call(NamedTuple):
-    """Commands of one session that run together; ``rows[i]`` is the row of ``commands[i]``."""
+    """Commands of one session that run together; ``specs[i]`` is the spec of ``commands[i]``."""
 
     session: Session
     db: int
@@ -35,7 +37,7 @@ class Call(NamedTuple):
     commands: list[Args]
     arrived_ns: int
     spec: CommandSpec | None
-    """The one row of all commands, or None if they are not of one row."""
+    """The spec that all commands share, or None if they are not known to share one."""
 
     @property
     def has_writes(self) -> bool:
@@ -49,7 +51,7 @@ class Call(NamedTuple):
 
     @property
     def runs_anywhere(self) -> bool:
-        """Whether it is right on whatever node, as refusals and the like of PING are."""
+        """Whether any node can answer it, as with PING and with refused commands."""
         return not any(spec.needs_leader for spec in self.specs)
 
     def writes(self) -> list[Args]:
@@ -57,7 +59,7 @@ class Call(NamedTuple):
         return [args for spec, args in zip(self.specs, self.commands, strict=True) if spec.is_write]
 
     def admitted(self) -> list[Args]:
-        """Return the commands without those that stand for a refusal."""
+        """Return the commands, without those that admission has already answered."""
         if self.spec is not None and self.spec is not ANSWERED:
             return self.commands
         return [args for spec, args in zip(self.specs, self.commands, strict=True) if spec is not ANSWERED]
@@ -67,9 +69,9 @@ class Call(NamedTuple):
         return self._refused_to(len(self.specs), error)
 
     def lost(self, error: RedanError) -> Call:
-        """Return the call with an error in place of its writes, and of the reads before the last of them.
+        """Return the call with an error in place of its writes, and of the reads before the last write.
 
-        A read that is run again must not see a write that its caller sent after it. The caller is in doubt from now on.
+        A retried read must not see a write that its session sent later. The session is marked as in doubt.
         """
         self.session.is_in_doubt = True
         return self._refused_to(max((at + 1 for at, spec in enumerate(self.specs) if spec.is_write), default=0), error)
@@ -95,11 +97,11 @@ class Call(NamedTuple):
 
 
 def lost(calls: list[Call], error: RedanError) -> list[Call]:
-    """Return calls whose entry may or may not be applied, with this error in place of what must not run again."""
+    """Return the calls of an entry whose outcome is unknown, with an error in place of all that is unsafe to retry."""
     counts = Counter(call.session for call in calls)
     again: list[Call] = []
     has_lost = {session for session, count in counts.items() if session.pending - session.away > count}
-    """Callers with a write behind whose outcome is unknown, or may be: a read run again would see it too early."""
+    """Sessions with a later write whose outcome is, or may be, unknown. A retried read could see it too early."""
     for call in reversed(calls):
         session = call.session
         if session in has_lost or session.kind != "normal":
@@ -113,7 +115,7 @@ def lost(calls: list[Call], error: RedanError) -> list[Call]:
 
 
 def shared_out(calls: list[Call], replies: list[Reply]) -> list[list[Reply]]:
-    """Return the replies of each call, of those to all their commands."""
+    """Split the replies to all commands of some calls into one list per call."""
     if len(calls) == len(replies):
         return [[reply] for reply in replies]
     shares: list[list[Reply]] = []
@@ -126,7 +128,7 @@ def shared_out(calls: list[Call], replies: list[Reply]) -> list[list[Reply]]:
 
 
 def _kept(replies: list[Reply]) -> bytes | None:
-    """Return replies as the log has them, if they are not too long for it."""
+    """Return replies encoded for the log, or None if they are too long to be stored there."""
     encoded = encode_replies(replies)
     return encoded if len(encoded) <= ANSWER_BYTES_MAX else None
 
@@ -136,7 +138,7 @@ def _refusal(args: Args) -> Reply:
 
 
 class CommandBatch(Protocol):
-    """Short commands of many callers of database 0 (gateway/front)."""
+    """Short commands on database 0, collected from many sessions (gateway/front)."""
 
     payload: bytes
     """The writes among them, as the log stores them."""
@@ -145,37 +147,37 @@ class CommandBatch(Protocol):
     """How many writes there are."""
     arrived_ns: int
     counts: list[tuple[int, int]]
-    """Number of the row (dispatch/command_batches) and how often it ran in the last ``run``."""
+    """The number of each spec (dispatch/command_batches), and how often it ran in the last ``run``."""
     answers: list[Reply]
-    """What writes have answered in the last ``run``, the integers as one sum."""
+    """The replies of the writes in the last ``run``, with all integers as one sum."""
     has_run: bool
-    """Whether the commands of all callers have had their turn."""
+    """Whether the commands of all sessions have been run or handed back."""
 
     def run(
         self, db: Database, now_ms: int, stamp_ms: int, wall_clock_ms: int
     ) -> tuple[list[tuple[Session, bytes]], list[Session]]:
         """Run the commands and answer them.
 
-        Return what could not be run as a plain command, as (caller, RESP), and the callers who counted the group as
-        pending. A group with writes stops at the first such caller, and goes on with the next ``run``.
+        Return the commands that could not take the fast path, as (session, RESP), and the sessions that count this
+        batch as pending. A batch with writes stops at the first session with such a command; the next ``run`` goes on.
         """
 
     def unfold(self) -> list[tuple[Session, bytes]]:
-        """Return what each caller sent, in order; each counts it as pending from now on, and nobody runs it."""
+        """Hand back each session's commands, in order, without running them. Each now counts as a pending call."""
 
 
 class Found(NamedTuple):
-    """What calls that ran as one have found."""
+    """The results of calls that were executed together."""
 
     replies: list[list[Reply]]
-    """Those of each call."""
+    """One list per call."""
     commands: int
-    """How many, of all calls."""
+    """The number of commands in all calls."""
     spent_ns: int
     """How long they ran."""
     hits: int = 0
     misses: int = 0
-    """Keys that were there and that were not, as far as the machine has not counted them itself."""
+    """Keyspace hits and misses that the state machine has not counted itself."""
 
 
 class Batch:
@@ -197,36 +199,36 @@ class Batch:
 
     def __init__(self) -> None:
         self.calls: list[Call] = []
-        """Among them the groups, which most of what handles calls never meets: see ``unfold``."""
+        """May also hold command batches, which most code never meets: see ``unfold``."""
         self.groups = 0
-        """How many of them are groups."""
+        """How many of ``calls`` are command batches."""
         self.sharing = 0
-        """Callers that share a group with another one: those whom ``calls`` does not count."""
+        """The sessions in command batches beyond the first of each, which ``len(calls)`` does not count."""
         self.payload: list[bytes] = []
         """RESP of the writes, in order; empty when only time has to move."""
         self.payload_bytes = 0
         self.places: Places = {}
-        """Where it has calls of other nodes that look for them in the log."""
+        """Where the payload has forwarded calls, for the origin header (protocol/origins)."""
         self.db = 0
         """Database that the payload has selected so far."""
         self.ahead: Found | None = None
-        """What reads found while their round was under way; None if they have not run."""
+        """The results of reads that ran while their round was in flight; None if they have not run."""
         self.done: list[list[Reply]] | None = None
         """The replies of each call that ran on a fork (dispatch/scripts/runs): the payload is what they wrote."""
         self.written: list[tuple[int, list[CommandSpec], list[Args]]] = []
-        """What they wrote: database, rows and commands."""
+        """What those calls wrote: database, specs and commands."""
         self.stamp_ms = 0
-        """The time at which they ran, which is to be that of the entry; 0: it gets that of the moment."""
+        """The time at which they ran, which must become the entry's timestamp; 0 means the time of proposing."""
 
     def place(self, sent_as: tuple[bytes, int], where: int | bytes | None, length: int) -> None:
-        """Let the log say where it has a call of another node; hot."""
+        """Record a forwarded call for the entry's origin header; hot."""
         origin, call_id = sent_as
         if origin not in self.places:
             self.places[origin] = []
         self.places[origin] += call_id, where, length
 
     def whole_payload(self) -> bytes:
-        """Return what the log is to have; hot."""
+        """Return the payload of the entry, including its origin header; hot."""
         if self.done is not None:
             for call, replies in zip(self.calls, self.done, strict=True):
                 if call.session.first_sent_as is not None:
@@ -236,13 +238,13 @@ class Batch:
         return b"".join(self.payload)
 
     def add(self, group: CommandBatch) -> None:
-        """Put a group behind the calls."""
+        """Append a command batch to the calls."""
         self.calls.append(group)  # type: ignore[arg-type]
         self.groups += 1
         self.sharing += group.callers - 1
 
     def unfold(self, table: CommandTable) -> None:
-        """Put the calls of each group in its place."""
+        """Replace each command batch by one call per session."""
         if not self.groups:
             return
         self.groups = self.sharing = 0

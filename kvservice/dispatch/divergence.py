@@ -1,12 +1,13 @@
-"""Whether the states of other members are the same as ours: what comparing digests of checkpoints gave, for each peer.
+"""Detects diverged replicas by comparing the state digests of peers with this node's.
 
-Every node tells the others its newest checkpoint about once a second (kvservice/state_machine/digest). One that is
-ahead of us waits here until our own state has come so far.
+About once a second, every node sends the others its newest checkpoint: an index and the digest of the state at that
+index (state_machine/digest). A checkpoint that is ahead of this node is kept until this node has applied that index.
 
-Guarantees: what was found stays until a later checkpoint of the same peer says otherwise, which happens when its state,
-or ours, was replaced by a snapshot: the digest is a chain, so two nodes that differed once never agree by themselves.
-Each change is logged. The checkpoints that peers tell are also compared with each other.
-Leaves to the caller: sending, calling ``compare_again`` about once a second, and what follows (cluster/containment).
+Guarantees: a result stands until a later checkpoint of the same peer contradicts it. The digest is a hash chain, so two
+nodes that differed once agree again only after a snapshot has replaced the state of one. Each divergence, and its end,
+is logged. The checkpoints of peers can also be compared with each other.
+Leaves to the caller: sending checkpoints, calling ``compare_again`` about once a second, and acting on the result
+(cluster/containment).
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ from kvservice.observability.logs import Event, Log
 from kvservice.state_machine.digest import StateDigests
 
 AHEAD_MAX: Final = 16
-"""Checkpoints of one peer that wait for us; of a node that lags further behind only newer ones are compared."""
-TOLD_MAX: Final = 32
-"""Checkpoints of one peer that are kept to compare it with others: half a minute under load."""
+"""Checkpoints kept per peer that is ahead. If this node lags further, only the newer ones are compared."""
+RECEIVED_MAX: Final = 32
+"""Checkpoints kept per peer to compare it with other peers: half a minute under load."""
 
 log = Log("cluster")
 
 
 class Agreement(Enum):
-    """What comparing with a peer gave; the values are shown to people."""
+    """The result of a comparison. The values are shown to users."""
 
     UNKNOWN = "unknown"
     EQUAL = "equal"
@@ -40,43 +41,43 @@ class PeerDigest(NamedTuple):
     """The newest comparison with one peer."""
 
     agreement: Agreement = Agreement.UNKNOWN
-    index: int = 0  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
+    index: int = 0  # type: ignore[assignment]  # shadows tuple.index, which is not needed
     """Index of the entry whose states were compared; 0 before the first."""
 
 
 class Divergence:
-    """Comparisons of one node."""
+    """The results of comparing this node with each of its peers."""
 
     def __init__(self, digests: StateDigests) -> None:
         self._digests = digests
         self._peers: dict[str, PeerDigest] = {}
         self._ahead: dict[str, deque[tuple[int, int]]] = {}
-        """(index, digest) that peers told and that we have not reached, oldest first."""
-        self._told: dict[str, dict[int, int]] = {}
+        """The (index, digest) pairs of each peer that this node has not reached yet, oldest first."""
+        self._received: dict[str, dict[int, int]] = {}
         """The newest checkpoints of each peer: digest by index."""
         self.equal_until: dict[str, int] = {}
         """For each peer, the index of the last checkpoint that was equal."""
         self.differs_since: dict[str, int] = {}
         """For each peer that differs now, the index of the first checkpoint that did."""
         self.refusal: RedanError | None = None
-        """What callers are told while this node does not serve because its state differs (cluster/containment)."""
+        """The error that clients get while this node does not serve because it has diverged (cluster/containment)."""
         self.on_refusing: list[Callable[[], None]] = []
-        """Called when that begins."""
+        """Called when the node begins to refuse for that reason."""
 
     def heard(self, peer: str, index: int, digest: int) -> None:
-        """Take a checkpoint of a peer."""
+        """Compare a checkpoint received from a peer, now or when this node reaches its index."""
         if index:
-            told = self._told.setdefault(peer, {})
-            told[index] = digest
-            if len(told) > TOLD_MAX:
-                del told[min(told)]
+            received = self._received.setdefault(peer, {})
+            received[index] = digest
+            if len(received) > RECEIVED_MAX:
+                del received[min(received)]
         if not self._compare(peer, index, digest):
             ahead = self._ahead.setdefault(peer, deque(maxlen=AHEAD_MAX))
             if not ahead or index > ahead[-1][0]:
                 ahead.append((index, digest))
 
     def compare_again(self) -> None:
-        """Compare what had been ahead of us."""
+        """Compare the kept checkpoints that this node has reached by now."""
         for peer, ahead in self._ahead.items():
             for _ in range(len(ahead)):
                 if not self._compare(peer, *ahead[0]):
@@ -84,7 +85,7 @@ class Divergence:
                 ahead.popleft()
 
     def _compare(self, peer: str, index: int, digest: int) -> bool:
-        """Compare a checkpoint; False if ours is still to come."""
+        """Compare a checkpoint; return False if this node has not reached its index yet."""
         equal = self._digests.compare(index, digest)
         if equal is None:
             newest = self._digests.checkpoint()
@@ -104,19 +105,19 @@ class Divergence:
         return True
 
     def keep(self, members: Collection[str]) -> None:
-        """Forget nodes that are no members any more."""
-        for of_peer in (self._peers, self._ahead, self._told, self.equal_until, self.differs_since):
+        """Forget the nodes that are no longer members."""
+        for of_peer in (self._peers, self._ahead, self._received, self.equal_until, self.differs_since):
             for peer in [peer for peer in of_peer if peer not in members]:
                 del of_peer[peer]
 
     def state_replaced(self) -> None:
-        """Forget what was found: it was about a state that this node has no more."""
+        """Forget all results, because a snapshot has replaced the state that they were about."""
         for of_peer in (self._peers, self.equal_until, self.differs_since):
             of_peer.clear()
 
     def between(self, one: str, other: str) -> PeerDigest:
-        """Compare two peers at the newest checkpoint that both have told."""
-        ones, others = self._told.get(one, {}), self._told.get(other, {})
+        """Compare two peers at the newest checkpoint that both have sent."""
+        ones, others = self._received.get(one, {}), self._received.get(other, {})
         index = max(ones.keys() & others.keys(), default=0)
         if not index:
             return PeerDigest()
@@ -128,7 +129,7 @@ class Divergence:
 
     @property
     def agreement(self) -> Agreement:
-        """What comparing gave for all peers together: diverged if any has."""
+        """The result over all peers: diverged if any of them differs from this node."""
         found = {peer.agreement for peer in self._peers.values()}
         if Agreement.DIVERGED in found:
             return Agreement.DIVERGED

@@ -1,6 +1,6 @@
-"""Which sessions wait, and until when: for CLIENT PAUSE, and for an entry that is half applied (slicing/long_entries).
+"""Holds sessions during CLIENT PAUSE, and while a long entry is half applied (dispatch/slicing/long_entries).
 
-Guarantees: a pause is never shortened by a second one; what waits goes on in its order, by itself.
+Guarantees: a second CLIENT PAUSE never shortens the first. When a pause ends, sessions resume in the order of arrival.
 Reference: Redis CLIENT PAUSE.
 """
 
@@ -22,23 +22,27 @@ class Pauses:
         runs_here: Callable[[Session, CommandSpec], bool],
         call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
-        # runs_here: tells whether a command would run on the keys of this node, and not on those of a leader.
+        # runs_here: returns whether a command would run on this node's keys, as opposed to being forwarded.
         self._release = release
         self._runs_here = runs_here
         self._call_later = call_later
         self.is_paused = False
-        """Whether anything is held, for whichever reason."""
-        self._is_asked = self._is_in_entry = False
-        """The two reasons."""
+        """Whether a pause of either kind is in force."""
+        self._is_client_pause = self._is_in_entry = False
         self._until_ms = 0
         self._writes_only = True
         self._sessions: dict[int, Session] = {}
 
     def holds(self, session: Session, spec: CommandSpec) -> bool:
-        """Tell whether a command is held; commands of the server plane pass, so that UNPAUSE can."""
+        """Return whether a command must wait. CLIENT PAUSE holds no node command, so that UNPAUSE can run."""
         if self._is_in_entry and spec.needs_leader and self._runs_here(session, spec):
             return True
-        return self._is_asked and spec.is_data and (spec.is_write or not self._writes_only) and session.kind != "remote"
+        return (
+            self._is_client_pause
+            and spec.is_data
+            and (spec.is_write or not self._writes_only)
+            and session.kind != "remote"
+        )
 
     @property
     def count(self) -> int:
@@ -46,7 +50,7 @@ class Pauses:
         return sum(not session.is_closed for session in self._sessions.values())
 
     def has(self, session: Session) -> bool:
-        """Tell whether a session waits for the end of the pause."""
+        """Return whether a session waits for the end of the pause."""
         return session.id in self._sessions
 
     def add(self, session: Session) -> None:
@@ -54,43 +58,43 @@ class Pauses:
         self._sessions[session.id] = session
 
     def forget(self, session: Session) -> None:
-        """Learn that a session goes on for another reason: the end of the pause must not let it go a second time."""
+        """Forget a session that was released for another reason, so that it is not released twice."""
         self._sessions.pop(session.id, None)
 
     def pause(self, until_ms: int, writes_only: bool) -> None:
         """Pause until a wall-clock time in ms."""
-        if self._is_asked:
+        if self._is_client_pause:
             until_ms = max(until_ms, self._until_ms)
             writes_only = writes_only and self._writes_only
-        self.is_paused = self._is_asked = True
+        self.is_paused = self._is_client_pause = True
         self._until_ms = until_ms
         self._writes_only = writes_only
         self._call_later(max(0, until_ms - time_ns() // 1_000_000) / 1000, self._check)
 
     def unpause(self) -> None:
         """End the pause that a client has asked for."""
-        self._is_asked = False
-        self._let_go()
+        self._is_client_pause = False
+        self._release_all()
 
     def begin_entry(self) -> None:
-        """Hold what would see the keys of this node."""
+        """Hold the commands that would see this node's keys, because an entry is half applied."""
         self.is_paused = self._is_in_entry = True
 
     def end_entry(self) -> None:
-        """Hold that no more."""
+        """End the pause for a half-applied entry."""
         self._is_in_entry = False
-        self._let_go()
+        self._release_all()
 
-    def _let_go(self) -> None:
-        """Let all sessions try again. Those that the other reason holds come back."""
-        self.is_paused = self._is_asked or self._is_in_entry
+    def _release_all(self) -> None:
+        """Release all sessions. If the other kind of pause is still in force, it holds them again."""
+        self.is_paused = self._is_client_pause or self._is_in_entry
         held = list(self._sessions.values())
         self._sessions.clear()
         for session in held:
             self._release(session)
 
     def _check(self) -> None:
-        if not self._is_asked:
+        if not self._is_client_pause:
             return
         left_ms = self._until_ms - time_ns() // 1_000_000
         if left_ms <= 0:

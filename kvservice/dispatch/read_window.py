@@ -1,17 +1,17 @@
-"""How long reads wait for others before they ask for a round together.
+"""Decides how long the leader delays a ReadIndex round in order to batch more reads into it.
 
-A round costs a leader as much as a dozen reads, however many share it. Callers that were just answered are about to
-ask again: a round that begins at once leaves them behind, and from then on every round has one half of the callers,
-while the other half waits. So the next round waits until most of those are back. It does not wait where that has not
-paid before: callers that think between two reads are not held up for nothing.
+A round costs the leader as much as a dozen reads, however many share it. Clients that were just answered are about to
+send their next read. A round that starts at once misses them, and from then on each round serves half of the clients
+while the other half waits. So the next round is delayed until most of them are back. If a delay gains few reads, as
+with clients that pause between reads, the following rounds are not delayed.
 
-States: closed → open (a round was answered) → closed (most are back, the time is up, or the reads go with a write).
+States: closed → open (a round was answered) → closed (most clients are back, time is up, or the reads go with a write).
 
-Guarantees: no read waits longer than WINDOW_SECONDS for others; a single caller never waits.
-Leaves to the caller: asking at most one round at a time.
+Guarantees: no read waits longer than WINDOW_SECONDS for others; a single client never waits.
+Leaves to the caller: running at most one round at a time.
 
-Measured here, three nodes, GET, no pipelining, 50 clients: 16,400 a second at 66 us of processor over all nodes
-without, 19,300 at 56 with it (medians of three runs in turn on a slow day); a round has 45 reads and not 25.
+Measured with three nodes and 50 clients that send GET without pipelining (medians of three runs): the window raises
+throughput from 16,400 to 19,300 a second and reads per round from 25 to 45. CPU time per read falls from 66 to 56 us.
 """
 
 from __future__ import annotations
@@ -20,32 +20,32 @@ from collections.abc import Callable
 from typing import Final
 
 WINDOW_SECONDS: Final = 0.002
-"""50 callers on the same machine are back after 1 ms."""
+"""50 clients on the same machine are back after 1 ms."""
 STRAGGLERS: Final = 1 / 8
-"""This share of the callers is not waited for."""
+"""The share of the clients that the round does not wait for."""
 ROUNDS_OFF_MAX: Final = 64
-"""After a window that was of no use, one round goes without, then two, then four, up to so many."""
+"""After a useless window, one round goes without a window, then two, then four, up to this many."""
 
 
 class ReadWindow:
-    """The wait of the open reads of one node."""
+    """The delay of the next ReadIndex round."""
 
     __slots__ = ("_answered", "_call_later", "_number", "_off", "_off_next", "_on_closed", "_others", "enough")
 
     def __init__(self, call_later: Callable[[float, Callable[[], None]], object], on_closed: Callable[[], int]) -> None:
-        # on_closed: sends off what waited, and returns how many that were.
+        # on_closed: starts a round for the waiting reads, and returns their number.
         self.enough = 0
-        """Fewer reads wait for more; 0 while the window is closed."""
+        """The number of reads at which the round starts; 0 while the window is closed."""
         self._call_later = call_later
         self._on_closed = on_closed
         self._number = 0
-        """Of the last window, so that a timer knows its own."""
+        """The sequence number of the latest window, by which an outdated timer is recognised."""
         self._answered = self._others = 0
-        """Reads of the round before, and those that waited when it was answered."""
+        """The reads of the previous round, and those that were waiting when it was answered."""
         self._off = self._off_next = 0
 
     def open(self, answered: int, others: int) -> bool:
-        """Open it after a round of ``answered`` reads while ``others`` wait; tell whether these have to wait on."""
+        """Open the window after a round of ``answered`` reads, while ``others`` wait; return whether it did open."""
         if self._off:
             self._off -= 1
             return False
@@ -59,7 +59,7 @@ class ReadWindow:
         return True
 
     def close(self, count: int) -> None:
-        """Close it, as ``count`` reads are sent off."""
+        """Close the window, because a round with ``count`` reads starts."""
         if 0 < self.enough <= count:
             self._off_next = 0
         self.enough = 0

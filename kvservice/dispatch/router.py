@@ -1,27 +1,27 @@
-"""Where admitted calls run: in this node's log, in a round of reads, or at the leader; and where they go if that fails.
+"""Routes admitted calls to this node's log, to a ReadIndex round or to the leader, and retries them if that fails.
 
-Ways of a call, and what they are for:
+The three routes:
 
-    writes   a batch becomes one entry; reads of a caller with a call in it ride along, not stored
-    reads    a batch waits for one round (``Node.read``); not used where the node reads at once
-    away     the forwarder keeps and sends it: this node does not lead, or cannot propose just now
+    writes     a batch becomes one entry; the reads of a session with pending writes join the batch, but are not stored
+    reads      a batch waits for one ReadIndex round (``Node.read``); not used while the node may read at once
+    forwarded  the forwarder keeps and sends the call, because this node is not the leader or cannot propose just now
 
-Writes, and reads beside them, are sent off when a turn of the event loop brings no more and the batch before is
-applied: an entry costs every node as much as some seven commands in it, and a busy node that sends each turn's writes
-off alone stays busy. Reads alone are sent off at the end of their turn, once the round before is answered and most of
-its callers have come again (``ReadWindow``). Where they can run as one, they run while their round is under way, and
-are answered when it ends.
+A batch of writes is proposed when a turn of the event loop adds nothing to it and the previous batch is applied. An
+entry costs every node as much as about seven commands in it, so a busy node that proposed every turn would stay busy.
+A batch of reads starts its round at the end of its turn, once the previous round is answered and most of that round's
+clients are back (``ReadWindow``). Reads that can run together do so during the round, and are answered when it ends.
 
-What a node hands back goes the third way: reads, and writes that are certainly not applied, are tried again by
-themselves; a write whose outcome is unknown is answered so. The forwarder brings calls home when this node leads.
+Reads, and writes that were certainly not applied, are retried through the forwarder when the Raft node refuses them.
+A write whose outcome is unknown gets an error that says so. If this node becomes the leader, the forwarder hands its
+calls back.
 
-Lanes: a number names the way and the leadership during which a caller's pending calls were sent off. Only what may join
-them is let in; everything else is held until they are answered. So a caller's calls are never spread over two ways in
-another order than its own, and what a lost leadership left behind is answered first.
+A *lane* is a number for the route of a session's pending calls and the leadership under which they were sent. A new
+call is accepted only if it cannot overtake them; otherwise the session is held until they are answered. So a session's
+calls keep their order across routes, and across changes of leader.
 
-Guarantees: order per caller; no write is proposed a second time unless the first one is certainly void; only a leader
-proposes for the node itself.
-Leaves to the caller: admission (service), and holding callers whom ``may_write`` or ``read`` turns away.
+Guarantees: the order of each session's calls; a write is proposed again only if the first attempt can never be applied;
+writes of the node itself are never forwarded.
+Leaves to the caller: admission, and holding a session when ``may_write`` or ``read`` says so (dispatch/connections).
 Reference: Raft thesis, sections 6.2 (routing requests to the leader) and 6.4 (linearizable reads).
 """
 
@@ -30,18 +30,20 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvservice.commands.internal.blocked_clients import TOGETHER
 from kvservice.dispatch.batch import Batch, Call, CommandBatch, lost
-from kvservice.dispatch.clients.blocked import let_wait
 from kvservice.dispatch.forwarding.forwarder import RETURNED_SECONDS, Forwarder
 from kvservice.dispatch.read_window import ReadWindow
 from kvservice.dispatch.runner import Runner
 from kvservice.dispatch.scripts.runs import ScriptRuns
 from kvservice.dispatch.scripts.scheduler import ScriptTurns
+from kvservice.dispatch.status import Timers
 from kvservice.errors import CommitTimeout, DeadlinePassed, LeadershipLost, NoLeader, RedanError, ShuttingDown
 from kvservice.node.starting import StartingNode
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import NO_LANE, Session
+from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from replication.core.messages import EntryKind
 from replication.errors import NotLeading, OutcomeUnknown, ReplicationError, Stopped
 from replication.node import Node
@@ -49,68 +51,66 @@ from replication.node import Node
 TURNS_MAX: Final = 16
 """How many turns of the event loop a batch waits for more."""
 CALLS_ENOUGH: Final = 64
-"""From so many calls on, more in an entry bring next to nothing."""
+"""Beyond this many calls, a larger entry gains next to nothing."""
 APPLY_SECONDS: Final = 0.002
-"""What a batch of writes waits at most for the one before; a commit takes longer where disks or links are slow."""
+"""The longest that a batch waits for the previous one. With slow disks or links, a commit takes longer than this."""
 APPLY_SECONDS_PER_CALL: Final = 0.0005
-"""Behind more than four calls it waits so long for each of them: the node is busy, and larger entries pay."""
+"""After a batch of more than four calls, the wait is this long per call: the node is busy, and larger entries pay."""
 APPLY_SECONDS_MAX: Final = 0.01
-"""Behind twenty and more. 30 ms brought no more, and took a tenth from streams of 1,000 clients (three nodes)."""
+"""Reached at twenty calls. 30 ms gained nothing more, and cost streams with 1,000 clients on three nodes a tenth."""
 ENTRY_BYTES_MAX: Final = 16 * 1024 * 1024
-"""A batch gets no more writes that would make it longer: peers have to take an entry whole, between two heartbeats."""
+"""A batch is proposed before it would exceed this, because a peer must receive a whole entry between two heartbeats."""
 SELECT_0: Final = b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n"
 RETRY_SECONDS: Final = 0.01
-"""How soon a leader that could not propose tries again: a hand-over is under way, or too much is not committed."""
+"""When a leader that could not propose retries. It was transferring leadership, or had too much uncommitted."""
 
 
 class Router:
-    """The ways of one node."""
+    """Collects calls into batches and hands them to the Raft node or to the forwarder."""
 
     def __init__(
         self,
         runner: Runner,
         forwarder: Forwarder,
-        call_soon: Callable[[Callable[[], None]], object],
-        call_later: Callable[[float, Callable[[], None]], object],
+        timers: Timers,
+        on_switched: Callable[[], None],
+        on_ended: Callable[[Batch], None],
     ) -> None:
+        # on_ended: gets each batch of writes that was applied or refused, but not those that ``switch`` drops.
         self.node: Node | StartingNode = StartingNode()
         self.forwarder = forwarder
         self.is_forwarding = False
-        """Whether calls go to the forwarder. False until a leader is known: the first proposal finds out."""
-        self.on_switched: Callable[[], None] = lambda: None
-        self.on_ended: Callable[[Batch], None] = lambda _batch: None
-        """Told of a batch of writes that was applied or refused. Not of those that a change of leadership drops."""
-        self.admit_locally: Callable[[Call], Call] = lambda call: call
-        """Checks what the leader alone decides of a call that was meant for another leader."""
+        """Whether calls go to the forwarder. False at the start: the first proposal finds out who the leader is."""
+        self._on_switched = on_switched
+        self._on_ended = on_ended
         self._runner = runner
-        self._call_soon = call_soon
-        self._call_later = call_later
+        self._call_soon = timers.soon
+        self._call_later = timers.after
         self._lane = NO_LANE + 2
-        """Of writes, and of everything while away; the next number is that of reads."""
+        """The lane of writes and of all forwarded calls. The next number is the lane of reads."""
         self._open: Batch | None = None
-        """Writes that are not sent off."""
+        """The batch of writes that is not proposed yet."""
         self._last = Batch()
         """The batch proposed or opened last."""
         self._reads: Batch | None = None
-        """Reads that are not sent off."""
-        self._asked: Batch | None = None
-        """Reads whose round is under way."""
-        self._window = ReadWindow(call_later, self._window_closed)
+        """The batch of reads whose round has not started."""
+        self._in_round: Batch | None = None
+        """The batch of reads whose round is in flight."""
+        self._window = ReadWindow(timers.after, self._window_closed)
         self._is_scheduled = False
-        """Whether the end of this turn is waited for."""
+        """Whether ``_end_of_turn`` is scheduled."""
         self._turns = 0
-        """Turns that the open writes have waited for more."""
+        """How many turns the open batch has waited for more writes."""
         self._seen = 0
-        """Calls in them at the end of the last turn."""
+        """The number of calls in the open batch at the end of the last turn."""
         self._proposed: Batch | None = None
-        """Writes that the open ones wait for; None if they were applied, or have taken too long."""
+        """The batch that the open one waits for; None once it is applied or has taken too long."""
         self._timed: Batch | None = None
-        """The batch whose wait for those is being timed."""
-        self._grouped: set[Batch] = set()
-        """The batches with groups in them that are neither applied nor read."""
-        self.scripts = ScriptTurns(ScriptRuns(runner.machine, runner.stats), self, call_later)
-        """What holds scripts runs apart from all others."""
-        forwarder.take_over_locally = self._take_over_locally
+        """The open batch, once the timer that limits this wait is set."""
+        self._with_command_batches: set[Batch] = set()
+        """The unanswered batches that contain command batches."""
+        self.scripts = ScriptTurns(ScriptRuns(runner.machine, runner.stats), self, timers.after)
+        """Calls with scripts run separately, between two entries."""
         runner.on_refused = self.refused
         runner.on_applied = self.applied
         runner.on_read = self._round_ended
@@ -119,7 +119,7 @@ class Router:
 
     @property
     def calls_open(self) -> int:
-        """Calls that are admitted and not sent off."""
+        """The number of admitted calls that have not been handed to the Raft node yet."""
         return sum(len(batch.calls) for batch in (self._open, self._reads) if batch is not None)
 
     @property
@@ -127,14 +127,17 @@ class Router:
         """The lane of writes that are taken now."""
         return self._lane
 
-    # -- sending off --------------------------------------------------------------------------------------------------
+    # -- routing ------------------------------------------------------------------------------------------------------
 
     def may_write(self, session: Session) -> bool:
-        """Tell whether a write may join what the session waits for; hot."""
+        """Return whether a write can be enqueued without overtaking the session's pending calls; hot."""
         return not session.pending or session.lane == self._lane
 
     def enqueue(self, call: Call, payload: bytes) -> None:
-        """Put a call into this turn's batch; hot. ``payload`` is its writes; an empty one only asks for time."""
+        """Add a call to the open batch, or forward it; hot.
+
+        ``payload`` is the RESP of its writes. It is empty for reads that need an entry only to advance time.
+        """
         batch = self._open
         if batch is not None and batch.payload_bytes + len(payload) > ENTRY_BYTES_MAX and batch.payload:
             self._propose(batch)
@@ -142,11 +145,12 @@ class Router:
         session.pending += 1
         session.lane = self._lane
         if self.is_forwarding:
-            self._send_away(call, payload)
+            self._forward(call, payload)
             return
         batch = self._open or self.open_batch()
         if payload:
             if call.db != batch.db:
+                # Followers replay the payload without sessions, so it has to name the database.
                 select = b"*2\r\n$6\r\nSELECT\r\n$%d\r\n%d\r\n" % (len(str(call.db)), call.db)
                 batch.payload.append(select)
                 batch.payload_bytes += len(select)
@@ -158,81 +162,86 @@ class Router:
         batch.calls.append(call)
 
     def enqueue_scripts(self, call: Call) -> None:
-        """Let a call that holds scripts wait for its turn; its caller's next commands stay behind it."""
+        """Queue a call with scripts, or forward it. The session's next commands wait until it is answered."""
         call.session.pending += 1
         call.session.lane = NO_LANE
         if self.is_forwarding:
-            self._send_away(call, b"")
+            self._forward(call, b"")
         else:
             self.scripts.add(call)
 
-    def _send_away(self, call: Call, payload: bytes) -> None:
+    def _forward(self, call: Call, payload: bytes) -> None:
         if call.session.kind == "normal":
             self.forwarder.take(call, payload if call.spec is not None and call.spec.is_write else b"")
         else:
+            # A call that was forwarded here is not forwarded again, and an eviction is void without leadership.
             self._try_again([call])
 
-    def enqueue_command_batch(self, group: CommandBatch) -> None:
-        """Put the plain writes of many callers into this turn's batch; only while this node leads. Hot."""
+    def enqueue_command_batch(self, commands: CommandBatch) -> None:
+        """Add the fast-path writes of many sessions to the open batch. Only on the leader; hot."""
         batch = self._open or self.open_batch()
         if batch.db:
             batch.payload.append(SELECT_0)
             batch.payload_bytes += len(SELECT_0)
             batch.db = 0
-        batch.payload.append(group.payload)
-        batch.payload_bytes += len(group.payload)
-        batch.add(group)
-        self._grouped.add(batch)
+        batch.payload.append(commands.payload)
+        batch.payload_bytes += len(commands.payload)
+        batch.add(commands)
+        self._with_command_batches.add(batch)
 
-    def ride(self, group: CommandBatch) -> None:
-        """Let reads of callers with pending writes run behind these."""
+    def read_behind_writes(self, commands: CommandBatch) -> None:
+        """Let the fast-path reads of sessions with pending writes run after those writes."""
         batch = self._batch_behind_writes()
-        batch.add(group)
-        self._grouped.add(batch)
+        batch.add(commands)
+        self._with_command_batches.add(batch)
 
     def _batch_behind_writes(self) -> Batch:
-        """Return the batch for reads whose caller has pending writes.
+        """Return the batch for reads whose session has pending writes.
 
-        The commit of an entry shows that this node was the leader when it proposed the entry, and says nothing of later
-        times. So a read needs an entry that is proposed after the read arrived, unless nobody else can be the leader.
+        The commit of an entry proves that this node was the leader when it proposed the entry, and nothing about later
+        times. So a read needs an entry that is proposed after the read arrived, unless no other node can be the leader.
         """
         return self._last if self.node.reads_at_once else self.open_batch()
 
     def open_batch(self) -> Batch:
-        """Return the batch that writes join now; one that is opened here is proposed even if none does."""
+        """Return the open batch. One that is opened here is proposed even if no write joins it."""
         if self._open is None:
             self._open = self._last = Batch()
             self.schedule()
         return self._open
 
-    def read_group(self, group: CommandBatch) -> None:
-        """Let the plain reads of many callers wait for a round; only while this node leads. Hot."""
+    def read_command_batch(self, commands: CommandBatch) -> None:
+        """Add the fast-path reads of many sessions to the next round. Only on the leader; hot."""
         reads = self._reads
         if reads is None:
             reads = self._reads = Batch()
             self.schedule()
         before = len(reads.calls) + reads.sharing
-        reads.add(group)
-        self._grouped.add(reads)
-        if before < self._window.enough <= before + group.callers:
+        reads.add(commands)
+        self._with_command_batches.add(reads)
+        if before < self._window.enough <= before + commands.callers:
             self.schedule()
 
     def read(self, call: Call, raw: bytes = b"") -> bool:
-        """Let reads wait for their turn; False if the session has to be held instead.
+        """Queue or forward a call of reads; return False if the session must be held instead.
 
-        ``raw`` is the RESP of the call if it is at hand.
+        ``raw`` is the RESP of the call, if the caller has it.
         """
         session = call.session
         lane = self._lane
         if session.pending and session.lane != lane:
             if session.lane != lane + 1:
+                # The pending calls are from an earlier leadership, or are being retried, or nothing may join them.
                 return False
+            # They are reads. Rounds end in order, so these may join the next one.
         elif self.is_forwarding:
+            # Reads and writes share the stream to the leader, which keeps their order.
             session.pending += 1
             session.lane = lane
             self.forwarder.take(call, raw)
             return True
         elif session.pending:
+            # The reads must see the session's pending writes, so they run when an entry is applied, after them.
             session.pending += 1
             self._batch_behind_writes().calls.append(call)
             return True
@@ -244,30 +253,31 @@ class Router:
             self.schedule()
         reads.calls.append(call)
         if len(reads.calls) + reads.sharing == self._window.enough:
+            # This is the read that the window was waiting for.
             self.schedule()
         return True
 
     def move_time(self) -> None:
-        """Propose an entry that only carries a new stamp, unless one is about to be anyway or another node leads."""
+        """On the leader, make sure that an entry is proposed soon, if only to carry a new timestamp."""
         if not self.is_forwarding:
             self.open_batch()
 
     def _wait_behind(self, call: Call) -> None:
-        """Let reads, already counted as pending, wait for an entry; nothing may join what waits with them."""
+        """Let pending reads wait for an entry that advances time. The session's next commands wait for their reply."""
         call.session.pending -= 1
         self.enqueue(call, b"")
         call.session.lane = NO_LANE
 
     def schedule(self) -> None:
-        """Look at the end of this turn what may be sent off."""
+        """Check at the end of this turn what can be proposed or read."""
         if not self._is_scheduled:
             self._is_scheduled = True
             self._call_soon(self._end_of_turn)
 
     def _end_of_turn(self) -> None:
-        """Send off what is open, unless this turn has brought more writes, and the next may."""
+        """Start the round and propose the open batch, unless waiting is likely to make them larger."""
         batch, reads = self._open, self._reads
-        # Writes that wait for nobody give others some turns to join them, as long as each turn brings some.
+        # With no entry in flight, the batch waits a few turns for more writes, as long as each turn adds some.
         if batch is not None and self._proposed is None:
             count = len(batch.calls) + batch.sharing
             if self._seen < count < CALLS_ENOUGH and self._turns < TURNS_MAX:
@@ -277,16 +287,16 @@ class Router:
                 return
         self._is_scheduled = False
         self._seen = self._turns = 0
-        # Reads first: the messages of the entry confirm them as well.
-        if reads is not None and ((batch is not None and self._proposed is None) or self._may_ask(reads)):
-            self._ask(reads)
-        # Not ``batch``: reads that were not taken may have ended the leadership, and with it all that was open.
+        # Reads go first, so that the messages of the entry also serve as their round.
+        if reads is not None and ((batch is not None and self._proposed is None) or self._may_start_round(reads)):
+            self._start_round(reads)
+        # ``_open`` is read again: if the round was refused, ``switch`` has dropped the batch.
         if self.scripts.take_turn() or (batch := self._open) is None:
             return
         before = self._proposed
         if before is None:
             self._propose(batch)
-        # Else the batch goes when the one before is applied (``applied``), or after a time that is set once.
+        # Otherwise the batch is proposed when the previous one is applied, or when a timer, set once, fires.
         elif self._timed is not batch:
             self._timed = batch
             callers = len(before.calls) + before.sharing
@@ -294,37 +304,39 @@ class Router:
             self._call_later(seconds, lambda: self._overdue(batch))
 
     def flush(self) -> None:
-        """Send off what is open without waiting for anything."""
+        """Start the round and propose the open batch now."""
         self._turns = TURNS_MAX
-        self._proposed = self._asked = None
+        self._proposed = self._in_round = None
         self._window.enough = 0
         self._end_of_turn()
 
-    def _may_ask(self, reads: Batch) -> bool:
-        """Tell whether reads alone are sent off now; a node that has stopped ends no round, but refuses."""
-        return self.node.is_stopped or (self._asked is None and len(reads.calls) + reads.sharing >= self._window.enough)
+    def _may_start_round(self, reads: Batch) -> bool:
+        """Return whether a round starts without a write. A stopped node never ends the last round, but refuses this."""
+        return self.node.is_stopped or (
+            self._in_round is None and len(reads.calls) + reads.sharing >= self._window.enough
+        )
 
-    def _ask(self, reads: Batch) -> None:
+    def _start_round(self, reads: Batch) -> None:
         self._reads = None
-        self._asked = reads
+        self._in_round = reads
         self._window.close(len(reads.calls) + reads.sharing)
         try:
             self.node.read(reads)
         except ReplicationError as error:
             self._not_taken(reads, error)
         else:
-            # Behind the messages of the round, which leave in the next turn: until the answer there is time.
+            # The round's messages leave in the next turn. After them, the reads can run while the peers answer.
             self._call_soon(lambda: self._read_ahead(reads))
 
     def _read_ahead(self, reads: Batch) -> None:
-        if reads is self._asked and self.node.may_read_ahead:
+        if reads is self._in_round and self.node.may_read_ahead:
             self._runner.read_ahead(reads)
 
     def _round_ended(self, batch: Batch) -> None:
-        """Learn that reads are answered; the next ones may wait for those who asked them."""
-        self._grouped.discard(batch)
-        if batch is self._asked:
-            self._asked = None
+        """Note that a round is answered. The next one may wait for its clients to come back."""
+        self._with_command_batches.discard(batch)
+        if batch is self._in_round:
+            self._in_round = None
             others = 0 if self._reads is None else len(self._reads.calls) + self._reads.sharing
             if not self._window.open(len(batch.calls) + batch.sharing, others) and others:
                 self.schedule()
@@ -346,10 +358,10 @@ class Router:
             self._proposed = batch
 
     def send_off(self, batch: Batch) -> None:
-        """Propose what a batch of scripts has written, or answer it after a round if that is nothing."""
+        """Propose the writes of a batch of scripts. If there are none, answer it after a ReadIndex round."""
         try:
             if batch.payload:
-                let_wait(self._runner.machine, batch)
+                self._defer_blocked_clients(batch)
                 self.node.propose(EntryKind.COMMANDS, batch.whole_payload(), batch, batch.stamp_ms)
                 self._proposed = batch
             else:
@@ -360,37 +372,45 @@ class Router:
         if self._open is not None:
             self._propose(self._open)
 
+    def _defer_blocked_clients(self, batch: Batch) -> None:
+        """Serve blocked clients only at the end of an entry of scripts, because the scripts ran without them."""
+        machine = self._runner.machine
+        if len(machine.tables.of(BlockedClientTable)):
+            batch.payload.insert(0, encode_commands([[TOGETHER]]))
+            batch.written.insert(0, (0, [machine.table.spec_for([TOGETHER])], [[TOGETHER]]))
+
     def _overdue(self, batch: Batch) -> None:
-        """Wait no longer for what was proposed before ``batch``."""
+        """Stop waiting for the batch that was proposed before ``batch``."""
         if self._open is batch:
             self._proposed = None
             self.schedule()
 
     def applied(self, batch: Batch) -> None:
-        """Learn that a batch needs no waiting for any more."""
-        self.on_ended(batch)
-        self._grouped.discard(batch)
+        """Note that a batch was applied or refused, so that the open one need not wait for it."""
+        self._on_ended(batch)
+        self._with_command_batches.discard(batch)
         if batch is self._proposed:
             self._proposed = None
             if self._open is not None:
                 self.schedule()
 
-    # -- what comes back ----------------------------------------------------------------------------------------------
+    # -- failures and retries -----------------------------------------------------------------------------------------
 
     def _unfold(self) -> None:
-        """Make calls of all groups: what becomes of them is no matter of a moment any more, and differs by caller."""
-        grouped, self._grouped = self._grouped, set()
-        for batch in grouped - {self._runner.applying}:
+        """Unfold all command batches, because from here on each session's commands may fare differently."""
+        batches, self._with_command_batches = self._with_command_batches, set()
+        for batch in batches - {self._runner.applying}:
             batch.unfold(self._runner.machine.table)
 
     def _not_taken(self, batch: Batch, error: ReplicationError) -> None:
-        """Learn that nothing was appended."""
+        """Handle a batch that the Raft node did not accept. Nothing was appended, so retrying is safe."""
         self._unfold()
         if isinstance(error, Stopped):
             self._end(batch.calls)
             return
         node = self.node
         if node.is_leader:
+            # The leader cannot propose just now. The forwarder keeps all calls until ``_retry``.
             self.switch(None, False, node.term)
             self._call_later(RETRY_SECONDS, self._retry)
         else:
@@ -398,22 +418,23 @@ class Router:
         self._try_again(batch.calls)
 
     def refused(self, batch: Batch, error: ReplicationError) -> None:
-        """Learn that a batch the node had taken will not be applied or read, or that its fate is unknown."""
+        """Handle a batch that the Raft node had accepted, and that has failed or whose outcome is unknown."""
         self._unfold()
         self.applied(batch)
-        if batch is self._asked:
-            self._asked = None
+        if batch is self._in_round:
+            self._in_round = None
         if isinstance(error, Stopped):
             self._end(batch.calls)
             return
         if not isinstance(error, OutcomeUnknown) or not batch.payload:
+            # The entry can never be applied, or it would change nothing.
             self._try_again(batch.calls)
             return
         error_of_writes = CommitTimeout() if self.node.is_leader else LeadershipLost()
         self._try_again(lost(batch.calls, error_of_writes), RETURNED_SECONDS)
 
     def _try_again(self, calls: list[Call], wait_s: float | None = None) -> None:
-        """Let calls that nothing has come of be tried again by whoever can; ``wait_s``: see ``Forwarder.take``."""
+        """Retry calls that have had no effect. For ``wait_s`` see ``Forwarder.take``."""
         for call in calls:
             session = call.session
             if session.kind != "normal" and (session.kind == "internal" or not call.admitted()):
@@ -425,7 +446,7 @@ class Router:
                 self.forwarder.take(call, b"", wait_s)
 
     def without_left(self, calls: list[Call]) -> list[Call]:
-        """Return calls without those whose callers have given up; these are answered."""
+        """Answer the calls whose deadline has passed with an error, and return the others."""
         now_s = self.forwarder.now()
         self._answer([call for call in calls if now_s >= call.session.due_s], DeadlinePassed())
         return [call for call in calls if now_s < call.session.due_s]
@@ -435,11 +456,11 @@ class Router:
         self._unfold()
         batch, self._open = self._open, None
         if batch is not None:
-            self.on_ended(batch)
+            self._on_ended(batch)
         self._answer((batch.calls if batch is not None else []) + self.scripts.take_waiting(), error)
 
     def _end(self, calls: list[Call]) -> None:
-        """Refuse calls of this node's callers, who end with it, and give those of others back to be tried elsewhere."""
+        """Refuse the calls of this node's clients because it stops, and return forwarded calls to their nodes."""
         for call in calls:
             if call.session.kind == "remote":
                 self._give_back(call.session)
@@ -458,30 +479,29 @@ class Router:
     # -- leadership ---------------------------------------------------------------------------------------------------
 
     def switch(self, leader: str | None, is_leader: bool, term: int) -> None:
-        """Learn who leads in which term."""
+        """Start a new lane for a new leader or term, and retry all that was not handed to the Raft node yet."""
         self._unfold()
         self._lane += 2
         self.is_forwarding = not is_leader
-        self.on_switched()
+        self._on_switched()
         self.forwarder.led_by(leader, is_leader, term)
-        # What this turn brought must not overtake what its callers proposed in the leadership that is over.
+        # These calls must not overtake what their sessions proposed under the previous leadership.
         for batch in (self._reads, self._open):
             if batch is not None:
                 self._try_again(batch.calls)
         self._try_again(self.scripts.drop())
-        self._reads = self._open = self._proposed = self._asked = None
+        self._reads = self._open = self._proposed = self._in_round = None
 
     def _retry(self) -> None:
         if self.is_forwarding and self.node.is_leader:
             self.switch(None, True, self.node.term)
 
-    def _take_over_locally(self, call: Call) -> None:
-        """Run a call, counted as pending, that the forwarder had kept."""
-        call.session.pending -= 1
-        call = self.admit_locally(call)
+    def take_over(self, call: Call) -> None:
+        """Run a call that was waiting in the forwarder when this node became the leader."""
         if call.has_scripts:
             self.enqueue_scripts(call)
             return
         writes = call.writes()
         self.enqueue(call, encode_commands(writes) if writes else b"")
+        # The session may have more calls in the forwarder, which new ones must not overtake.
         call.session.lane = NO_LANE

@@ -21,7 +21,7 @@ import socket
 from contextlib import suppress
 from typing import Final, cast
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.errors import RequestError
 from kvservice.gateway.lingering_close import part
 from kvservice.gateway.outbox import Outbox
@@ -65,10 +65,12 @@ class Connection(Session, asyncio.Protocol):
 
     may_subscribe = True
 
-    def __init__(self, service: Service, limits: Limits, loop: asyncio.AbstractEventLoop, outbox: Outbox) -> None:
-        super().__init__(service.next_session_id(), "", "", loop.time())
-        service.this_node.rights.begin(self)
-        self._service = service
+    def __init__(
+        self, connections: Connections, limits: Limits, loop: asyncio.AbstractEventLoop, outbox: Outbox
+    ) -> None:
+        super().__init__(connections.next_session_id(), "", "", loop.time())
+        connections.this_node.rights.begin(self)
+        self._connections = connections
         self._loop = loop
         self._limits = limits
         self._parser = Parser(limits)
@@ -91,7 +93,7 @@ class Connection(Session, asyncio.Protocol):
         self._is_read_paused = False
         self._buffered_bytes = 0
         """This connection's share of the node's client memory, as last reported."""
-        self._output_limit = OutputLimit(service.config)
+        self._output_limit = OutputLimit(connections.config)
         self._is_closing = False
         self._failure = b""
         """The error line for a protocol error, sent after all other replies."""
@@ -110,21 +112,21 @@ class Connection(Session, asyncio.Protocol):
         self.local_address = _spelled(transport.get_extra_info("sockname"))
         # Clients of a Unix socket have no address; Redis shows the server's.
         self.address = self.local_address if self.is_unix else _spelled(transport.get_extra_info("peername"))
-        rights = self._service.this_node.rights
-        if not self.is_unix and rights.default.needs_no_password and denies(self._service.config, self.address):
+        rights = self._connections.this_node.rights
+        if not self.is_unix and rights.default.needs_no_password and denies(self._connections.config, self.address):
             self._deny(transport)
             return
-        self._service.stats.connections_received += 1
+        self._connections.stats.connections_received += 1
         if sock is not None:
             self.fd = sock.fileno()
             if not self.is_unix:
-                keep_alive(sock, self._service.config.tcp_keepalive)
+                keep_alive(sock, self._connections.config.tcp_keepalive)
         transport.set_write_buffer_limits(high=OUT_BYTES_MAX)
-        self._service.this_node.sessions[self.id] = self
+        self._connections.this_node.sessions[self.id] = self
 
     def _deny(self, transport: asyncio.Transport) -> None:
         """Send the protected-mode error and close, without registering a session."""
-        self._service.stats.rejected_connections += 1
+        self._connections.stats.rejected_connections += 1
         self._is_closing = self.is_closed = True
         transport.write(f"-{DENIED}\r\n".encode())
         self._keep_socket()
@@ -139,18 +141,18 @@ class Connection(Session, asyncio.Protocol):
             self._parting = None
         if self.awaited is not None:
             self.awaited.resolve(None)
-        self._service.left(self)
+        self._connections.disconnected(self)
         self.backlog.clear()
         self._unread = memoryview(b"")
         self._drop_buffers()
-        self._service.this_node.sessions.pop(self.id, None)
+        self._connections.this_node.sessions.pop(self.id, None)
 
     def data_received(self, data: bytes) -> None:
         """Parse a chunk of input and submit its commands. Hot path."""
         if self._is_closing:
             return
-        service = self._service
-        stats = service.stats
+        connections = self._connections
+        stats = connections.stats
         size = len(data)
         stats.net_input_bytes += size
         stats.reads += 1
@@ -168,7 +170,7 @@ class Connection(Session, asyncio.Protocol):
         parsed = self._parser.feed(data, self.authenticated)
         if parsed.commands:
             self.last_name = parsed.commands[-1][0]
-            self._service.submit(self, parsed.commands, parsed.raw, parsed.are_alike)
+            self._connections.submit(self, parsed.commands, parsed.raw, parsed.are_alike)
         # Skip the accounting in the common case: complete commands, nothing buffered before and no open MULTI.
         if self._buffered_bytes or not parsed.commands or self.transaction is not None:
             self._count_buffers()
@@ -204,7 +206,7 @@ class Connection(Session, asyncio.Protocol):
         waits_for_copies = awaited is not None and awaited.give_up is not None and not awaited.is_timed
         if self.is_closed:
             return
-        if waits_for_copies or self._service.blocked.waits(self):
+        if waits_for_copies or self._connections.replica.blocked.waits(self):
             self.backlog.clear()
             self._end()
         else:
@@ -268,7 +270,7 @@ class Connection(Session, asyncio.Protocol):
     @property
     def is_backed_up(self) -> bool:
         """Whether the client's unread output exceeds ``output_buffer_bytes_max``."""
-        return self.output_buffer_bytes > self._service.config.output_buffer_bytes_max
+        return self.output_buffer_bytes > self._connections.config.output_buffer_bytes_max
 
     def plain_protocol(self) -> int:
         """Return the RESP version in which the compiled front may serve this client on the fast path, or 0."""
@@ -300,7 +302,7 @@ class Connection(Session, asyncio.Protocol):
     def lend(self, count: int, is_round: bool) -> None:
         """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
         self.pending += count
-        self.lane = self._service.router.lane + is_round
+        self.lane = self._connections.replica.router.lane + is_round
 
     def deliver(self, replies: list[Reply]) -> None:
         """Send replies. Hot path."""
@@ -320,8 +322,8 @@ class Connection(Session, asyncio.Protocol):
             elif replies:
                 # The common case: small replies for a client that keeps up.
                 encoded = encode_resp2(replies) if self.protocol == 2 else encode_resp3(replies)
-                self._service.stats.net_output_bytes += len(encoded)
-                self._service.stats.writes += 1
+                self._connections.stats.net_output_bytes += len(encoded)
+                self._connections.stats.writes += 1
                 self._write(encoded)
         except Exception as error:
             self.reply_failed(error)
@@ -346,7 +348,7 @@ class Connection(Session, asyncio.Protocol):
             unread = self._encoded_bytes + self._unsent.pushed_bytes
             if self._output_limit.is_passed(unread, self._loop.time()):
                 log.warning(Event.SUBSCRIBER_TOO_SLOW, address=self.address, bytes=unread)
-                self._service.stats.subscribers_closed += 1
+                self._connections.stats.subscribers_closed += 1
                 self.close(after_replies=False)
 
     def close(self, after_replies: bool = True) -> None:
@@ -385,7 +387,7 @@ class Connection(Session, asyncio.Protocol):
             size += self.transaction.bytes if self.transaction is not None else 0
         if size != self._buffered_bytes:
             self._buffered_bytes = size
-            self._service.this_node.buffers.hold(self, size)
+            self._connections.this_node.buffers.hold(self, size)
 
     def _drop_buffers(self) -> None:
         self._unsent.clear()
@@ -419,7 +421,7 @@ class Connection(Session, asyncio.Protocol):
             self._look_later(idle_looks)
             return
         log.warning(Event.CLIENT_TOO_SLOW, address=self.address, bytes=self.output_buffer_bytes)
-        self._service.stats.subscribers_closed += 1
+        self._connections.stats.subscribers_closed += 1
         self.close(after_replies=False)
 
     @property
@@ -450,7 +452,7 @@ class Connection(Session, asyncio.Protocol):
 
     def _send_waiting(self) -> None:
         """Encode and write queued replies until the transport is full or this iteration's byte budget is spent."""
-        stats, left_bytes = self._service.stats, TURN_BYTES
+        stats, left_bytes = self._connections.stats, TURN_BYTES
         while self._waiting and not (self._is_write_paused or self._is_sending_due):
             if left_bytes <= 0:
                 # Yield to other clients and continue in the next event-loop iteration.
@@ -489,7 +491,7 @@ class Connection(Session, asyncio.Protocol):
     def _fail(self, text: str) -> None:
         """Send a protocol error after all outstanding replies, then close. An empty ``text`` closes silently."""
         if text:
-            self._service.stats.rejected(None, RequestError(text))
+            self._connections.stats.rejected(None, RequestError(text))
             log.warning(Event.PROTOCOL_BROKEN, address=self.address, error=text)
         self._failure = b"-ERR " + text.encode("latin-1") + b"\r\n" if text else b""
         self._is_closing = True

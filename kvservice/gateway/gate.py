@@ -13,7 +13,7 @@ from time import perf_counter_ns
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.gateway.connection import Connection
 from kvservice.node.acl.prefixes import NO_KEY, Prefixes, prefixes_by_spec
 from kvservice.node.acl.rules import User
@@ -36,8 +36,9 @@ def is_built() -> bool:
 class Gate:
     """Drives the compiled front of one node."""
 
-    def __init__(self, service: Service, limits: Limits, loop: asyncio.AbstractEventLoop) -> None:
-        self._service = service
+    def __init__(self, connections: Connections, limits: Limits, loop: asyncio.AbstractEventLoop) -> None:
+        self._connections = connections
+        self._replica = replica = connections.replica
         self._limits = limits
         self._loop = loop
         self._front: Any = _front.Front(loop.call_soon, self._report, self._count, self._turn_soon, self._prefixes_of)
@@ -48,9 +49,9 @@ class Gate:
         """
         self._is_turn_due = False
         self._started_ns = 0
-        groups, machine = service.runner.groups, service.machine
+        groups, machine = replica.runner.groups, replica.machine
         groups.read_again = self._read_again
-        self._specs = _spec_table.SpecTable(machine, groups.specs, service.runner.note_slow)
+        self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.note_slow)
         self._front.take_specs(self._specs, [spec.name.upper().encode() for spec in groups.specs])
         self._specs_level = max(spec.level for spec in groups.specs)
         self._has_specs = False
@@ -63,7 +64,7 @@ class Gate:
 
     def config_changed(self) -> None:
         """Pass the current limits on key and value sizes to the front."""
-        self._front.limit(self._service.config.key_bytes_max, self._limits.bulk_bytes_max)
+        self._front.limit(self._connections.config.key_bytes_max, self._limits.bulk_bytes_max)
 
     def connect(self, connected: socket.socket, connection: Connection) -> None:
         """Add a client's socket to the front."""
@@ -81,18 +82,18 @@ class Gate:
     def _turn(self) -> None:
         """Serve the clients that are ready, and submit the batches that the front collects. Hot path."""
         self._is_turn_due = False
-        service, front = self._service, self._front
-        if service.on_submit is not None:
-            service.on_submit()
-        runner, router, machine = service.runner, service.router, service.machine
+        connections, replica, front = self._connections, self._replica, self._front
+        if connections.on_submit is not None:
+            connections.on_submit()
+        runner, router, machine = replica.runner, replica.router, replica.machine
         clock = machine.clock
         served = 1
         self._specs.watched_ns = runner.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
         while served and self._started_ns - begun_ns < TURNS_NS_MAX:
             # Checked on every pass, because the previous pass may have changed the node's state.
-            at_once, in_rounds, may_write = service.may_use_fast_path()
-            front.answers_pings = at_once or not service.looks_at_each
+            at_once, in_rounds, may_write = connections.may_use_fast_path()
+            front.answers_pings = at_once or not connections.checks_each_command
             # Spec-table commands are batched only once every member can apply all of them.
             if self._has_specs != (machine.level >= self._specs_level):
                 self._has_specs = not self._has_specs
@@ -111,17 +112,17 @@ class Gate:
             )
             self._count()
             if writes is not None:
-                service.write_group(writes)
+                connections.submit_command_batch(writes)
             if riders is not None:
-                router.ride(riders)
+                router.read_behind_writes(riders)
             if reads is not None:
-                router.read_group(reads)
+                router.read_command_batch(reads)
             self._started_ns = perf_counter_ns()
 
     def _count(self) -> None:
         """Add the front's counters to the node's statistics."""
         counts, hits, misses, reads, bytes_read, writes, bytes_written = self._front.counts()
-        context, stats = self._service.machine.context, self._service.stats
+        context, stats = self._replica.machine.context, self._connections.stats
         context.hits += hits
         context.misses += misses
         stats.reads += reads
@@ -130,14 +131,14 @@ class Gate:
         stats.net_output_bytes += bytes_written
         if counts:
             spent_ns = perf_counter_ns() - self._started_ns
-            self._service.runner.groups.count(counts, spent_ns, spent_ns // 1000)
+            self._replica.runner.groups.count(counts, spent_ns, spent_ns // 1000)
 
     def _prefixes_of(self, session: Session) -> list[Prefixes] | None:
         """Return the key prefixes that a client may access, per command spec; None if it is unrestricted."""
         if session.forbids is None:
             return None
-        specs = self._service.runner.groups.specs
-        user = self._service.this_node.rights.find(session.user)
+        specs = self._replica.runner.groups.specs
+        user = self._connections.this_node.rights.find(session.user)
         if user is None:
             return [NO_KEY] * len(specs)
         if user not in self._prefixes:

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, cast
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.gateway import gate
 from kvservice.gateway.connection import Connection
 from kvservice.gateway.lingering_close import part
@@ -51,15 +51,15 @@ class Refusal(asyncio.Protocol):
 class Listener:
     """The RESP listeners: TCP, TLS and the Unix socket."""
 
-    def __init__(self, service: Service, loop: asyncio.AbstractEventLoop) -> None:
-        self._service = service
-        self._sessions = service.this_node.sessions
+    def __init__(self, connections: Connections, loop: asyncio.AbstractEventLoop) -> None:
+        self._connections = connections
+        self._sessions = connections.this_node.sessions
         self._loop = loop
         self.port = 0
         self.tls_address: HostPort | None = None
         self._limits = Limits()
         self._outbox = Outbox(loop.call_soon)
-        self._gate = gate.Gate(service, self._limits, loop) if gate.is_built() else None
+        self._gate = gate.Gate(connections, self._limits, loop) if gate.is_built() else None
         self._sockets: list[socket.socket] = []
         self._unix_path: Path | None = None
         """The Unix socket file that this node created."""
@@ -71,8 +71,8 @@ class Listener:
             lambda host, error: log.warning(Event.HANDSHAKE_FAILED, plane="resp_tls", address=host, error=error),
         )
         # Flush as soon as a log entry or ReadIndex round is answered, rather than at the end of the iteration.
-        service.runner.on_answered = self._flush
-        service.this_node.on_config_changed.append(self._config_changed)
+        connections.replica.runner.on_answered = self._flush
+        connections.this_node.on_config_changed.append(self._config_changed)
         self._config_changed(frozenset())
 
     async def start(self, address: HostPort) -> int:
@@ -81,7 +81,7 @@ class Listener:
         for listener in self._sockets:
             listener.listen(BACKLOG)
         self.port = int(self._sockets[0].getsockname()[1])
-        config = self._service.config
+        config = self._connections.config
         if config.unixsocket is not None:
             self._sockets.append(listening_at(config.unixsocket, int(config.unixsocketperm, 8), BACKLOG))
             self._unix_path = config.unixsocket
@@ -122,7 +122,7 @@ class Listener:
 
     def close_idle(self, now_s: float) -> None:
         """Close sessions that have been silent for longer than ``timeout`` seconds; call about once a second."""
-        timeout_s = self._service.config.timeout
+        timeout_s = self._connections.config.timeout
         if timeout_s:
             for session in list(self._sessions.values()):
                 if (
@@ -168,7 +168,7 @@ class Listener:
             part(self._loop, connected)
 
     async def _secure(self, connected: socket.socket) -> None:
-        tls = self._service.this_node.client_tls
+        tls = self._connections.this_node.client_tls
         assert tls is not None
         if self._gate is None:
             await self._loop.connect_accepted_socket(self._accept, connected, ssl=tls.context("resp"))
@@ -180,14 +180,14 @@ class Listener:
             self._loop.add_reader(listener, self._accept_all, listener)
 
     def _accept(self) -> asyncio.Protocol:
-        service = self._service
+        connections = self._connections
         if len(self._sessions) >= self._clients_max:
-            service.stats.rejected_connections += 1
+            connections.stats.rejected_connections += 1
             return Refusal()
-        return Connection(service, self._limits, self._loop, self._outbox)
+        return Connection(connections, self._limits, self._loop, self._outbox)
 
     def _config_changed(self, _fields: frozenset[str]) -> None:
-        config = self._service.config
+        config = self._connections.config
         self._limits.bulk_bytes_max = config.value_bytes_max
         self._limits.query_buffer_bytes_max = config.query_buffer_bytes_max
         if self._gate is not None:

@@ -57,7 +57,7 @@ class BackupService:
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
-        self._service = edge.service
+        self._replica = edge.replica
 
     async def begin_backup(
         self, _request: backup_pb2.BeginBackupRequest, context: CallContext
@@ -94,7 +94,7 @@ class BackupService:
         preparing = asyncio.ensure_future(self._prepare(request))
         try:
             while not (await asyncio.wait([preparing], timeout=PROGRESS_SECONDS))[0]:
-                yield respond(keys_saved=self._service.this_node.snapshots.keys_saved)
+                yield respond(keys_saved=self._replica.this_node.snapshots.keys_saved)
             path, described = preparing.result()
             # An open file stays readable even if a newer snapshot causes it to be deleted.
             async with aiofiles.open(path, "rb") as file:
@@ -135,10 +135,10 @@ class BackupService:
 
     def _node(self) -> Node:
         """Return the Raft node. Raise Loading while the state is being restored, and Diverged if it has diverged."""
-        node = self._service.node
+        node = self._replica.node
         if isinstance(node, StartingNode) or node.is_restoring or not node.is_replayed:
             raise Loading
-        if (refusal := self._service.divergence.refusal) is not None:
+        if (refusal := self._replica.divergence.refusal) is not None:
             raise type(refusal)
         return node
 
@@ -175,7 +175,7 @@ class BackupService:
         return path, described
 
     async def _take_snapshot(self) -> None:
-        this_node = self._service.this_node
+        this_node = self._replica.this_node
         while this_node.snapshots.in_progress:  # noqa: ASYNC110 - a running snapshot always ends
             await asyncio.sleep(POLL_SECONDS)
         self._node()

@@ -24,8 +24,9 @@ from kvservice.security.protected_mode import ProtectedMode, denies
 from kvservice.settings.config import Config
 
 if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-    from kvservice.grpc.calls import CallContext
+    from grpc.aio import ServicerContext
+
+    from kvservice.dispatch.replica import Replica
 
 NEEDS: Final = {
     "Status": b"INFO", "ListMembers": b"INFO", "TakeSnapshot": b"SAVE", "AddMember": b"SHUTDOWN",
@@ -72,15 +73,17 @@ def _named(given: str) -> tuple[bytes, bytes]:
     return name, password
 
 
-def guarded(service: Service, name: str, call: Callable[[Any, CallContext], Awaitable[Message]]) -> Any:
+def guarded(
+    replica: Replica, name: str, call: Callable[[Any, ServicerContext[bytes, bytes]], Awaitable[Message]]
+) -> Any:
     """Wrap a method of ClusterService in its ACL check."""
-    rights, table = service.this_node.rights, service.table
+    rights, table = replica.this_node.rights, replica.table
     spec = table.find(NEEDS[name])
     assert spec is not None
 
-    async def guard(request: Any, context: CallContext) -> Message:
+    async def guard(request: Any, context: ServicerContext[bytes, bytes]) -> Message:
         if rights.are_set:
-            caller = user_of(rights, service.config, authorization_of(context), address_of(context))
+            caller = user_of(rights, replica.config, authorization_of(context), address_of(context))
             user = rights.find(caller)
             if user is not None and (found := denial(user, table, spec, [NEEDS[name]])) is not None:
                 raise found.error(caller)
@@ -89,7 +92,7 @@ def guarded(service: Service, name: str, call: Callable[[Any, CallContext], Awai
     return guard
 
 
-def authorization_of(context: CallContext) -> str | None:
+def authorization_of(context: ServicerContext[bytes, bytes]) -> str | None:
     """Return the call's `authorization` metadata, or None."""
     for key, value in context.invocation_metadata() or ():
         if key == "authorization":
@@ -97,12 +100,12 @@ def authorization_of(context: CallContext) -> str | None:
     return None
 
 
-def address_of(context: CallContext) -> str:
+def address_of(context: ServicerContext[bytes, bytes]) -> str:
     """Return the caller's address as CLIENT LIST shows it."""
     return address_in(context.peer())
 
 
-def is_tls(context: CallContext) -> bool:
+def is_tls(context: ServicerContext[bytes, bytes]) -> bool:
     """Return whether a call arrived over TLS."""
     return b"ssl" in context.auth_context().get("transport_security_type", ())
 

@@ -19,7 +19,7 @@ from kvservice.cluster.admin import CATCH_UP_SECONDS, Administration
 from kvservice.cluster.errors import NotTheLeader
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading
 from kvservice.grpc.callers import is_tls
 from kvservice.grpc.calls import CallContext
@@ -60,8 +60,8 @@ CATCH_UP_SECONDS_MAX: Final = 3600
 class ClusterService:
     """Implements redan.cluster.v1.ClusterService."""
 
-    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None) -> None:
-        self._service = service
+    def __init__(self, replica: Replica, health: NodeHealth, members: Members, vitals: Vitals | None) -> None:
+        self._replica = replica
         self._health = health
         self._members = members
         self._vitals = vitals
@@ -69,14 +69,14 @@ class ClusterService:
 
     def _node(self) -> Node:
         """Return the Raft node. Raise Loading if Raft has not started yet."""
-        node = self._service.node
+        node = self._replica.node
         if isinstance(node, StartingNode):
             raise Loading
         return node
 
     async def status(self, _request: cluster_pb2.StatusRequest, context: CallContext) -> cluster_pb2.StatusResponse:
         """Describe this node and the members it knows; on the leader, also each follower's progress."""
-        seen = self._service.this_node
+        seen = self._replica.this_node
         node = self._node()
         raft = node.raft
         return cluster_pb2.StatusResponse(
@@ -155,16 +155,16 @@ class ClusterService:
         self, _request: cluster_pb2.TakeSnapshotRequest, _context: CallContext
     ) -> cluster_pb2.TakeSnapshotResponse:
         """Take a snapshot on this node."""
-        await self._service.this_node.take_snapshot()
-        snapshots = self._service.this_node.snapshots
+        await self._replica.this_node.take_snapshot()
+        snapshots = self._replica.this_node.snapshots
         return cluster_pb2.TakeSnapshotResponse(
             header=self._header(), last_index=snapshots.taken_index, bytes=snapshots.last_bytes
         )
 
     def _header(self) -> kv_pb2.ResponseHeader:
-        service, members = self._service, self._members
+        replica, members = self._replica, self._members
         return kv_pb2.ResponseHeader(
-            cluster_id=members.cluster_id, node=members.name, term=service.node.term, index=service.machine.index
+            cluster_id=members.cluster_id, node=members.name, term=replica.node.term, index=replica.machine.index
         )
 
     @contextmanager
@@ -193,7 +193,7 @@ class ClusterService:
         ]
 
     def _peer_rows(self, progress: Mapping[str, Progress], last_index: int) -> list[cluster_pb2.Peer]:
-        compared = self._service.divergence.with_peer
+        compared = self._replica.divergence.with_peer
         return [
             cluster_pb2.Peer(
                 name=name,

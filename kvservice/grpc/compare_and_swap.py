@@ -39,7 +39,7 @@ class CompareAndSwap:
 
     def _command_of(self, request: kv_pb2.CompareAndSwapRequest) -> Args:
         """Return the command that does what a request asks for. Raise InvalidField."""
-        config, spec_for = self._edge.config, self._edge.service.table.spec_for
+        config, spec_for = self._edge.config, self._edge.replica.table.spec_for
         check_named(request, "key")
         key = check_key(request.key, "key", config)
         expected = Comparison(ABSENT, key)

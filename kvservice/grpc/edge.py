@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Protocol
 
 from kvservice.cluster.members import Members
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.errors import OutcomeUnknownError
 from kvservice.grpc.callers import address_of, authorization_of, is_tls, user_of
 from kvservice.grpc.calls import CallContext
@@ -62,9 +62,12 @@ class Read(Protocol):
 class Edge:
     """The interface through which gRPC servicers run commands."""
 
-    def __init__(self, service: Service, members: Members, unsent: UnsentAnswers, loop: AbstractEventLoop) -> None:
-        self.service = service
-        self.config = service.config
+    def __init__(
+        self, connections: Connections, members: Members, unsent: UnsentAnswers, loop: AbstractEventLoop
+    ) -> None:
+        self.connections = connections
+        self.replica = replica = connections.replica
+        self.config = replica.config
         self._members = members
         self._unsent = unsent
         self._loop = loop
@@ -77,12 +80,12 @@ class Edge:
 
     def header(self) -> kv_pb2.ResponseHeader:
         """Return a response header with the current term and applied index."""
-        service = self.service
+        replica = self.replica
         return kv_pb2.ResponseHeader(
             cluster_id=self.cluster_id,
             node=self.config.name,
-            term=service.node.term,
-            index=service.machine.index,
+            term=replica.node.term,
+            index=replica.machine.index,
         )
 
     async def read(self, context: CallContext, request: Read, args: Args) -> Reply:
@@ -91,7 +94,7 @@ class Edge:
 
     async def once(self, context: CallContext, request: Write, args: Args) -> Reply:
         """Run a write, deduplicated by the request's id. Raise InvalidField, SessionEnded."""
-        return await self.one(context, request.database, once(self.service.table, args, request.request_id))
+        return await self.one(context, request.database, once(self.replica.table, args, request.request_id))
 
     async def one(
         self,
@@ -126,9 +129,9 @@ class Edge:
         Raise InvalidField for an unknown read mode, SessionEnded if the session is closed from outside, and
         ReplyDropped if the client memory limit evicts it.
         """
-        session = ApiSession(self.service, address_of(context), self._loop)
+        session = ApiSession(self.connections, address_of(context), self._loop)
         session.is_tls = self.config.grpc_tls_addr is not None and is_tls(context)
-        rights = self.service.this_node.rights
+        rights = self.replica.this_node.rights
         if rights.are_set:
             authorization = authorization_of(context)
             rights.represent(session, user_of(rights, self.config, authorization, address_of(context)))

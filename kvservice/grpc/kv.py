@@ -79,7 +79,7 @@ class KeyValueService:
         with self._edge.session(context, request.read_mode) as session:
             session.db = check_database(request.database, self._config)
             if has_content:
-                found = await read_with_version(session, self._edge.service.table, request.key)
+                found = await read_with_version(session, self._edge.replica.table, request.key)
             else:
                 found = await read_version(session, request.key)
         self._edge.check_size(found.content)
@@ -209,17 +209,17 @@ class KeyValueService:
     async def execute(self, request: kv_pb2.ExecuteRequest, context: CallContext) -> kv_pb2.ExecuteResponse:
         """Run any command that is not about a connection."""
         args = request.args[:]
-        error = refusal(args, self._config, self._edge.service.table)
+        error = refusal(args, self._config, self._edge.replica.table)
         if error is not None:
             raise InvalidField("args", error.text)
-        command = once(self._edge.service.table, args, request.request_id)
+        command = once(self._edge.replica.table, args, request.request_id)
         reply = succeeded(await self._edge.one(context, request.database, command, request.read_mode))
         self._edge.check_size(reply)
         return kv_pb2.ExecuteResponse(header=self._edge.header(), value=to_value(reply))
 
     async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> kv_pb2.TxnResponse:
         """Evaluate comparisons and run the success or failure commands, atomically."""
-        command = txn(request, self._config, self._edge.service.table)
+        command = txn(request, self._config, self._edge.replica.table)
         reply = succeeded(await self._edge.once(context, request, command))
         assert isinstance(reply, list)
         self._edge.check_size(reply)

@@ -47,11 +47,11 @@ class LeaseCalls:
 
     async def _write(self, context: CallContext, request_id: str, args: Args) -> int:
         """Run a write that returns an integer, deduplicated by its request id."""
-        return integer_of(await self._edge.one(context, 0, once(self._edge.service.table, args, request_id)))
+        return integer_of(await self._edge.one(context, 0, once(self._edge.replica.table, args, request_id)))
 
     async def _check_keys(self, context: CallContext, lease_id: int, name: bytes, *arguments: bytes) -> None:
         """Raise NoPermission unless the caller may run a command on every key of a lease, as in etcd."""
-        service = self._edge.service
+        replica = self._edge.replica
         with self._edge.session(context) as session:
             if (forbids := session.forbids) is None:
                 return
@@ -62,7 +62,7 @@ class LeaseCalls:
         if isinstance(reply, ErrorReply) and reply.cause.reason == LeaseNotFound.reason:
             return
         for _database, key in list_of(reply)[2]:
-            if (error := forbids(service.table.by_name[name], [name, key, *arguments])) is not None:
+            if (error := forbids(replica.table.by_name[name], [name, key, *arguments])) is not None:
                 raise error
 
     async def grant(self, request: kv_pb2.LeaseGrantRequest, context: CallContext) -> kv_pb2.LeaseGrantResponse:

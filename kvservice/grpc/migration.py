@@ -45,7 +45,7 @@ class MigrationService:
 
     def __init__(self, edge: Edge) -> None:
         self._edge = edge
-        self._table = edge.service.table
+        self._table = edge.replica.table
 
     async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
         """REDAN.IMPORT.KEYS."""

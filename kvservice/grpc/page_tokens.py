@@ -30,7 +30,7 @@ _HEAD: Final = Struct(">BI")
 
 def new_token(edge: Edge, asked: bytes, place: bytes) -> str:
     """Return the token for the page of the query ``asked`` that starts at ``place``."""
-    version = VERSION if edge.service.machine.level >= VERSION_LEVEL else OLDEST_VERSION
+    version = VERSION if edge.replica.machine.level >= VERSION_LEVEL else OLDEST_VERSION
     return urlsafe_b64encode(_HEAD.pack(version, _check_of(edge, asked, version)) + place).decode().rstrip("=")
 
 

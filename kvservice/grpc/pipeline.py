@@ -82,7 +82,7 @@ class Pipeline:
         """Run the stream to its end. Raise the client's error, if any, or SessionEnded."""
         # Send the headers now: grpc.aio refuses a status while they are queued with a first message that is unread.
         await self._context.send_initial_metadata(())
-        sessions = self._edge.service.this_node.sessions
+        sessions = self._edge.replica.this_node.sessions
         with self._edge.session(self._context) as session:
             task = current_task()
             assert task is not None
@@ -130,13 +130,13 @@ class Pipeline:
         size_bytes = len(raw)
         self._gate.take(size_bytes)
         self._bytes += size_bytes
-        refused = refusals(commands, size_bytes, config, self._edge.service.table)
+        refused = refusals(commands, size_bytes, config, self._edge.replica.table)
         wrong = {position for position, _error in refused}
         if any(request_ids):
             for at, request_id in enumerate(request_ids):
                 if at not in wrong:
                     field = f"commands[{at}].request_id"
-                    commands[at] = once(self._edge.service.table, commands[at], request_id, field)
+                    commands[at] = once(self._edge.replica.table, commands[at], request_id, field)
         if refused:
             # The other commands still run. The writer puts the errors back at their positions.
             commands = [args for position, args in enumerate(commands) if position not in wrong]
@@ -157,7 +157,7 @@ class Pipeline:
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
         """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
         known(IS_STALE, read_mode, "read_mode")
-        if read_mode and any(map(self._edge.service.table.may_write, commands)):
+        if read_mode and any(map(self._edge.replica.table.may_write, commands)):
             # A batch with writes ignores the requested read mode.
             read_mode = kv_pb2.READ_MODE_UNSPECIFIED
         if read_mode != self._read_mode:

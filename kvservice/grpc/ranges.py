@@ -104,7 +104,7 @@ class RangeCalls:
 
     async def _put_in_order(self, context: CallContext, listing: Listing) -> None:
         """Make every node build its ordered key index if it may lack one, and wait until the leader has it."""
-        machine = self._edge.service.machine
+        machine = self._edge.replica.machine
         db = machine.databases[listing.database]
         if db.range_logged_ms > machine.clock.stamp_ms - RENEWED_MS or db.key_count <= AT_ONCE_KEYS:
             return

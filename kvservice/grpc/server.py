@@ -29,7 +29,8 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc  # type: ignore[import-un
 from grpc_reflection.v1alpha import reflection, reflection_pb2  # type: ignore[import-untyped]
 
 from kvservice.cluster.members import Members
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import Overloaded
 from kvservice.grpc import migration, repair
 from kvservice.grpc.backup import BackupService
@@ -100,17 +101,20 @@ def options(config: Config, connections_max: int) -> list[tuple[str, int]]:
 class ApiServer:
     """The server and its services."""
 
-    def __init__(self, service: Service, health: NodeHealth, members: Members, vitals: Vitals | None = None) -> None:
-        self.address: HostPort = service.config.grpc_addr
+    def __init__(
+        self, connections: Connections, health: NodeHealth, members: Members, vitals: Vitals | None = None
+    ) -> None:
+        self._replica = replica = connections.replica
+        self.address: HostPort = replica.config.grpc_addr
         """The listening address. After ``start`` it has the port that was actually bound."""
         self.tls_address: HostPort | None = None
         """The TLS listening address, set by ``start``."""
-        unsent = UnsentAnswers(service.config, service.this_node.buffers)
-        self.gate = Gate(service.config, service.this_node.rights, unsent, _log_defect)
+        unsent = UnsentAnswers(replica.config, replica.this_node.buffers)
+        self.gate = Gate(replica.config, replica.this_node.rights, unsent, _log_defect)
         """Counts of calls, by method."""
-        self._service = service
+        self._connections = connections
         self._node_health = health
-        self._health = HealthService(health, lambda: service.node.is_leader)
+        self._health = HealthService(health, lambda: replica.node.is_leader)
         self._members = members
         self._vitals = vitals
         self._servers: list[grpc.aio.Server | FrontServer] = []
@@ -119,21 +123,21 @@ class ApiServer:
 
     async def start(self) -> None:
         """Bind and serve. Raise OSError if the address cannot be bound."""
-        config = self._service.config
+        config = self._replica.config
         loop = asyncio.get_running_loop()
-        edge = self._edge = Edge(self._service, self._members, self.gate.unsent, loop)
+        edge = self._edge = Edge(self._connections, self._members, self.gate.unsent, loop)
         key_value = KeyValueService(edge, self.gate, loop)
         watching = Watching(edge, loop)
-        cluster = ClusterService(self._service, self._node_health, self._members, self._vitals)
+        cluster = ClusterService(self._replica, self._node_health, self._members, self._vitals)
 
         def register(server: grpc.aio.Server) -> None:
             self._register_all(server, edge, key_value, watching, cluster)
 
-        served_by = self._service.this_node.grpc_server = "compiled" if config.grpc_front and is_built() else "grpc.aio"
+        served_by = self._replica.this_node.grpc_server = "compiled" if config.grpc_front and is_built() else "grpc.aio"
         port = await (self._start_front(register) if served_by == "compiled" else self._start_servers(register))
         self.address = config.grpc_addr._replace(port=port)
         log.info(Event.LISTENING, plane="grpc", address=str(self.address), server=served_by)
-        tls = self._service.this_node.client_tls
+        tls = self._replica.this_node.client_tls
         if config.grpc_tls_addr is not None and tls is not None:
 
             def opener(server: grpc.aio.Server) -> Callable[[str], int]:
@@ -150,22 +154,22 @@ class ApiServer:
 
     async def _start_front(self, register: Callable[[grpc.aio.Server], None]) -> int:
         """Start the compiled front and return its port."""
-        listeners = await bound("grpc_addr", self._service.config.grpc_addr)
+        listeners = await bound("grpc_addr", self._replica.config.grpc_addr)
         server = FrontServer(grpc_connections_max())
         register(as_server(server))
         assert self._edge is not None
         self._turn = Turn(self._edge, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
         server.take_plain = self._turn.take
-        server.front.hold = self._service.this_node.buffers.hold
+        server.front.hold = self._replica.this_node.buffers.hold
         self._limit(server)
-        self._service.this_node.on_config_changed.append(lambda _fields: self._limit(server))
+        self._replica.this_node.on_config_changed.append(lambda _fields: self._limit(server))
         server.start(listeners)
         self._servers.append(server)
         return int(listeners[0].getsockname()[1])
 
     def _limit(self, server: FrontServer) -> None:
         """Configure the front's limits on incomplete requests and unsent responses."""
-        config, front = self._service.config, server.front
+        config, front = self._replica.config, server.front
         front.message_bytes_max = config.grpc_max_message_bytes
         front.request_bytes_max = config.query_buffer_bytes_max
         front.requests_max = config.maxclients
@@ -181,7 +185,7 @@ class ApiServer:
         opens: Callable[[grpc.aio.Server], Callable[[str], int]] = attrgetter("add_insecure_port"),
     ) -> int:
         """Start grpc.aio servers on the address in ``setting`` and return the port."""
-        config = self._service.config
+        config = self._replica.config
         address: HostPort = getattr(config, setting)
         addresses = await grpc_addresses(setting, address)
         # The plaintext port and the TLS port share the open-file limit.
@@ -218,7 +222,7 @@ class ApiServer:
             _register(
                 server,
                 cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"],
-                _cluster_calls(self.gate, cluster, self._service),
+                _cluster_calls(self.gate, cluster, self._replica),
             ),
             _register(
                 server,
@@ -230,7 +234,7 @@ class ApiServer:
         ]
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)
-        if self._service.config.grpc_reflection:
+        if self._replica.config.grpc_reflection:
             _register_reflection(server, names)
 
     async def stop(self) -> None:
@@ -313,7 +317,7 @@ def _key_value_calls(gate: Gate, service: KeyValueService, watching: Watching, e
     return handlers
 
 
-def _cluster_calls(gate: Gate, service: ClusterService, node: Service) -> Mapping[str, Any]:
+def _cluster_calls(gate: Gate, service: ClusterService, replica: Replica) -> Mapping[str, Any]:
     """Return a handler factory for each method of ClusterService."""
     calls = {
         "Status": service.status,
@@ -325,7 +329,7 @@ def _cluster_calls(gate: Gate, service: ClusterService, node: Service) -> Mappin
         "TakeSnapshot": service.take_snapshot,
     }
     return {
-        name: lambda method, call=call: unary(gate, method, guarded(node, method.name, call))
+        name: lambda method, call=call: unary(gate, method, guarded(replica, method.name, call))
         for name, call in calls.items()
     }
 

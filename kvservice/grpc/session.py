@@ -14,7 +14,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.errors import DeadlinePassed
 from kvservice.grpc.commands import known
 from kvservice.grpc.unsent import SHORT_BYTES_MAX
@@ -48,11 +48,11 @@ def patience(seconds: float) -> float:
 class ApiSession(CollectingSession[Future[list[Reply]]]):
     """One unary call, or one stream with all its batches."""
 
-    def __init__(self, service: Service, address: str, loop: AbstractEventLoop) -> None:
-        super().__init__(service.next_session_id(), address, str(service.config.grpc_addr.first), loop.time())
+    def __init__(self, connections: Connections, address: str, loop: AbstractEventLoop) -> None:
+        super().__init__(connections.next_session_id(), address, str(connections.config.grpc_addr.first), loop.time())
         self.protocol = 3
         self.is_trusted = True
-        self._service = service
+        self._connections = connections
         self._loop = loop
         self.is_killed = False
         """Whether the session was closed from outside: by CLIENT KILL, a shutdown or a disk failure."""
@@ -66,7 +66,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
 
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""
-        self.due_s = self._service.forwarder.now() + patience(seconds)
+        self.due_s = self._connections.replica.timers.now() + patience(seconds)
 
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
         """Set the read mode for later commands. No command may be pending. Raise InvalidField."""
@@ -82,16 +82,20 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         if self._kept and not self.is_pipeline:
             self.release(next(iter(self._kept)))
         self.waiting.append((len(commands), future))
-        self._service.submit(self, commands, None)
+        self._connections.submit(self, commands, None)
         if self.held:
-            self._service.this_node.held_calls.add(self)
-        if self.held and self.due_s < inf and self._service.holds.has(self):
-            self._loop.call_later(self.due_s - self._service.forwarder.now(), self._end_hold)
+            self._connections.this_node.held_calls.add(self)
+        if self.held and self.due_s < inf and self._connections.replica.pauses.has(self):
+            self._loop.call_later(self.due_s - self._connections.replica.timers.now(), self._end_hold)
         return future
 
     def _end_hold(self) -> None:
         """Fail a call that CLIENT PAUSE has held until its deadline."""
-        if self._service.holds.has(self) and len(self.waiting) == 1 and not (self.pending or self.collected):
+        if (
+            self._connections.replica.pauses.has(self)
+            and len(self.waiting) == 1
+            and not (self.pending or self.collected)
+        ):
             self.backlog.clear()
             self.waiting.popleft()[1].set_exception(DeadlinePassed())
 
@@ -122,7 +126,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         self.close()
 
     def _count_buffers(self) -> None:
-        self._service.this_node.buffers.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
+        self._connections.this_node.buffers.hold(self, 0 if self.is_closed else self.kept_bytes + self.coming_bytes)
 
     def close(self, after_replies: bool = True) -> None:
         """End the session from outside; may be called twice."""
@@ -143,5 +147,5 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
         if self._kept or self.coming_bytes:
             self._kept.clear()
             self._count_buffers()
-        self._service.this_node.held_calls.discard(self)
-        self._service.left(self)
+        self._connections.this_node.held_calls.discard(self)
+        self._connections.disconnected(self)

@@ -80,7 +80,7 @@ class SetCalls:
             args = [command + b"STORE", destination, *keys]
             count = integer_of(await self._edge.once(context, request, args))
             return kv_pb2.SetCombineResponse(header=self._edge.header(), count=count)
-        read = once(self._edge.service.table, [command, *keys], request.request_id)
+        read = once(self._edge.replica.table, [command, *keys], request.request_id)
         members = list_of(await self._edge.read(context, request, read))
         self._edge.check_size(members)
         return kv_pb2.SetCombineResponse(header=self._edge.header(), count=len(members), members=members)

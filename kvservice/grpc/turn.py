@@ -79,7 +79,7 @@ class Group(CollectingSession[None]):
     def __init__(self, turn: Turn, method: MethodDescriptor, plain: Any, started_ns: int) -> None:
         edge = turn.edge
         address, now_s = address_in(plain.calls[0].peer), turn.loop.time()
-        super().__init__(edge.service.next_session_id(), address, str(edge.config.grpc_addr.first), now_s)
+        super().__init__(edge.connections.next_session_id(), address, str(edge.config.grpc_addr.first), now_s)
         self.protocol = 3
         self._turn = turn
         self._method = method
@@ -98,10 +98,10 @@ class Group(CollectingSession[None]):
 
     def run(self) -> None:
         """Submit the commands. Hot path."""
-        if self._turn.edge.service.is_forwarding:
+        if self._turn.edge.replica.router.is_forwarding:
             self.watch_clients()
         self.waiting.append((len(self._plain.calls), None))
-        self._turn.edge.service.submit(self, self._plain.commands, None, alike=True)
+        self._turn.edge.connections.submit(self, self._plain.commands, None, alike=True)
         if not self.is_closed:
             self._turn.open.add(self)
             if self._plain.has_timeouts:
@@ -127,7 +127,7 @@ class Group(CollectingSession[None]):
             self._refuse(self._plain.calls, SessionEnded())
             self.waiting.clear()
             self.backlog.clear()
-            self._turn.edge.service.left(self)
+            self._turn.edge.connections.disconnected(self)
             self._end()
 
     def watch_clients(self) -> None:
@@ -213,7 +213,7 @@ class Group(CollectingSession[None]):
             else:
                 call.finish(*DEADLINE_EXCEEDED)
                 self._turn.flush_soon()
-        self.due_s = min(self.due_s, self._turn.edge.service.forwarder.now() + first_s)
+        self.due_s = min(self.due_s, self._turn.edge.replica.timers.now() + first_s)
         self._timer = self._turn.loop.call_later(min(left_s), self._expire) if left_s else None
 
     def _count(self, code: str, calls: int) -> None:
@@ -264,21 +264,21 @@ class Turn:
         """Whether ``take`` is running, in which case the front flushes without ``flush_soon``."""
         self._get, self._set = find(path_of(GET)), find(path_of(SET))
         self._rules = ("", False, 0)
-        edge.service.on_switched.add(self._leader_changed)
+        edge.replica.status.on_leader_change.add(self._leader_changed)
         self._known = object()
         """A token for the current authentication rules. Replacing it invalidates every connection's cached check."""
 
     def _leader_changed(self) -> None:
-        if self.edge.service.is_forwarding:
+        if self.edge.replica.router.is_forwarding:
             for group in self.open:
                 group.watch_clients()
 
     def take(self, calls: list[Call]) -> list[Call]:
         """Start the fast-path calls and return all others. Hot path."""
         config = self.edge.config
-        if self.edge.service.looks_at_each:
+        if self.edge.connections.checks_each_command:
             return calls
-        rules = (config.requirepass, config.protected_mode, self.edge.service.this_node.rights.version)
+        rules = (config.requirepass, config.protected_mode, self.edge.replica.this_node.rights.version)
         if rules != self._rules:
             self._rules, self._known = rules, object()
         others: list[Call]
@@ -324,7 +324,7 @@ class Turn:
 
     def _lets_in(self, call: Call) -> bool:
         """Return whether a call comes from an unrestricted user. Authentication errors are left to the servicer."""
-        rights = self.edge.service.this_node.rights
+        rights = self.edge.replica.this_node.rights
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:
             user = rights.find(user_of(rights, self.edge.config, authorization, address_in(call.peer), is_noted=False))

@@ -85,7 +85,7 @@ class Watching:
     def __init__(self, edge: Edge, loop: AbstractEventLoop) -> None:
         self._edge = edge
         self._loop = loop
-        self._machine = edge.service.machine
+        self._machine = edge.replica.machine
         self._history = self._machine.notifications.history
         self._history.bytes_max = edge.config.watch_history_bytes
         self._history.on_restart = self._changed
@@ -110,8 +110,8 @@ class Watching:
         """Responses from the history, by feed and start: after a failover, many clients resume at one position."""
         self._shared_bytes = 0
         self._renewal: TimerHandle | None = None
-        edge.service.this_node.rights.on_change.append(self._rights_changed)
-        edge.service.divergence.on_refusing.append(self._rights_changed)
+        edge.replica.this_node.rights.on_change.append(self._rights_changed)
+        edge.replica.divergence.on_refusing.append(self._rights_changed)
 
     async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[Packet, None]:
         """Stream changes until the client disconnects."""
@@ -169,9 +169,9 @@ class Watching:
 
     def _check_rights(self, session: ApiSession, scope: Scope) -> None:
         """Raise if the caller may not read the whole key range, or if this node has diverged."""
-        if (refusal := self._edge.service.divergence.refusal) is not None:
+        if (refusal := self._edge.replica.divergence.refusal) is not None:
             raise type(refusal)
-        rights = self._edge.service.this_node.rights
+        rights = self._edge.replica.this_node.rights
         if rights.are_set:
             user = rights.find(session.user)
             if user is None or rights.came_too_early(session):
@@ -381,7 +381,7 @@ class Watching:
         """Record in the log that the change feed is still in use, so that nodes keep recording changes."""
         self._renewal = None
         if self._feeds:
-            self._edge.service.ask(0, [[WATCH]], lambda _replies: None)
+            self._edge.replica.client.ask(0, [[WATCH]], lambda _replies: None)
             self._renewal = self._loop.call_later(RENEWED_SECONDS, self._renew)
 
     # -- responses ----------------------------------------------------------------------------------------------------

@@ -17,8 +17,7 @@ from collections.abc import Callable
 from time import perf_counter_ns, time
 from typing import Final
 
-from kvservice.dispatch.leader.expired_keys import ActiveExpiry
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
@@ -52,9 +51,9 @@ EXPIRE_SECONDS: Final = 0.002
 class Housekeeping:
     """Runs a node's periodic work."""
 
-    def __init__(self, service: Service, listener: Listener, loop: asyncio.AbstractEventLoop) -> None:
-        self._service = service
-        self._active_expiry = ActiveExpiry(service)
+    def __init__(self, connections: Connections, listener: Listener, loop: asyncio.AbstractEventLoop) -> None:
+        self._connections = connections
+        self._replica = connections.replica
         self._listener = listener
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
@@ -84,7 +83,7 @@ class Housekeeping:
 
     def stop(self) -> None:
         """Stop ticking."""
-        self._service.on_submit = None
+        self._connections.on_submit = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -92,8 +91,8 @@ class Housekeeping:
     def wake(self) -> None:
         """Return to ten ticks a second, until the node is idle again."""
         self._idle_ticks = 0
-        if self._service.on_submit is not None:
-            self._service.on_submit = None
+        if self._connections.on_submit is not None:
+            self._connections.on_submit = None
             self._wait(TICK_SECONDS)
 
     def _wait(self, seconds: float) -> None:
@@ -106,18 +105,18 @@ class Housekeeping:
         now_s = self._loop.time()
         late_s = max(0.0, now_s - self._due_s)
         self.late(late_s)
-        if not self._service.stats.is_cron_paused:
-            self._service.stats.latency.note("event-loop", late_s * 1000)
+        if not self._replica.stats.is_cron_paused:
+            self._replica.stats.latency.note("event-loop", late_s * 1000)
             self._work(now_s)
         seconds = self._rest_seconds()
         self._wait(seconds)
-        self._service.on_submit = self.wake if seconds > TICK_SECONDS else None
+        self._connections.on_submit = self.wake if seconds > TICK_SECONDS else None
 
     def _rest_seconds(self) -> float:
         """Return the seconds until the next tick: TICK_SECONDS unless the node is idle."""
-        service, machine = self._service, self._service.machine
-        work = service.stats.commands_processed, machine.index, service.stats.expired_keys
-        if work != self._work_seen or service.stats.over_limit_now_ms or service.stats.is_cron_paused:
+        replica, machine = self._replica, self._replica.machine
+        work = replica.stats.commands_processed, machine.index, replica.stats.expired_keys
+        if work != self._work_seen or replica.stats.over_limit_now_ms or replica.stats.is_cron_paused:
             self._work_seen = work
             self._idle_ticks = 0
             self._shards_due = SHARDS * ROUNDS_UNSEEN
@@ -127,23 +126,23 @@ class Housekeeping:
         deadlines = [
             due for each in machine.databases if each.expiry_count and (due := each.expiry.next_expiry_ms()) is not None
         ]
-        left_s = (min(deadlines) - service.runner.wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
+        left_s = (min(deadlines) - replica.runner.wall_clock_ms()) / 1000 if deadlines else REST_SECONDS
         return min(REST_SECONDS, max(TICK_SECONDS, left_s))
 
     def _work(self, now_s: float) -> None:
-        service = self._service
-        service.stats.latency.note("aof-fsync-always", service.this_node.wal_stats.take_longest_sync_seconds() * 1000)
+        replica = self._replica
+        replica.stats.latency.note("aof-fsync-always", replica.this_node.wal_stats.take_longest_sync_seconds() * 1000)
         self._watch_clock(now_s)
-        machine = service.machine
-        if service.refusal is None and service.stats.is_expiring_actively and not service.holds.is_paused:
+        machine = replica.machine
+        if replica.status.refusal is None and replica.stats.is_expiring_actively and not replica.pauses.is_paused:
             if machine.notifications.table.is_needed:
-                self._active_expiry.look()
+                self._replica.active_expiry.tick()
             else:
                 self._move_time_if_due()
             self._expire()
         self._measure_memory(now_s)
         if self._idle_ticks <= SETTLED_TICKS or self._idle_ticks % RESTS_A_SAMPLE == 0:
-            service.stats.sample(now_s, machine.memory.used_bytes)
+            replica.stats.sample(now_s, machine.memory.used_bytes)
         gc_policy.allow_full(not machine.is_paused)
         for act in () if machine.is_paused else self.each_tick:
             act()
@@ -157,7 +156,7 @@ class Housekeeping:
         self._measured_s = now_s
         for _ in range(min(ticks, self._shards_due)):
             self._shards_due -= 1
-            self._service.machine.memory.refresh_shard()
+            self._replica.machine.memory.refresh_shard()
 
     def _watch_clock(self, now_s: float) -> None:
         """Log a step of the wall clock, which makes keys expire that much earlier or later."""
@@ -168,33 +167,33 @@ class Housekeeping:
 
     def _move_time_if_due(self) -> None:
         """Propose an empty entry once an expiry time has passed by the wall clock, since only the log advances time."""
-        machine = self._service.machine
-        now_ms = self._service.runner.wall_clock_ms()
+        machine = self._replica.machine
+        now_ms = self._replica.runner.wall_clock_ms()
         for database in machine.databases:
             due_ms = database.expiry.next_expiry_ms() if database.expiry_count else None
             if due_ms is not None and machine.clock.stamp_ms < due_ms <= now_ms:
-                self._service.move_time()
+                self._replica.router.move_time()
                 return
 
     def _expire(self) -> None:
         """Remove keys that have expired by log time, in slices. What does not fit continues in the next turn."""
-        service = self._service
-        machine = service.machine
+        replica = self._replica
+        machine = replica.machine
         started_ns = perf_counter_ns()
         spent_ns = 0
         while True:
             until_ms = machine.notifications.removed_alone_until_ms
             removed, has_more = expire_slice(machine.databases, until_ms, self._expire_keys)
-            service.stats.expired_keys += removed + machine.notifications.take_expired()
+            replica.stats.expired_keys += removed + machine.notifications.take_expired()
             before_ns, spent_ns = spent_ns, perf_counter_ns() - started_ns
             slices = EXPIRE_SLICE_NS / (spent_ns - before_ns + 1)
             self._expire_keys = max(1, min(EXPIRE_KEYS, int(self._expire_keys * min(2, slices)) + 1))
             if not has_more:
-                service.stats.expire_nanoseconds += spent_ns
+                replica.stats.expire_nanoseconds += spent_ns
                 return
             if spent_ns > EXPIRE_SECONDS * 1e9:
-                service.stats.expire_nanoseconds += spent_ns
-                service.stats.expire_cuts += 1
-                service.stats.latency.note("expire-cycle", spent_ns / 1e6)
+                replica.stats.expire_nanoseconds += spent_ns
+                replica.stats.expire_cuts += 1
+                replica.stats.latency.note("expire-cycle", spent_ns / 1e6)
                 self._loop.call_soon(self._expire)
                 return

@@ -6,7 +6,7 @@ Guarantees: both answer even while the node loads. Probes and metrics report the
 from __future__ import annotations
 
 from kvservice.cluster.members import Members
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.grpc.metrics import CallMetrics
 from kvservice.grpc.server import ApiServer
 from kvservice.health.monitor import Vitals
@@ -21,18 +21,20 @@ from kvservice.settings.values import HostPort
 class Planes:
     """gRPC and admin HTTP of one node."""
 
-    def __init__(self, service: Service, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals) -> None:
-        self._service = service
-        self.registry = node_registry(service.this_node, lag)
-        self._api = ApiServer(service, health, members, vitals)
-        self._web = WebApplication(service, vitals, self._api.gate)
-        self._admin = AdminPlane(service.config.admin_addr, self.registry, health, self._web)
+    def __init__(
+        self, connections: Connections, health: NodeHealth, members: Members, lag: LoopLag, vitals: Vitals
+    ) -> None:
+        self._connections = connections
+        self.registry = node_registry(connections.this_node, lag)
+        self._api = ApiServer(connections, health, members, vitals)
+        self._web = WebApplication(connections, vitals, self._api.gate)
+        self._admin = AdminPlane(connections.config.admin_addr, self.registry, health, self._web)
         self.registry.register(CallMetrics(self._api.gate))
 
     async def start(self) -> None:
         """Bind both servers. Raises OSError if an address is unavailable."""
         await self._admin.start()
-        tls, tls_address = self._service.this_node.client_tls, self._service.config.admin_tls_addr
+        tls, tls_address = self._connections.this_node.client_tls, self._connections.config.admin_tls_addr
         if tls is not None and tls_address is not None:
             await self._admin.start_tls(tls_address, tls)
         await self._api.start()
@@ -49,7 +51,7 @@ class Planes:
 
     def log_opened(self) -> None:
         """Register the log and Raft metrics, now that both exist."""
-        add_log_metrics(self.registry, self._service.this_node)
+        add_log_metrics(self.registry, self._connections.this_node)
 
     async def stop_api(self) -> None:
         """Finish gRPC calls that run, and close."""

@@ -31,8 +31,9 @@ from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.opening import open_directory
 from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.cluster.view import GroupView
+from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.gateway.listener import Listener
 from kvservice.health.metrics import VitalsMetrics
 from kvservice.health.monitor import Vitals
@@ -149,21 +150,22 @@ class Server:
         self.stats = Stats(config)
         self.machine = Machine(TABLE, config.databases, random.Random)
         self.machine.on_defect = _log_defect
-        self.service = Service(config, TABLE, self.machine, self.stats, loop.call_soon, loop.call_later)
-        self.service.this_node.shutdown = self._stop.set
-        self.service.this_node.on_config_changed.append(self._config_changed)
-        self.listener = Listener(self.service, loop)
-        self.housekeeping = Housekeeping(self.service, self.listener, loop)
+        self.replica = Replica(config, TABLE, self.machine, self.stats, loop.call_soon, loop.call_later)
+        self.connections = Connections(self.replica)
+        self.replica.this_node.shutdown = self._stop.set
+        self.replica.this_node.on_config_changed.append(self._config_changed)
+        self.listener = Listener(self.connections, loop)
+        self.housekeeping = Housekeeping(self.connections, self.listener, loop)
         self.lag = LoopLag()
         self.members = Members(config.name, Addresses(""))
         incarnation = directory.count_start(time_ns())
-        self.service.watching.begin_life(config.name, incarnation)
+        self.replica.begin_incarnation(config.name, incarnation)
         self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
-        self.service.this_node.group = GroupView(self.service, self.members, self.peers.hearing)
+        self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.hearing)
         vitals = Vitals(
-            self.service.this_node, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
+            self.replica.this_node, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
         )
-        self.planes = Planes(self.service, self, self.members, self.lag, vitals)
+        self.planes = Planes(self.connections, self, self.members, self.lag, vitals)
         self.planes.registry.register(VitalsMetrics(vitals))
         self.stats.loop_counts = LoopMeter(loop).read
         self.stats.peer_traffic = self.peers.traffic
@@ -171,7 +173,7 @@ class Server:
             config,
             directory,
             self.disk,
-            self.service,
+            self.replica,
             self.members,
             self.peers,
             loop,
@@ -180,13 +182,13 @@ class Server:
             on_failed=self._disk_failed,
         )
         vitals.repairs = lambda: self.group.repairs if self.is_started else None
-        self.user_files = UserFiles(self.service, lambda: not self.reasons_not_ready())
+        self.user_files = UserFiles(self.replica, lambda: not self.reasons_not_ready())
 
     async def _bind(self) -> None:
         self.user_files.start()
         address = self.config.resp_addr
         if (tls := client_tls(self.config)) is not None:
-            self.service.this_node.client_tls = tls
+            self.replica.this_node.client_tls = tls
             tls.on_taken = lambda file: log.info(Event.CERTIFICATE_TAKEN, file=file)
             tls.on_refused = lambda error: log.warning(Event.CERTIFICATE_REFUSED, error=error)
         port = await self.listener.start(address)
@@ -224,15 +226,15 @@ class Server:
         self.lag.stop()
         self.group.stop()
         await self.listener.stop()
-        self.service.end_scripts()
+        self.connections.node_commands.scripts.close()
         await self.peers.stop()
         await self.planes.stop_api()
         await self.planes.stop_admin()
 
     def _ready(self) -> None:
-        self.service.refusal = self.group.refusal
-        limit = MemoryLimit(self.service)
-        value_limit = ValueLimit(self.config, self.service)
+        self.replica.status.refusal = self.group.refusal
+        limit = MemoryLimit(self.replica)
+        value_limit = ValueLimit(self.config, self.replica)
         value_limit.look()
         snapshots = self.group.snapshots
         self.housekeeping.each_tick += [
@@ -241,13 +243,13 @@ class Server:
             value_limit.look,
             self._begin_reaping,
             self._announce,
-            self.service.watching.tidy,
-            self.service.blocked.tidy,
-            self.service.publications.tidy,
+            self.connections.watches.tidy,
+            self.replica.blocked.tidy,
+            self.connections.pubsub.tidy,
             self._tidy_orders,
         ]
-        if self.service.this_node.client_tls is not None:
-            self.housekeeping.each_tick.append(self.service.this_node.client_tls.look)
+        if self.replica.this_node.client_tls is not None:
+            self.housekeeping.each_tick.append(self.replica.this_node.client_tls.look)
         self.housekeeping.late = self.lag.note
         self.lag.stop()
         self.housekeeping.start()
@@ -265,12 +267,12 @@ class Server:
             self.housekeeping.wake()
             return
         self._is_announced = True
-        node = self.service.node
+        node = self.replica.node
         keys = sum(database.key_count for database in self.machine.databases)
         log.info(Event.NODE_READY, term=node.term, index=node.applied_index, leader=node.leader_id, keys=keys)
 
     def _tidy_orders(self) -> None:
-        self.service.runner.long_reads.orders.tidy(self.service.runner.wall_clock_ms())
+        self.replica.runner.long_reads.orders.tidy(self.replica.runner.wall_clock_ms())
 
     def _begin_reaping(self) -> None:
         if not self._is_reaping and any(map(has_waste, self.machine.databases)):
@@ -329,7 +331,7 @@ class Server:
         self._has_failed = True
         self._failed.set()
         self.group.stop()
-        for session in list(self.service.this_node.sessions.values()):
+        for session in list(self.replica.this_node.sessions.values()):
             session.close(after_replies=False)
         self._stop.set()
 
@@ -346,14 +348,14 @@ class Server:
             await self.group.hand_over()
         await self.listener.stop()
         if not self._has_failed:
-            self.service.flush()
-            self.service.drain()
+            self.replica.router.flush()
+            self.replica.drain()
             await self._finish_pending(deadline_s)
         if not self._has_failed:
             await self.group.snapshots.save_and_wait()
-        self.service.this_node.end_waits()
+        self.replica.this_node.end_waits()
         self.group.stop()
-        for session in list(self.service.this_node.sessions.values()):
+        for session in list(self.replica.this_node.sessions.values()):
             session.close(after_replies=True)
         await self.planes.stop_api()
         await self._close_log(seal=not self._has_failed)
@@ -368,10 +370,10 @@ class Server:
             self._exit_code = EXIT_STORAGE
         else:
             if seal and has_log:
-                log.info(Event.LOG_SEALED, last_index=self.service.node.last_index)
+                log.info(Event.LOG_SEALED, last_index=self.replica.node.last_index)
 
     async def _finish_pending(self, deadline_s: float) -> None:
-        node, forwarder, router = self.service.node, self.service.forwarder, self.service.router
+        node, forwarder, router = self.replica.node, self.replica.forwarder, self.replica.router
         while (left := router.calls_open + node.proposals_pending + forwarder.calls_pending) and not self._has_failed:
             if self.loop.time() > deadline_s:
                 log.warning(Event.DRAIN_TIMED_OUT, proposals=left)

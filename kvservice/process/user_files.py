@@ -24,7 +24,7 @@ import aiofiles.os
 import msgspec
 
 from kvservice.commands.internal.users import ALWAYS, IF_NEW, USERS
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import CommitTimeout, RedanError, RequestError
 from kvservice.node.acl.file import BadUserFile, file_text, read_users, readable
 from kvservice.observability.logs import Event, Log
@@ -55,14 +55,14 @@ class Kept(msgspec.Struct):
 class UserFiles:
     """Keeps the users of one node and its files in step."""
 
-    def __init__(self, service: Service, is_ready: Callable[[], bool]) -> None:
+    def __init__(self, replica: Replica, is_ready: Callable[[], bool]) -> None:
         """Read both files, before anything listens. Raise BadUserFile. Blocks on files."""
-        self._service = service
+        self._replica = replica
         self._is_ready = is_ready
-        self._rights = rights = service.this_node.rights
-        self._table = service.machine.tables.of(UserTable)
-        self._aclfile = service.config.aclfile
-        self._path = service.config.data_dir / KEPT_NAME
+        self._rights = rights = replica.this_node.rights
+        self._table = replica.machine.tables.of(UserTable)
+        self._aclfile = replica.config.aclfile
+        self._path = replica.config.data_dir / KEPT_NAME
         self._kept = _read_kept(self._path)
         self._seen = self._kept.seen
         self._has_caught_up = False
@@ -76,7 +76,7 @@ class UserFiles:
         rights.has_caught_up = self._is_caught_up
         if self._aclfile is not None:
             rights.file = self
-            users = read_users(service.table, self._aclfile, takes_damaged=True)
+            users = read_users(replica.table, self._aclfile, takes_damaged=True)
             if users and fingerprint(users) != self._seen:
                 self._at_start = users
                 rights.expect(users)
@@ -101,7 +101,7 @@ class UserFiles:
     # -- the node's copy -----------------------------------------------------------------------------------------------
 
     def _is_caught_up(self) -> bool:
-        self._has_caught_up = self._has_caught_up or (self._is_ready() and self._service.node.lag_entries == 0)
+        self._has_caught_up = self._has_caught_up or (self._is_ready() and self._replica.node.lag_entries == 0)
         return self._has_caught_up
 
     async def _forget_lost_copy(self) -> None:
@@ -147,10 +147,10 @@ class UserFiles:
             await asyncio.sleep(LOOK_SECONDS)
 
     async def _load_changed(self, path: Path) -> None:
-        users = await asyncio.to_thread(read_users, self._service.table, path, takes_damaged=True)
+        users = await asyncio.to_thread(read_users, self._replica.table, path, takes_damaged=True)
         if fingerprint(users) == self._seen:
             return
-        users = await asyncio.to_thread(read_users, self._service.table, path)
+        users = await asyncio.to_thread(read_users, self._replica.table, path)
         if not users:
             # A file that was emptied by mistake would let everybody in.
             raise BadUserFile(f"{path} has no users; ACL LOAD removes all of them")
@@ -159,7 +159,9 @@ class UserFiles:
     async def _propose(self, users: Rules, when: bytes) -> None:
         """Make these the users of the cluster, and wait until this node has them. Raise RedanError."""
         answer: asyncio.Queue[list[Reply]] = asyncio.Queue()
-        self._service.ask(0, [[USERS, when, *(word for user in users.items() for word in user)]], answer.put_nowait)
+        self._replica.client.ask(
+            0, [[USERS, when, *(word for user in users.items() for word in user)]], answer.put_nowait
+        )
         [revision] = await answer.get()
         if isinstance(revision, ErrorReply):
             raise revision.cause
@@ -200,7 +202,7 @@ class UserFiles:
 
     async def _load(self, path: Path) -> None:
         try:
-            users = await asyncio.to_thread(read_users, self._service.table, path)
+            users = await asyncio.to_thread(read_users, self._replica.table, path)
         except BadUserFile as error:
             raise RequestError(
                 f"{error}. WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
@@ -208,7 +210,7 @@ class UserFiles:
         await self._propose(users, ALWAYS)
 
     async def _save(self, path: Path) -> None:
-        users = await asyncio.to_thread(readable, self._service.table, self._rights.rules)
+        users = await asyncio.to_thread(readable, self._replica.table, self._rights.rules)
         text = file_text(users)
         try:
             text.decode()  # the next start would refuse the file

@@ -9,7 +9,7 @@ Leaves to the caller: calling ``look`` periodically. dispatch/admission refuses 
 
 from __future__ import annotations
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import CLUSTER_VALUE_BYTES_MAX
 from kvservice.settings.config import Config
@@ -21,14 +21,14 @@ log = Log("server")
 class ValueLimit:
     """Compares this node's `value_bytes_max` with the cluster's limit."""
 
-    def __init__(self, config: Config, service: Service) -> None:
+    def __init__(self, config: Config, replica: Replica) -> None:
         self._config = config
-        self._service = service
+        self._replica = replica
         self._is_said = False
 
     def look(self) -> None:
         """Warn if the setting has become too large."""
-        is_too_large = self._config.value_bytes_max > CLUSTER_VALUE_BYTES_MAX and not self._service.node.is_sole_voter
+        is_too_large = self._config.value_bytes_max > CLUSTER_VALUE_BYTES_MAX and not self._replica.node.is_sole_voter
         if is_too_large and not self._is_said:
             log.warning(
                 Event.VALUE_LIMIT_NOT_CARRIED,

@@ -23,11 +23,11 @@ from kvservice.cluster.standing import Standing
 from kvservice.errors import RedanError
 from kvservice.observability.logs import Event
 from kvservice.simulation.conditions import Conditions
-from kvservice.simulation.host import Host
-from kvservice.simulation.process import Process
+from kvservice.simulation.environment import SECOND_US
+from kvservice.simulation.process import NodeHost, Process
 from kvservice.simulation.repairs import SimulatedRepairs
 from kvservice.simulation.rules import RuleBroken, digest_of
-from kvservice.simulation.world import HEAL_SECONDS, SECOND_US, World
+from kvservice.simulation.world import HEAL_SECONDS, World
 from replication.crash_points import REPAIR_CRASH_POINTS
 
 LOOK_US: Final = 100_000
@@ -119,22 +119,22 @@ class DivergingWorld(World):
                 self._repairs[host.name] = SimulatedRepairs(process, self._repairs)
             for key in self._wrong_keys(process):
                 self._holders[key].add(host.name)
-            if process.replica.containment.status.is_contained and process.state.service.refusal is None:
+            if process.loader.containment.status.is_contained and process.state.replica.status.refusal is None:
                 raise RuleBroken("containment", f"{host.name} is known to differ, and serves")
-            is_loading = process.replica.containment.status.is_repairing and process.node.is_restoring
+            is_loading = process.loader.containment.status.is_repairing and process.node.is_restoring
             if is_loading and self.configuration.is_voter(host.name) and not host.is_paused:
                 loading.append(host.name)
         if len(loading) > 1:
             raise RuleBroken("one repair at a time", f"{' and '.join(loading)} load another state")
 
-    def _started(self, host: Host, process: Process, before: SimulatedRepairs | None) -> None:
+    def _started(self, host: NodeHost, process: Process, before: SimulatedRepairs | None) -> None:
         # A process that had found itself equal may have ended right after making that durable.
         was_contained = (
             before is not None
             and before.containment.status.is_contained
             and before.containment.standing is not Standing.AGREES
         )
-        if was_contained and not host.is_wiped and not process.replica.containment.status.is_contained:
+        if was_contained and not host.is_wiped and not process.loader.containment.status.is_contained:
             raise RuleBroken("containment", f"{host.name} has forgotten over a restart that it differs")
         for key in self._replaced.get(host.name, frozenset()) & self._wrong_keys(process):
             if self._holders[key] == {host.name}:
@@ -165,14 +165,14 @@ class DivergingWorld(World):
             return
         for state in [state for state, count in states.items() if 2 * count > len(voters)]:
             for process in processes:
-                is_active = process.state.service.refusal is None or process.node.is_leader
+                is_active = process.state.replica.status.refusal is None or process.node.is_leader
                 if self._wrong_keys(process) != state and is_active:
                     raise RuleBroken("containment", f"{process.host.name} differs from a majority, and serves or leads")
 
     def _are_alike(self) -> bool:
         processes = self._settled()
         do_all_serve = len(processes) == len(self.members()) and all(
-            process.state.service.refusal is None for process in processes
+            process.state.replica.status.refusal is None for process in processes
         )
         return do_all_serve and len(set(map(self._wrong_keys, processes))) == 1
 

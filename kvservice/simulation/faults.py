@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvservice.simulation.disk import EIO, SECTOR_BYTES
-from kvservice.simulation.host import Host
 from kvservice.simulation.network import Weather
+from kvservice.simulation.process import NodeHost
 from persistence.data_dir import DAMAGED
 from persistence.errors import StorageError
 from persistence.log_reading import read_log
@@ -28,7 +28,7 @@ from replication.core.membership import ADD_LEARNER, DEMOTE, PROMOTE, REMOVE, Ch
 from replication.crash_points import CRASH_POINTS
 
 if TYPE_CHECKING:
-    from kvservice.simulation.world import World
+    from kvservice.simulation.cluster import Cluster
 
 SECOND_US: Final = 1_000_000
 VOTERS_MAX: Final = 5
@@ -36,12 +36,12 @@ ABSENCE_US: Final = (9 * SECOND_US, 16 * SECOND_US)
 STORM: Final = Weather(latency_us=2_000, spread_us=60_000, loss=0.05, repeat=0.05, reorder=0.2)
 
 
-def _length_us(world: World) -> int:
+def _length_us(world: Cluster) -> int:
     """Return how long a fault lasts: mostly short against an election, sometimes long."""
     return world.random.randrange(20_000, world.random.choice((200_000, 2 * SECOND_US, 10 * SECOND_US)))
 
 
-def _running(world: World) -> Host | None:
+def _running(world: Cluster) -> NodeHost | None:
     hosts = [host for host in world.members() if host.is_running and not host.is_paused]
     if not hosts:
         return None
@@ -50,7 +50,7 @@ def _running(world: World) -> Host | None:
     return leader if leader is not None and world.random.random() < 0.4 else world.random.choice(hosts)
 
 
-def kill(world: World) -> bool:
+def kill(world: Cluster) -> bool:
     """End a process; its machine goes on."""
     host = _running(world)
     if host is not None:
@@ -58,7 +58,7 @@ def kill(world: World) -> bool:
     return host is not None
 
 
-def lose_power(world: World) -> bool:
+def lose_power(world: Cluster) -> bool:
     """Cut the power of a machine, perhaps in the middle of a write."""
     host = _running(world)
     if host is not None:
@@ -66,14 +66,14 @@ def lose_power(world: World) -> bool:
     return host is not None
 
 
-def lose_power_everywhere(world: World) -> bool:
+def lose_power_everywhere(world: Cluster) -> bool:
     """Cut the power of all machines at one moment."""
     for host in world.members():
         host.lose_power()
     return True
 
 
-def kill_at_crash_point(world: World) -> bool:
+def kill_at_crash_point(world: Cluster) -> bool:
     """Have a process killed when it gets to a named point of the driver."""
     host = _running(world)
     if host is None:
@@ -82,7 +82,7 @@ def kill_at_crash_point(world: World) -> bool:
     return True
 
 
-def pause(world: World) -> bool:
+def pause(world: Cluster) -> bool:
     """Stop a process for a while, as SIGSTOP or a long garbage collection does."""
     host = _running(world)
     if host is None:
@@ -92,7 +92,7 @@ def pause(world: World) -> bool:
     return True
 
 
-def pause_at_write(world: World) -> bool:
+def pause_at_write(world: Cluster) -> bool:
     """Stop the leader for a while when its next entry is on its way, and its callers are not answered yet."""
     host = world.leader()
     if host is not None:
@@ -100,7 +100,7 @@ def pause_at_write(world: World) -> bool:
     return host is not None
 
 
-def long_absence(world: World) -> bool:
+def long_absence(world: Cluster) -> bool:
     """Cut a node off for so long that the others forget its clients, and the log that it needs. It is deaf first."""
     names = [host.name for host in world.members()]
     if len(names) < 3 or any(world.network.connection(*pair).cut for pair in permutations(names, 2)):
@@ -115,12 +115,12 @@ def long_absence(world: World) -> bool:
     return True
 
 
-def _cut_link(world: World, sender: str, receiver: str, heals: int) -> None:
+def _cut_link(world: Cluster, sender: str, receiver: str, heals: int) -> None:
     if world.network.heals == heals:
         world.network.cut(sender, receiver)
 
 
-def partition(world: World) -> bool:
+def partition(world: Cluster) -> bool:
     """Cut links: one node off, two halves, one direction only, or each link by chance."""
     names = [host.name for host in world.members()]
     if len(names) < 2:
@@ -147,13 +147,13 @@ def partition(world: World) -> bool:
     return True
 
 
-def _heal_link(world: World, sender: str, receiver: str, heals: int) -> None:
+def _heal_link(world: Cluster, sender: str, receiver: str, heals: int) -> None:
     # Not one that was cut anew, around a majority that has healed.
     if world.network.heals == heals:
         world.network.connection(sender, receiver).cut = False
 
 
-def break_connections(world: World) -> bool:
+def break_connections(world: Cluster) -> bool:
     """Reset connections, each by chance."""
     for one, other in combinations([host.name for host in world.members()], 2):
         if world.random.random() < 0.4:
@@ -161,7 +161,7 @@ def break_connections(world: World) -> bool:
     return True
 
 
-def slow_link(world: World) -> bool:
+def slow_link(world: Cluster) -> bool:
     """Make a link slow, up to about the time of an election."""
     names = [host.name for host in world.members()]
     if len(names) < 2:
@@ -175,14 +175,14 @@ def slow_link(world: World) -> bool:
     return True
 
 
-def storm(world: World) -> bool:
+def storm(world: Cluster) -> bool:
     """Let the network lose, repeat, delay and reorder for a while."""
     world.network.weather = STORM
     world.clock.after(_length_us(world), world.clear_up)
     return True
 
 
-def slow_disk(world: World) -> bool:
+def slow_disk(world: Cluster) -> bool:
     """Make a disk slow, up to seconds a write."""
     host = world.random.choice(world.members())
     host.disk_factor = world.random.choice((20, 200, 2000))
@@ -190,7 +190,7 @@ def slow_disk(world: World) -> bool:
     return True
 
 
-def full_disk(world: World) -> bool:
+def full_disk(world: Cluster) -> bool:
     """Let a disk be full for a while."""
     host = world.random.choice(world.members())
     host.disk.is_full = True
@@ -198,7 +198,7 @@ def full_disk(world: World) -> bool:
     return True
 
 
-def failing_call(world: World) -> bool:
+def failing_call(world: Cluster) -> bool:
     """Let a call of a disk fail."""
     host = world.random.choice(world.members())
     calls = ("pwrite", "sync", "create", "rename", "fsync_dir", "unlink")
@@ -206,12 +206,12 @@ def failing_call(world: World) -> bool:
     return True
 
 
-def _mend_disk(host: Host) -> None:
+def _mend_disk(host: NodeHost) -> None:
     host.disk_factor = 1
     host.disk.is_full = False
 
 
-def step_clock(world: World) -> bool:
+def step_clock(world: Cluster) -> bool:
     """Set a clock, forward or back, by up to an hour."""
     host = world.random.choice(world.members())
     span_ms = world.random.choice((500, 20_000, 3_600_000))
@@ -219,7 +219,7 @@ def step_clock(world: World) -> bool:
     return True
 
 
-def take_snapshots(world: World) -> bool:
+def take_snapshots(world: Cluster) -> bool:
     """Have a node take a snapshot, after which it drops its log behind the one before."""
     host = _running(world)
     if host is None or host.process is None or not host.process.is_up:
@@ -228,7 +228,7 @@ def take_snapshots(world: World) -> bool:
     return True
 
 
-def transfer(world: World) -> bool:
+def transfer(world: Cluster) -> bool:
     """Have the leader hand over to another voter."""
     leader = world.leader()
     if leader is None or leader.process is None:
@@ -243,7 +243,7 @@ def transfer(world: World) -> bool:
 # ---- what takes durable bytes
 
 
-def rot(world: World) -> bool:
+def rot(world: Cluster) -> bool:
     """Change bytes of the log or of a snapshot, after the process has ended."""
     host = _spoilt(world)
     if host is None:
@@ -258,7 +258,7 @@ def rot(world: World) -> bool:
     return _put(world, host, "rots", path, start, content)
 
 
-def lose_write(world: World) -> bool:
+def lose_write(world: Cluster) -> bool:
     """Have the disk not have written what it said it had: the sectors of a frame are as they were before."""
     host = _spoilt(world)
     written = _written(world, host, _frames(host)) if host is not None else None
@@ -268,7 +268,7 @@ def lose_write(world: World) -> bool:
     return _put(world, host, "loses a write", path, start, bytes(len(content)))
 
 
-def misdirect_write(world: World) -> bool:
+def misdirect_write(world: Cluster) -> bool:
     """Have the disk have written the sectors of a frame to another place, of this or of another file."""
     host = _spoilt(world)
     frames = _frames(host) if host is not None else []
@@ -292,7 +292,7 @@ def misdirect_write(world: World) -> bool:
     return _put(world, host, "has it written instead", other, offset, sectors) or is_lost
 
 
-def _spoilt(world: World) -> Host | None:
+def _spoilt(world: Cluster) -> NodeHost | None:
     """Return a voter whose disk may lose bytes, with its process ended."""
     host = world.may_lose_bytes()
     if host is not None and host.is_running:
@@ -300,7 +300,7 @@ def _spoilt(world: World) -> Host | None:
     return host
 
 
-def _put(world: World, host: Host, what: str, path: Path, start: int, content: bytes) -> bool:
+def _put(world: Cluster, host: NodeHost, what: str, path: Path, start: int, content: bytes) -> bool:
     """Have other bytes on the platter; False if they are the same."""
     if content == host.disk.content(path)[start : start + len(content)]:
         return False
@@ -310,7 +310,7 @@ def _put(world: World, host: Host, what: str, path: Path, start: int, content: b
     return True
 
 
-def _frames(host: Host) -> list[tuple[Path, int]]:
+def _frames(host: NodeHost) -> list[tuple[Path, int]]:
     """Return where the frames of the log begin; nothing if it cannot be read."""
     try:
         return list(dict.fromkeys((path, offset) for path, offset, _ in read_log(host.directory / "wal", host.disk)))
@@ -318,7 +318,7 @@ def _frames(host: Host) -> list[tuple[Path, int]]:
         return []
 
 
-def _written(world: World, host: Host, frames: list[tuple[Path, int]]) -> tuple[Path, int, bytes] | None:
+def _written(world: Cluster, host: NodeHost, frames: list[tuple[Path, int]]) -> tuple[Path, int, bytes] | None:
     """Return what one write of the log put down that no later write has put down again: file, offset, bytes.
 
     Not the last: what no later frame tells of cannot be told from what was never written.
@@ -334,7 +334,7 @@ def _written(world: World, host: Host, frames: list[tuple[Path, int]]) -> tuple[
     return path, start, host.disk.content(path)[start:end]
 
 
-def _rotten_places(host: Host, frames: list[tuple[Path, int]]) -> list[tuple[Path, int]]:
+def _rotten_places(host: NodeHost, frames: list[tuple[Path, int]]) -> list[tuple[Path, int]]:
     """Return files with how much of each may rot; nothing if the log has no frame.
 
     Damage to the very last frame cannot be told from a tear as long as no later frame says that it was durable.
@@ -346,7 +346,7 @@ def _rotten_places(host: Host, frames: list[tuple[Path, int]]) -> list[tuple[Pat
     return [(path, end) for path, end in sorted(places.items()) if end > 0] if frames else []
 
 
-def wipe(world: World) -> bool:
+def wipe(world: Cluster) -> bool:
     """Put an empty disk in the place of the old one."""
     host = world.may_lose_bytes()
     if host is None:
@@ -359,7 +359,7 @@ def wipe(world: World) -> bool:
 # ---- members
 
 
-def change_members(world: World) -> bool:
+def change_members(world: Cluster) -> bool:
     """Add a learner, promote one, remove or demote a voter, or replace one by another in a single joint change."""
     leader = world.leader()
     if leader is None or not world.may_change_members():
@@ -383,7 +383,7 @@ def change_members(world: World) -> bool:
     return True
 
 
-Fault = Callable[["World"], bool]
+Fault = Callable[["Cluster"], bool]
 
 FAULTS: Final[dict[str, Fault]] = {
     "kill": kill,

@@ -14,19 +14,17 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.disk import PowerCut, SimulatedDisk
+from kvservice.simulation.environment import Environment
 from kvservice.simulation.rules import DurableLog, RuleBroken
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.history import Change, Position
 from persistence.errors import Damaged, StorageError
 from replication.core.settings import Settings
 from replication.feature_level import NEWEST_LEVEL
-
-if TYPE_CHECKING:
-    from kvservice.simulation.process import Process
-    from kvservice.simulation.world import World
 
 EPOCH_MS: Final = 1_700_000_000_000
 
@@ -39,17 +37,57 @@ def _nothing() -> None:
     """Let a process only catch up."""
 
 
-class Host:
+class HostedProcess(Protocol):
+    """What a machine needs of its process (simulation/process)."""
+
+    incarnation: int
+    machine: Machine
+
+    def boot(self) -> None:
+        """Begin to recover from the disk."""
+
+    def catch_up(self) -> None:
+        """Run the ticks that are due, before an event."""
+
+    def settle(self) -> None:
+        """Schedule the next write and the next tick, after an event."""
+
+    def skip_ticks(self) -> None:
+        """Drop the ticks that were missed during a pause."""
+
+    def write_queued(self) -> int | None:
+        """Write what is queued for the log."""
+
+    def end(self, *, resets: bool) -> None:
+        """End all sessions and streams."""
+
+    def open_session(self, client: Client) -> ClientSession:
+        """Accept a connection."""
+
+    def read_from(self, session: ClientSession, data: bytes) -> None:
+        """Take bytes from a connection."""
+
+    def close_session(self, session: ClientSession) -> None:
+        """Forget a connection that its client has closed."""
+
+
+P = TypeVar("P", bound=HostedProcess)
+
+
+class Host(Generic[P]):
     """A machine. has_log: a log was made here. is_damaged: the disk has lost something."""
 
-    def __init__(self, name: str, world: World, random: Random) -> None:
+    def __init__(
+        self, name: str, world: Environment[Host[P]], random: Random, new_process: Callable[[Host[P]], P]
+    ) -> None:
+        self._new_process = new_process
         self.name = name
         self.world = world
         self.random = random
         self.disk = SimulatedDisk()
         self.directory = Path("/") / name
         self.durable = DurableLog()
-        self.process: Process | None = None
+        self.process: P | None = None
         self.incarnation = 0
         self.restores = 0
         """How many snapshots its processes have loaded."""
@@ -115,8 +153,6 @@ class Host:
         """Start a process, unless one runs."""
         if self.process is not None or self.is_retired:
             return
-        from kvservice.simulation.process import Process
-
         self._starts += 1
         self.incarnation += 1
         # In some runs all begin with an earlier version, and have today's from their next start on.
@@ -124,7 +160,7 @@ class Host:
         self.feature_level = self.world.first_level if is_first else NEWEST_LEVEL
         self.is_paused = False
         self.world.trace("%s starts, incarnation %d", self.name, self.incarnation)
-        self.process = process = Process(self)
+        self.process = process = self._new_process(self)
         self.enter(process, process.boot)
 
     def start_later(self, delay_us: int) -> None:
@@ -136,7 +172,7 @@ class Host:
         if starts == self._starts:
             self.start()
 
-    def enter(self, process: Process, act: Callable[..., object], *arguments: object) -> None:
+    def enter(self, process: P, act: Callable[..., object], *arguments: object) -> None:
         """Let a process do something; hot."""
         if self.process is not process:
             return
@@ -185,7 +221,7 @@ class Host:
         self.world.trace("%s loses power", self.name)
         self.start_later(self._pause_us())
 
-    def _tear(self, process: Process) -> None:
+    def _tear(self, process: P) -> None:
         """Let the log begin to write what is queued, and the power fail at one of its calls."""
         self.disk.cut_power_at(1 + self.random.randrange(3), after=self.random.random() < 0.5)
         try:
@@ -237,13 +273,13 @@ class Host:
                     self._inbox = deque(sorted(self._inbox, key=lambda waiting: waiting[0] != read_from))
             self._take_inbox()
 
-    def wait_for_disk(self, process: Process, delay_us: int, act: Callable[[], object]) -> None:
+    def wait_for_disk(self, process: P, delay_us: int, act: Callable[[], object]) -> None:
         """Have a process wait, and then write before it does anything else."""
         self.world.count("waits for a disk")
         self._is_waiting = True
         self.world.clock.after(delay_us, self._go_on, process, act)
 
-    def _go_on(self, process: Process, act: Callable[[], object]) -> None:
+    def _go_on(self, process: P, act: Callable[[], object]) -> None:
         if self.process is process:
             self._is_waiting = False
             self._inbox.appendleft((act, ()))
@@ -282,18 +318,18 @@ class Host:
     @property
     def cluster_level(self) -> int:
         """The feature level that its process has applied; 0 if there is none."""
-        return self.process.state.machine.tables.level if self.process is not None else 0
+        return self.process.machine.tables.level if self.process is not None else 0
 
     def number_at(self, key: bytes) -> int:
         """Return the number that its process has at a key now; 0 if there is none."""
-        value = self.process.state.machine.databases[0].get(key) if self.process is not None else None
+        value = self.process.machine.databases[0].get(key) if self.process is not None else None
         return value if isinstance(value, int) else 0
 
     def changes_since(self, position: Position, count: int) -> tuple[Position, list[Change]]:
         """Return from where on its process has all changes of keys, and up to ``count`` from a position on."""
         if self.process is None:
             return position, []
-        history = self.process.state.machine.notifications.history
+        history = self.process.machine.notifications.history
         return history.first, history.since(position, count) if history.is_on and position >= history.first else []
 
     def connect(self, client: Client) -> ClientSession:

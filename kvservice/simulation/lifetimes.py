@@ -14,7 +14,7 @@ from kvservice.simulation.rules import RuleBroken
 
 if TYPE_CHECKING:
     from kvservice.protocol.reply import Reply
-    from kvservice.simulation.world import World
+    from kvservice.simulation.cluster import Cluster
 
 LIFE_MS: Final = 3_000
 SLOWEST: Final = 1.2
@@ -23,7 +23,7 @@ ANSWER_US: Final = 1_000_000
 KEY: Final = b"lifetime"
 
 
-def check_lifetime(world: World) -> None:
+def check_lifetime(world: Cluster) -> None:
     """Store a key that is to live for a while in a healed cluster, and see that it goes. Raises RuleBroken."""
     if _ask(world, b"SET", KEY, b"", b"PX", b"%d" % LIFE_MS) == [OK]:
         world.clock.run_until(world.clock.now_us + int(LIFE_MS * SLOWEST * 1000))
@@ -32,11 +32,11 @@ def check_lifetime(world: World) -> None:
         world.count("lifetimes")
 
 
-def _ask(world: World, *command: bytes) -> list[Reply]:
+def _ask(world: Cluster, *command: bytes) -> list[Reply]:
     """Run a command at the leader; return its reply, or nothing if there was none in time."""
     host = world.leader()
     replies: list[Reply] = []
     if host is not None and host.process is not None:
-        host.enter(host.process, host.process.state.service.ask, 0, [[*command]], replies.extend)
+        host.enter(host.process, host.process.state.replica.client.ask, 0, [[*command]], replies.extend)
         world.clock.run_until(world.clock.now_us + ANSWER_US)
     return replies

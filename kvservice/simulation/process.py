@@ -1,6 +1,6 @@
 """One life of a simulated node: the shipped core, driver, log and keyspace, with simulated time, disk and network.
 
-It starts as a real node does, through `kvservice.cluster.replica`: data directory → charter → log → snapshot → core →
+It starts as a real node does, through `cluster/state_loader`: data directory → charter → log → snapshot → core →
 driver → replay. Only the charter of an empty directory comes from the world, and not from asking the other nodes.
 
 Guarantees: nothing here waits; the disk works in turns, each writes what was queued and then reports it.
@@ -10,12 +10,12 @@ Leaves to the caller: being called through `Host.enter` only.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvservice.cluster import cluster_meta as meta_format
 from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.opening import Opened, Opening, stored_cluster_meta
-from kvservice.cluster.replica import Replica
+from kvservice.cluster.state_loader import StateLoader
 from kvservice.simulation.clients import Client, ClientSession
 from kvservice.simulation.host import Host
 from kvservice.simulation.rules import RuleBroken
@@ -45,9 +45,6 @@ from replication.leased_node import LeasedNode
 from replication.node import TICK_MS, Node
 from replication.ports import Fetched
 from replication.storage import LogEnd, Storage
-
-if TYPE_CHECKING:
-    from kvservice.simulation.world import World
 
 SALT: Final = b"simulate"
 HOUSEKEEPING_US: Final = 500_000
@@ -84,9 +81,9 @@ class WatchedStorage(Storage):
 class Process:
     """One incarnation of a node."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host[Process]) -> None:
         self.host = host
-        self.world: World = host.world
+        self.world = host.world
         self._clock = host.world.clock
         self.incarnation = host.incarnation
         self.scheduler = SimulatedScheduler(self._clock, host.random, self.later)
@@ -94,6 +91,8 @@ class Process:
         self.streams: list[SimulatedStream] = []
         """Those that other nodes have opened to this one, and this one to others."""
         self.state = SimulatedState(self)
+        self.state.replica.forwarder.dial = lambda leader: SimulatedStream(self, leader)
+        self.machine = self.state.machine
         self.snapshot_files = SimulatedSnapshots(self)
         self._tick_us = int(host.world.tick_us * host.drift)
         self.is_up = False
@@ -108,7 +107,7 @@ class Process:
         self._configurations: list[Configuration] = []
         self._committed_at_election = 0
         self._has_log = False
-        self.replica: Replica
+        self.loader: StateLoader
         self.wal: Wal
         self.storage: WatchedStorage
         self.node: Node
@@ -128,26 +127,26 @@ class Process:
         opening = Opening(
             state.config, directory, host.disk, self.scheduler, host.settings, host.random.randrange, WatchedStorage
         )
-        self.replica = Replica(
+        self.loader = StateLoader(
             opening,
-            state.service,
+            state.replica,
             spawn=self.scheduler.spawn,
             on_failed=_stop,
             other_refusal=lambda: None,
             crash_point=host.reach,
         )
         cluster_meta = stored_cluster_meta(directory) or self._enter_cluster(directory)
-        opened = await self.replica.open(cluster_meta, self._log_opened, self._until_durable)
+        opened = await self.loader.open(cluster_meta, self._log_opened, self._until_durable)
         self.node = self._new_node(opened)
-        self.replica.attach(self.node, self.snapshot_files)
+        self.loader.attach(self.node, self.snapshot_files)
         state.attach(self.node)
         self.is_up = True
         self.world.network.attach(host.name, self)
         self._ticked_us = self._clock.now_us
         self.node.start()
-        await self.replica.replay()
+        await self.loader.replay()
         await state.levels.settle(self.node, self.scheduler)
-        state.ready(self.replica.refusal)
+        state.ready(self.loader.refusal)
         self._housekeep()
 
     def _enter_cluster(self, directory: DataDir) -> ClusterMeta:
@@ -346,7 +345,7 @@ class Process:
 
     def open_session(self, client: Client) -> ClientSession:
         """Accept a connection."""
-        session = ClientSession(self.state.service.next_session_id(), client, self.incarnation)
+        session = ClientSession(self.state.connections.next_session_id(), client, self.incarnation)
         self._sessions = [known for known in self._sessions if not known.is_closed or known.pending]
         self._sessions.append(session)
         return session
@@ -358,13 +357,13 @@ class Process:
         parsed = session.parser.feed(data)
         assert parsed.error is None, parsed.error
         if parsed.commands:
-            self.state.service.submit(session, parsed.commands, parsed.raw, parsed.are_alike)
+            self.state.connections.submit(session, parsed.commands, parsed.raw, parsed.are_alike)
 
     def close_session(self, session: ClientSession) -> None:
         """Forget a connection that its client has closed."""
         if session.awaited is not None:
             session.awaited.resolve(None)
-        self.state.service.left(session)
+        self.state.connections.disconnected(session)
         session.backlog.clear()
 
     def unanswered(self) -> list[str]:
@@ -439,6 +438,9 @@ class Process:
         raft = self.node.raft
         self._committed_at_election = raft.log.committed
         self.world.rules.leads(self.host.name, term, raft.configuration)
+
+
+NodeHost = Host[Process]
 
 
 def _stop(error: StorageError) -> None:

@@ -28,14 +28,14 @@ class SimulatedRepairs:
     def __init__(self, process: Process, others: Mapping[str, SimulatedRepairs]) -> None:
         # others: those of the newest process of each machine.
         self.process = process
-        self.containment = process.replica.containment
+        self.containment = process.loader.containment
         self._host = process.host
         self._world = process.world
         self._others = others
         self.repair = Repair(
-            process.state.service,
+            process.state.replica,
             process.node,
-            process.replica,
+            process.loader,
             self.containment,
             self,
             process.scheduler,
@@ -93,7 +93,7 @@ class SimulatedRepairs:
     def arrives(self, sender: str, snapshot: InstallSnapshot, content: bytes) -> None:
         """Write a snapshot that was asked for durably; a disk that fails makes only the transfer fail."""
         if self.repair.wants(sender):
-            path = snapshot_path(self.process.replica.repair_files.received, snapshot.last_index, snapshot.last_term)
+            path = snapshot_path(self.process.loader.repair_files.received, snapshot.last_index, snapshot.last_term)
             try:
                 write_file_atomically(self._host.disk, path, content)
             except StorageError:

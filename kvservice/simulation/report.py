@@ -12,10 +12,11 @@ from traceback import format_exception
 from typing import Final, NamedTuple
 
 from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.environment import SECOND_US
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import collecting_rarely
 from kvservice.simulation.rules import RuleBroken
-from kvservice.simulation.world import SECOND_US, World
+from kvservice.simulation.world import World
 
 HOUR_SECONDS: Final = 3600
 

@@ -8,9 +8,11 @@ Leaves to the caller: when to take one.
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol
 
+from kvservice.simulation.host import Host
 from kvservice.snapshots.taking import meta_of
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import SnapshotWalk
 from persistence.errors import Damaged, DiskFailed, StorageError
 from persistence.snapshot import (
@@ -23,10 +25,8 @@ from persistence.snapshot import (
 )
 from replication.core import membership
 from replication.core.messages import InstallSnapshot
+from replication.node import Node
 from replication.snapshot_receiver import INCOMING, remove_partial_snapshots
-
-if TYPE_CHECKING:
-    from kvservice.simulation.process import Process
 
 SLICE_KEYS: Final = 6000
 """Slots without keys count as well: a snapshot takes three slices or more."""
@@ -36,10 +36,20 @@ SENT_AGAIN_US_MAX: Final = 3_000_000
 """Of the snapshots, those that arrive once more when the node has gone on: the word that they had come was lost."""
 
 
+class SnapshotOwner(Protocol):
+    """The process that takes, sends or receives snapshots (simulation/process)."""
+
+    host: Host[Any]
+    machine: Machine
+    node: Node
+    snapshots: Path
+    snapshot_files: SimulatedSnapshots
+
+
 class SimulatedSnapshots:
     """The snapshots of one incarnation."""
 
-    def __init__(self, process: Process) -> None:
+    def __init__(self, process: SnapshotOwner) -> None:
         self._process = process
         self._host = process.host
         self._world = process.host.world
@@ -80,7 +90,7 @@ class SimulatedSnapshots:
         node = self._process.node
         self._world.clock.after(delay_us, self._host.enter, self._process, node.snapshot_sent, peer, False)
 
-    def arrives(self, sender: Process, snapshot: InstallSnapshot, name: str, content: bytes) -> None:
+    def arrives(self, sender: SnapshotOwner, snapshot: InstallSnapshot, name: str, content: bytes) -> None:
         """Write a received snapshot durably, then step it in."""
         disk = self._host.disk
         partial = self._directory / INCOMING / name
@@ -124,7 +134,7 @@ class SimulatedSnapshots:
 
     def take_if_due(self) -> None:
         """Begin a snapshot if enough was applied since the last one."""
-        if self._process.state.machine.index - self.last_index >= self._world.snapshot_every_entries:
+        if self._process.machine.index - self.last_index >= self._world.snapshot_every_entries:
             self.take()
 
     @property
@@ -134,7 +144,7 @@ class SimulatedSnapshots:
 
     def take(self, *, again: bool = False) -> None:
         """Begin a snapshot of the state, unless one is being written; ``again``: even if this entry has one."""
-        machine = self._process.state.machine
+        machine = self._process.machine
         if self._walk is not None or not machine.index or machine.is_paused or self.is_suspended:
             return
         meta = meta_of(machine)
@@ -154,7 +164,7 @@ class SimulatedSnapshots:
             writer.put(chunk)
             self._world.clock.after(SLICE_US, self._host.enter, self._process, self._walk_on, writer)
             return
-        self._process.state.machine.snapshot = self._walk = None
+        self._process.machine.snapshot = self._walk = None
         writer.finish(walk.items, walk.digest.to_bytes(8, "big"))
         writer.run()
 

@@ -12,12 +12,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from kvservice.dispatch.forwarding.forwarded import ForwardedStream
-
-if TYPE_CHECKING:
-    from kvservice.simulation.process import Process
+from kvservice.simulation.host import Host
+from kvservice.simulation.state import SimulatedState
 
 Stalled = tuple[int, Callable[[Any], None], Any]
 
@@ -25,15 +24,27 @@ PATIENCE_US: Final = 10_000_000
 RETRY_US: Final = 200_000
 
 
+class StreamEnd(Protocol):
+    """The process at either end of a stream (simulation/process)."""
+
+    host: Host[Any]
+    is_up: bool
+    state: SimulatedState
+    streams: list[SimulatedStream]
+
+    def soon(self, act: Callable[[], None]) -> None:
+        """Call something in the next turn of the event loop."""
+
+
 class SimulatedStream:
     """A stream as the dialing node's forwarder sees it (`forwarding.waiting.Link`), and its other end."""
 
-    def __init__(self, dialer: Process, leader: str) -> None:
+    def __init__(self, dialer: StreamEnd, leader: str) -> None:
         self._dialer = dialer
         self._leader = leader
-        self._clock = dialer.world.clock
-        self._network = dialer.world.network
-        self._server: Process | None = None
+        self._clock = dialer.host.world.clock
+        self._network = dialer.host.world.network
+        self._server: StreamEnd | None = None
         self._forwarded: ForwardedStream | None = None
         self._is_closed = False
         self._is_pumping_out = False
@@ -56,7 +67,7 @@ class SimulatedStream:
 
     def _pump_out(self) -> None:
         self._is_pumping_out = False
-        while not self._is_closed and (request := self._dialer.state.service.forwarder.next_request(self)) is not None:
+        while not self._is_closed and (request := self._dialer.state.replica.forwarder.next_request(self)) is not None:
             self._carry(0, self._request_arrives, request)
 
     def close(self) -> None:
@@ -69,23 +80,23 @@ class SimulatedStream:
 
     def _broken(self) -> None:
         if not self._is_closed:
-            self._dialer.state.service.forwarder.broken(self)
+            self._dialer.state.replica.forwarder.broken(self)
 
     def _response_arrives(self, response: Any) -> None:
         if not self._is_closed:
-            self._dialer.state.service.forwarder.received(self, response)
+            self._dialer.state.replica.forwarder.received(self, response)
 
     def _opened(self, _nothing: None) -> None:
         if not self._is_closed:
-            self._dialer.state.service.forwarder.opened(self)
+            self._dialer.state.replica.forwarder.opened(self)
 
     # ---- the leader's side
 
     def _open(self, _nothing: None) -> None:
-        server = self._dialer.world.hosts[self._leader].process
+        server = self._dialer.host.world.hosts[self._leader].process
         assert server is not None
         self._server = server
-        self._forwarded = ForwardedStream(server.state.service, self._dialer.host.name, self._wake_back)
+        self._forwarded = ForwardedStream(server.state.replica, self._dialer.host.name, self._wake_back)
         server.streams.append(self)
         self._carry(1, self._opened, None)
 
@@ -112,7 +123,7 @@ class SimulatedStream:
 
     # ---- the wire
 
-    def party_ended(self, process: Process, *, resets: bool) -> None:
+    def party_ended(self, process: StreamEnd, *, resets: bool) -> None:
         """Learn that the process at one end has ended, and tell the other end in time."""
         patience_us = 300 if resets else PATIENCE_US
         if process is self._dialer:
@@ -162,9 +173,9 @@ class SimulatedStream:
 
     def _arrive(self, direction: int, arrive: Callable[[Any], None], message: Any) -> None:
         if direction == 1:
-            receiver: Process | None = self._dialer
+            receiver: StreamEnd | None = self._dialer
         else:
-            receiver = self._server or self._dialer.world.hosts[self._leader].process
+            receiver = self._server or self._dialer.host.world.hosts[self._leader].process
             if receiver is None or not receiver.is_up:
                 self._dialer.host.enter(self._dialer, self._broken)
                 return

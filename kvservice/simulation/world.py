@@ -12,7 +12,6 @@ Leaves to the caller: printing (`kvservice.simulation.report`).
 
 from __future__ import annotations
 
-from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from random import Random
@@ -20,32 +19,23 @@ from typing import Final
 
 from kvservice.observability.logs import Event, diverted
 from kvservice.simulation.clients import Client, Door
-from kvservice.simulation.clock import VirtualClock
+from kvservice.simulation.cluster import Cluster
 from kvservice.simulation.conditions import ANY, Conditions
-from kvservice.simulation.extras import evicts, extra_clients, judge_extras
+from kvservice.simulation.environment import SECOND_US
+from kvservice.simulation.extras import extra_clients, judge_extras
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import Garbage
-from kvservice.simulation.host import Host
-from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.lifetimes import check_lifetime
-from kvservice.simulation.mixers import MAXMEMORY
-from kvservice.simulation.network import Network, Weather
+from kvservice.simulation.process import NodeHost
 from kvservice.simulation.queues import settle
-from kvservice.simulation.rules import RuleBroken, Rules, digest_of
+from kvservice.simulation.rules import RuleBroken, digest_of
 from kvservice.simulation.scripters import counts_by_seed, programs
-from kvservice.simulation.workloads import WORKLOADS, types_by_seed
 from kvservice.state_machine.machine import Machine
-from replication.core.membership import Change, ChangeKind, Configuration
+from replication.core.membership import Configuration
 from replication.core.quorum import is_granted
-from replication.core.raft import Role, Settings
-from replication.errors import ReplicationError
-from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
-from replication.node import KEPT_BYTES
 
-SECOND_US: Final = 1_000_000
 CORE_SECONDS: Final = 30
 HEAL_SECONDS: Final = 60
-TRACED: Final = 300
 WATCH_SECONDS: Final = 5
 MESSAGES_MAX: Final = 5_000
 """A second between all nodes: some hundreds are the rule, and clients in a burst bring some thousand."""
@@ -54,64 +44,18 @@ BURST_PAUSE_US: Final = 20_000
 HEALED_PAUSE_US: Final = 300_000
 """Mean time between a client's questions in a burst, and while liveness is asked for."""
 NEVER_STARTED_US: Final = 50_000
-TICKS: Final = (
-    (10_000, Settings()),
-    *[(50_000, Settings(heartbeat_ticks=2, election_ticks_min=8, election_ticks_max=12))] * 4,
-)
-"""Length of a tick in us, and how many make a heartbeat and an election: the times are the same, ticks cost most."""
-LARGE_BYTES: Final = (16 << 10, 16 << 10, 200, 0)
-"""From when on a follower acknowledges before it applies: never, as entries are small here; at several; always."""
-DRIFT: Final = 0.01
-LEASE_DRIFT: Final = 0.05
-"""By how much ticks may be fast or slow. With leases, two machines differ by nearly 1/9, and a lease stands 1/7."""
-UPGRADES_EVERY: Final = 5
-"""Of so many seeds one begins with an earlier version, each earlier feature level in turn."""
 
 
-def _first_level_of(seed: int) -> int:
-    earlier = range(OLDEST_LEVEL, NEWEST_LEVEL)
-    turn, place = divmod(seed, UPGRADES_EVERY)
-    return earlier[turn % len(earlier)] if place == 1 else NEWEST_LEVEL
-
-
-class World:
+class World(Cluster):
     """Everything of one run."""
 
     def __init__(self, seed: int, conditions: Conditions = ANY) -> None:
-        self.seed = seed
-        self.random = random = Random(seed)
-        self.clock = VirtualClock()
-        self.rules = Rules()
-        types = types_by_seed(seed) if conditions == ANY else conditions.types
-        self.ledger = Ledger(Random(random.random()), [WORKLOADS[name] for name in types])
-        self.counts: Counter[str] = Counter()
-        self.hosts: dict[str, Host] = {}
-        self.acting: Host
-        """The machine whose process ran last."""
-        self.first_level = conditions.first_level or _first_level_of(seed)
-        self.configuration = Configuration(())
-        """The newest that any node has applied."""
-        self._configuration_index = -1
-        self._events: deque[tuple[int, str, tuple[object, ...]]] = deque(maxlen=TRACED)
-        self._is_changing = self._has_faults = False
-        self._healed: list[Host] = []
+        super().__init__(seed, conditions)
+        random = self.random
+        self._has_faults = False
+        self._healed: list[NodeHost] = []
         """Where clients go while liveness is asked for: they have found out who is well, and hurry."""
         self._sent_before = 0
-        self.tick_us, ticks = TICKS[0] if conditions.lease else random.choice(TICKS)
-        self.outcome_timeout_ms = 50 * ticks.election_ticks_max
-        """In ticks of 10 ms, which the driver counts: five seconds."""
-        self.settings = self._settings(ticks, conditions)
-        self.patient, self.entry_pause_us = conditions.patient, conditions.entry_pause_us
-        self.drift = LEASE_DRIFT if self.settings.read_lease else DRIFT
-        self.snapshot_every_entries = random.choice((60, 200, 200, 1_000))
-        self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]
-        self.kept_bytes = KEPT_BYTES if seed % 3 == 2 else 0
-        """Logs are short here: with the shipped number, a node that was only away would never need a snapshot."""
-        self.maxmemory = MAXMEMORY if evicts(conditions, seed) else 0
-        self.weather = random.choice(
-            (Weather(), Weather(), Weather(500, 20_000), Weather(300, 3_000, 0.01, 0.01, 0.05))
-        )
-        self.network = Network(self.clock, Random(random.random()), self.weather)
         some_kinds = random.sample(list(FAULTS), random.randrange(3, len(FAULTS)))
         self.fault_kinds = list(conditions.faults) or some_kinds
         self.fault_mean_us = conditions.fault_mean_us or random.choice((1_000_000, 3_000_000, 10_000_000, 20_000_000))
@@ -133,168 +77,13 @@ class World:
             host.was_member = True
             host.start()
 
-    def _settings(self, ticks: Settings, conditions: Conditions) -> Settings:
-        random = self.random
-        # With the shipped ticks only, so that a lease is as long as theirs.
-        may_lease = self.tick_us == TICKS[0][0] and conditions.check_quorum is not False
-        leases = may_lease and (random.random() < 0.4 if conditions.lease is None else conditions.lease)
-        return ticks._replace(
-            pre_vote=random.random() < 0.9,
-            check_quorum=leases
-            or (random.random() < 0.9 if conditions.check_quorum is None else conditions.check_quorum),
-            append_bytes_max=random.choice((1 << 20, 300, 1)),
-            inflight_messages_max=random.choice((256, 4)),
-            coalesce_bytes=random.choice((64 << 10, 64 << 10, 300, 0)),
-            memory_bytes_max=random.choice((32 << 20, 2_000)),
-            read_lease=leases,
-        )
-
-    # ---- what it is made of
-
-    def trace(self, text: str, *details: object) -> None:
-        """Note an event."""
-        self._events.append((self.clock.now_us, text, details))
-
-    def events(self) -> list[str]:
-        """Return the newest events as text."""
-        return [f"{now_us / SECOND_US:12.6f}  {text % details}" for now_us, text, details in self._events]
-
-    def count(self, what: str) -> None:
-        """Count an event."""
-        self.counts[what] += 1
-
-    def add_host(self) -> Host:
-        """Add a machine that was never used."""
-        name = f"n{len(self.hosts) + 1}"
-        host = self.hosts[name] = Host(name, self, Random(self.random.random()))
-        self.rules.disks[name] = host.durable
-        return host
-
     def _add_client(self, *, only_reads: bool) -> None:
         name, chance = f"c{len(self.clients) + 1}", Random(self.random.random())
         client = Client(name, self.clock, chance, self.ledger, self._doors, self._usual_pause_us, only_reads=only_reads)
         self.clients.append(client)
 
-    @property
-    def founders(self) -> tuple[str, ...]:
-        """Names of the first members."""
-        return self.founding.voters
-
-    def members(self) -> list[Host]:
-        """Return the machines that belong to the cluster, by the newest configuration."""
-        return [self.hosts[name] for name in self.configuration.members]
-
-    def leader(self) -> Host | None:
-        """Return a running node that considers itself the leader, of the highest term."""
-        leaders = [
-            (host.process.node.term, host.name)
-            for host in self.hosts.values()
-            if host.process is not None and host.process.is_up and host.process.node.raft.role is Role.LEADER
-        ]
-        return self.hosts[max(leaders)[1]] if leaders else None
-
-    def configuration_applied(self, name: str, index: int, configuration: Configuration) -> None:
-        """Learn the members that a node has applied at an index."""
-        if index > self._configuration_index:
-            self._configuration_index = index
-            self.configuration = configuration
-            self.trace("%s applies the members %s", name, configuration)
-            for known in self.hosts.values():
-                if known.name in configuration.members:
-                    known.was_member = True
-                elif known.was_member:
-                    self.clock.after(self.random.randrange(5 * SECOND_US), self._retire, known.name)
-
-    def _retire(self, name: str) -> None:
-        """Take a removed member away once a majority of the others knows that it is removed, as an operator has to."""
-        if name in self.configuration.members or self.hosts[name].is_retired:
-            return
-        voters = self.configuration.voters
-        if sum(map(self._has_members, voters)) * 2 > len(voters):
-            self.trace("%s is taken away", name)
-            self.hosts[name].retire()
-        else:
-            self.clock.after(SECOND_US, self._retire, name)
-
-    def _has_members(self, name: str, if_down: bool = False) -> bool:
-        """Tell whether a node has applied the newest configuration."""
-        process = self.hosts[name].process
-        if process is None or not process.is_up:
-            return if_down
-        return process.node.applied_index >= self._configuration_index
-
     def _doors(self) -> list[Door]:
         return [host for host in self._healed or self.hosts.values() if not host.is_retired]
-
-    # ---- what faults need
-
-    def clear_up(self) -> None:
-        """End a storm."""
-        self.network.weather = self.weather
-
-    def _doubtful(self) -> int:
-        """Return how many members have lost bytes that they had, and are not whole again."""
-        return sum(
-            host.is_damaged or host.durable.is_doubtful or (host.process is not None and host.process.is_quarantined)
-            for host in self.members()
-        )
-
-    def may_lose_bytes(self) -> Host | None:
-        """Return a voter that may lose durable bytes: fewer than half are in doubt then, and nobody comes or goes.
-
-        The others have to know who the members are: those that do not would ask it for its vote for ever.
-        """
-        configuration = self.configuration
-        if configuration.is_joint or self._is_changing:
-            return None
-        if len(configuration.voters) - self._doubtful() - 1 <= len(configuration.voters) // 2:
-            return None
-        host = self.hosts[self.random.choice(configuration.voters)]
-        if not all(self._has_members(name, if_down=True) for name in configuration.voters if name != host.name):
-            return None
-        return host if host.has_log and not host.is_damaged else None
-
-    def may_change_members(self) -> bool:
-        """Tell whether members may change: not while another change runs, or one of them is in doubt."""
-        return not self._is_changing and not self.configuration.is_joint and not self._doubtful()
-
-    def new_member(self) -> str:
-        """Return the name of a machine that was never a member, or may become one again."""
-        for host in self.hosts.values():
-            if not host.was_member and not host.is_retired:
-                return host.name
-        return self.add_host().name
-
-    def change(self, leader: Host, changes: Sequence[Change]) -> None:
-        """Ask the leader to change the members."""
-        process = leader.process
-        assert process is not None
-        self._is_changing = True
-        self.trace("%s is asked for %s", leader.name, changes)
-        for change in changes:
-            if change.kind is ChangeKind.ADD_LEARNER:
-                self.hosts[change.name].start()
-        leader.enter(process, process.node.change, changes, self._changed)
-        # The leader may fall before it tells how it went.
-        self.clock.after(20 * SECOND_US, self._changed, None)
-
-    def _changed(self, error: Exception | None) -> None:
-        self._is_changing = False
-        if error is not None:
-            self.trace("the change of members failed: %s", error)
-
-    def transfer(self, leader: Host, to: str) -> None:
-        """Ask the leader to hand over."""
-        process = leader.process
-        assert process is not None
-
-        def ask() -> None:
-            try:
-                process.node.transfer(to)
-            except (ValueError, ReplicationError) as error:
-                self.trace("%s does not hand over: %s", leader.name, error)
-
-        leader.enter(process, ask)
 
     # ---- running
 
@@ -370,7 +159,7 @@ class World:
             raise RuleBroken("livelock", f"{sent} messages in {WATCH_SECONDS} s; {self._standing()}")
         self.clock.after(WATCH_SECONDS * SECOND_US, self._watch)
 
-    def _heal(self, hosts: list[Host]) -> None:
+    def _heal(self, hosts: list[NodeHost]) -> None:
         self._healed = hosts
         self._hurry(HEALED_PAUSE_US)
         self.network.heal()

@@ -87,7 +87,7 @@ class LocalServer:
 
     async def stopped(self) -> int:
         """Ask for an orderly stop and return the exit code."""
-        self.server.service.this_node.shutdown()
+        self.server.replica.this_node.shutdown()
         return await self.ended()
 
 

@@ -22,7 +22,7 @@ class Clients:
         self.peers: dict[str, Peer] = {}
         self._ids: dict[str, int] = {}
         """Also those of clients that have gone."""
-        bench.service.runner.wall_clock_ms = lambda: bench.node.now_ms
+        bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
 
     def begin(self) -> None:
         """Begin a scenario."""
@@ -33,7 +33,7 @@ class Clients:
 
     def send(self, client: str, command: list[bytes]) -> None:
         """Send a command, and let everything happen."""
-        self.bench.service.submit(self._peer(client), [command], None)
+        self.bench.connections.submit(self._peer(client), [command], None)
         self.settle()
 
     def id_of(self, client: str) -> int:
@@ -44,8 +44,8 @@ class Clients:
         """Close a connection."""
         peer = self.peers.pop(client)
         peer.close()
-        self.bench.service.left(peer)
-        del self.bench.service.this_node.sessions[peer.id]
+        self.bench.connections.disconnected(peer)
+        del self.bench.replica.this_node.sessions[peer.id]
         self.settle()
 
     def pass_ms(self, duration_ms: int) -> None:

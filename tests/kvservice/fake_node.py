@@ -1,6 +1,6 @@
-"""A service on a node that a test drives by hand: turns of the event loop, commits and timers come when it says so.
+"""A replica and its connections on a node whose event-loop turns, commits and timers the test triggers.
 
-Guarantees: the real service, runner, machine and admission; only consensus, the event loop and the wire are stand-ins.
+Guarantees: the real dispatch and state machine; only consensus, the event loop and the wire are stand-ins.
 ``commit`` applies what was proposed in order, with a stamp that never decreases.
 Leaves to the caller: the wall clock (``time_ns`` of the modules that read it).
 """
@@ -12,8 +12,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, cast
 
+from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
@@ -130,7 +131,7 @@ class Peer(Session):
 
 
 class Bench:
-    """A service and the hands that move it."""
+    """The node, with methods that advance it step by step."""
 
     def __init__(self, **settings: Any) -> None:
         self.soon: deque[Callable[[], object]] = deque()
@@ -139,31 +140,33 @@ class Bench:
         self.machine = Machine(TABLE, self.config.databases, random.Random)
         self.machine.level_told = NEWEST_LEVEL
         self.stats = Stats(self.config)
-        self.service = Service(self.config, TABLE, self.machine, self.stats, self.soon.append, self._call_later)
+        self.replica = Replica(
+            self.config, TABLE, self.machine, self.stats, self.soon.append, self._call_later, lambda: self.now_s
+        )
+        self.connections = Connections(self.replica)
         self.node = QueueNode()
-        self.service.node = cast(Node, self.node)
-        self.service.refusal = None
-        runs = self.service.router.scripts.runs
+        self.replica.node = cast(Node, self.node)
+        self.replica.status.refusal = None
+        runs = self.replica.router.scripts.runs
         runs.interpreter = SimulatedInterpreter(self.soon.append, runs.take_writes)
         self.now_s = 0.0
         self.ends_long_entries = True
         """Whether ``commit`` runs all slices of an entry; else the test lets the timers come."""
-        self.service.forwarder.now = lambda: self.now_s
-        self.limit = MemoryLimit(self.service)
+        self.limit = MemoryLimit(self.replica)
 
     def _call_later(self, seconds: float, act: Callable[[], None]) -> None:
         self.timers.append((seconds, act))
 
     def peer(self) -> Peer:
         """Return a new caller."""
-        peer = Peer(self.service.next_session_id())
+        peer = Peer(self.connections.next_session_id())
         peer.authenticated = not self.config.requirepass
-        self.service.this_node.sessions[peer.id] = peer
+        self.replica.this_node.sessions[peer.id] = peer
         return peer
 
     def send(self, peer: Peer, *lines: str) -> None:
         """Submit commands, written as blank-separated words, as one chunk."""
-        self.service.submit(peer, [line.encode().split() for line in lines], None)
+        self.connections.submit(peer, [line.encode().split() for line in lines], None)
 
     def turn(self) -> None:
         """End this turn of the event loop, and those that it asks for."""
@@ -179,32 +182,32 @@ class Bench:
         for _ in range(len(queued) if count is None else count):
             entry, batch = queued.popleft()
             self.node.applied_index = entry.index
-            self.service.runner.apply(entry, batch)
+            self.replica.runner.apply(entry, batch)
             while self.machine.is_paused and self.ends_long_entries:
                 self.timers.pop()[1]()
 
     def lead(self, leader: str | None, term: int, *, is_leader: bool = False) -> None:
         """Let the node learn who leads."""
         self.node.leader_id, self.node.is_leader, self.node.term = leader, is_leader, term
-        self.service.runner.on_leadership(leader, is_leader, term)
+        self.replica.runner.on_leadership(leader, is_leader, term)
 
     def end_round(self, count: int | None = None) -> None:
         """End the rounds of the next ``count`` batches of reads, or of all."""
         reads = self.node.reads
         for _ in range(len(reads) if count is None else count):
-            self.service.runner.read(reads.popleft())
+            self.replica.runner.read(reads.popleft())
 
     def refuse(self, error: ReplicationError, count: int | None = None) -> None:
         """Let the next ``count`` proposed entries, or all, end with an error."""
         queued = self.node.queued
         for _ in range(len(queued) if count is None else count):
             _entry, batch = queued.popleft()
-            self.service.runner.refused(batch, error)
+            self.replica.runner.refused(batch, error)
 
     def refuse_reads(self) -> None:
         """Let all rounds of reads end because leadership was lost."""
         while self.node.reads:
-            self.service.runner.refused(self.node.reads.popleft(), NotLeading(self.node.leader_id))
+            self.replica.runner.refused(self.node.reads.popleft(), NotLeading(self.node.leader_id))
 
     def run(self, peer: Peer, *lines: str) -> list[Reply]:
         """Submit commands, let everything happen, and return the replies."""
@@ -214,7 +217,7 @@ class Bench:
             if not self.node.queued:
                 return peer.taken()
             self.commit()
-        raise AssertionError("the service proposes for ever")
+        raise AssertionError("the node proposes for ever")
 
     def fire_timers(self) -> None:
         """Let every timer that is set now come due."""

@@ -63,7 +63,7 @@ async def test_a_command_is_refused_exactly_when_the_rules_say_so(node: LocalSer
     chance = random.Random(rules)
     user = User.read(TABLE, rules.encode())
     reader, writer = await logged_in(node, rules)
-    specs = node.server.service.runner.groups.specs
+    specs = node.server.replica.runner.groups.specs
     for _ in range(700):
         commands = [some_command(chance, specs) for _ in range(chance.choice([1, 1, 4]))]
         writer.write(b"".join(map(encode_command, commands)))

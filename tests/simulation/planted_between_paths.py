@@ -18,6 +18,7 @@ from kvservice.dispatch.admitter import Admitter
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.leader.maxmemory import MemoryLimit
+from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.router import Router
 from kvservice.dispatch.scripts.runs import ScriptRuns
 from kvservice.scripting.key_cache import KeyCache
@@ -93,13 +94,13 @@ def pops_again_after_a_snapshot() -> Iterator[None]:
 def takes_replies_for_commands_when_it_comes_to_lead() -> Iterator[None]:
     """A new leader measures the memory that a waiting call needs by all its parts, the known replies among them."""
     copying = "specs, commands = [*call.specs], [*call.commands]"
-    measuring = "if self._service.maxmemory: sum(len(word) for args in call.commands for word in args)"
-    with edited(Admitter, "admit_locally", copying, f"{measuring}\n    {copying}"):
+    measuring = "if self._replica.status.maxmemory: sum(len(word) for args in call.commands for word in args)"
+    with edited(Admitter, "admit_as_leader", copying, f"{measuring}\n    {copying}"):
         yield
 
 
 @contextmanager
 def drops_a_waiting_call_when_it_comes_to_lead() -> Iterator[None]:
     """As the one before, but nothing is logged: all that shows is a caller who is never answered."""
-    with edited(Router, "_take_over_locally", "call.session.pending -= 1", "return"):
+    with edited(Replica, "_take_over_locally", "call.session.pending -= 1", "return"):
         yield

@@ -65,9 +65,9 @@ def ends_no_lease_after_a_failover() -> Iterator[None]:
     """Only the first leader looks for leases that have passed."""
     begin = LeaseExpiry.__init__
 
-    def begin_once(ends: LeaseExpiry, service) -> None:  # type: ignore[no-untyped-def]
-        begin(ends, service)
-        listeners: set[Callable[[], None]] = service.on_switched
+    def begin_once(ends: LeaseExpiry, machine, status, *others) -> None:  # type: ignore[no-untyped-def]
+        begin(ends, machine, status, *others)
+        listeners: set[Callable[[], None]] = status.on_leader_change
         listeners.discard(ends._arm)
 
     with patch.object(LeaseExpiry, "__init__", begin_once):

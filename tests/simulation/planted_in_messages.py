@@ -10,39 +10,44 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from unittest.mock import patch
 
-from kvservice.dispatch.clients.pubsub import PubSub
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.replica import Replica
 
 
 @contextmanager
 def loses_messages_while_it_follows() -> Iterator[None]:
     """A node that does not lead leaves out some messages."""
-    tell = PubSub.tell
+    build = Connections.__init__
 
-    def tell_some(publications: PubSub, kind: bytes, channel: bytes, message: bytes) -> None:
-        service = publications._service
-        if service.node.is_leader or service.machine.index % 5:
-            tell(publications, kind, channel, message)
+    def begin(connections: Connections, replica: Replica) -> None:
+        build(connections, replica)
 
-    with patch.object(PubSub, "tell", tell_some):
+        def publish_some(kind: bytes, channel: bytes, message: bytes) -> None:
+            if replica.node.is_leader or replica.machine.index % 5:
+                connections.pubsub.publish(kind, channel, message)
+
+        replica.machine.context.publish = publish_some
+
+    with patch.object(Connections, "__init__", begin):
         yield
 
 
 @contextmanager
 def tells_messages_as_they_are_sent() -> Iterator[None]:
     """Subscribers hear a message when its node takes it, before the log has it."""
-    admit = PubSub.__init__
+    build = Connections.__init__
 
-    def begin(publications: PubSub, service, call_soon) -> None:  # type: ignore[no-untyped-def]
-        admit(publications, service, call_soon)
-        dispatch = service.transactions._exec
+    def begin(connections: Connections, replica: Replica) -> None:
+        build(connections, replica)
+        dispatch = connections.transactions._exec
 
         def run(session, spec, args, error):  # type: ignore[no-untyped-def]
             for command in session.transaction.commands if session.transaction is not None else []:
                 if command[0] == b"PUBLISH":
-                    publications.tell(b"c", command[1], command[2])
+                    connections.pubsub.publish(b"c", command[1], command[2])
             return dispatch(session, spec, args, error)
 
-        service.transactions._exec = run
+        connections.transactions._exec = run
 
-    with patch.object(PubSub, "__init__", begin):
+    with patch.object(Connections, "__init__", begin):
         yield

@@ -51,7 +51,7 @@ def confirms_what_came_too_late_for_a_consumer() -> Iterator[None]:
         answer(blocked, name, reply)
         if client is not None and client.has_left and isinstance(reply, MapReply):
             ids = [entry[0] for entry in cast("list[list[bytes]]", reply[1])]
-            blocked._service.ask(0, [[b"XACK", KEY, GROUP, *ids]], lambda _replies: None)
+            blocked._internal.ask(0, [[b"XACK", KEY, GROUP, *ids]], lambda _replies: None)
 
     with patch.object(BlockedClients, "_answer", answer_and_confirm):
         yield

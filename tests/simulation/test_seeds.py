@@ -13,13 +13,14 @@ from kvservice.dispatch.slicing import key_orders
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.keyspace import pausing
 from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.environment import DRIFT
 from kvservice.simulation.lockers import register_of
 from kvservice.simulation.messages import messages_heard
 from kvservice.simulation.process import Process
 from kvservice.simulation.range_clients import ranges_read
 from kvservice.simulation.report import simulate, total_line
 from kvservice.simulation.watchers import changes_seen
-from kvservice.simulation.world import DRIFT, World
+from kvservice.simulation.world import World
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 from replication.leased_node import LeasedNode
 from replication.node import Node

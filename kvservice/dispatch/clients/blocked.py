@@ -1,70 +1,59 @@
-"""This node's clients that wait for a key: what they ask for, and what becomes of it.
+"""This node's clients that are blocked in BLPOP, XREAD and the like.
 
-A blocking command goes into the log under a name (commands/internal/blocked_clients), whoever leads. What becomes of it
-stands in the log as well, so it is this node's own log that answers its clients, and a failover is a pause for them.
-The leader's reply may come first, if the command finds something at once.
+A blocking command goes into the log as a *wait* with a unique name (commands/internal/blocked_clients). The end of the
+wait is decided by the log too, so this node answers its clients as it applies entries, and a failover only delays them.
+If the command finds data at once, the leader's reply may arrive before the entry.
 
-XREAD changes nothing, so it looks as any read does and goes into the log only if there is nothing yet.
+XREAD changes nothing, so it first runs as an ordinary read, and goes into the log only if it finds nothing.
 
-States of a client that waits::
+States of a client::
 
-    ASKED ── nothing there ──► WAITING ── served, timed out, unblocked ──► answered
-      │                           │
-      ├── served at once ─────────┼──► answered
-      ├── refused ──► answered    │
-      └── outcome unknown ──► the log says in which of these states it is, or that it never will be: then it asks anew
+    SENT ── no data ──► WAITING ── served, timed out, unblocked ──► answered
+      ├── served at once, or refused ──► answered
+      └── outcome unknown ──► a second entry finds out whether it waits; if it never began, it is sent again
 
-A node that loads a snapshot of the leader does not see the entries that it replaces. A client whose command may have
-taken something there is told that the outcome is unknown, unless the snapshot says what it got.
+A node that installs a snapshot from the leader never sees the entries that the snapshot replaces. If a client's command
+may have popped something in those, the client gets an "outcome unknown" error, unless the snapshot has its reply.
 
-Who leaves meanwhile is taken out of the queue by an entry. What that came too late for is given back.
+When a client disconnects, an entry ends its wait. An element that was popped for it in the meantime is pushed back.
 
-Guarantees: each client is answered once. Who waits costs nothing until something happens.
-Leaves to the caller: holding back what the client sends meanwhile (dispatch/service).
+Guarantees: each client is answered once. Blocked clients are not polled.
+Leaves to the caller: holding the client's later commands (dispatch/node_commands), and calling ``tidy`` periodically.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from kvservice.commands.internal import request_ids
-from kvservice.commands.internal.blocked_clients import (
-    DOUBT,
-    GIVE_BACK,
-    LOOK,
-    PREFIX,
-    TOGETHER,
-    UNWAIT,
-    UNWAIT_NODE,
-    WAITS,
-)
-from kvservice.dispatch.batch import Batch
+from kvservice.commands.internal.blocked_clients import DOUBT, GIVE_BACK, LOOK, PREFIX, UNWAIT, UNWAIT_NODE, WAITS
 from kvservice.dispatch.clients.needed_keys import NeededKeys
+from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import LeadershipLost, OutcomeUnknownError
-from kvservice.protocol.encoding import encode_commands
+from kvservice.node.acl.users import Rights
 from kvservice.protocol.reply import ErrorReply, Pending, Reply, Status
 from kvservice.protocol.reply_codec import encode_replies
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import LEFT, NEVER_MS, ONCE, BlockedClientTable, is_null
 
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-
 RETRY_SECONDS: Final = 0.05
-"""After this what the log did not take is asked again; without a leader each attempt waits for one besides."""
+"""The delay before a failed command is sent again. Without a leader, each attempt also waits for one."""
 LATE_SECONDS: Final = 0.005
+"""How often a follower with replies to deliver checks whether it has caught up."""
 OLD_MS: Final = 300
 RETURNED_SECONDS: Final = 0.1
-"""A node that learns something so late was cut off, and waits so long before it passes it on: if the leader took it to
-be gone just now, it hears of that by then."""
+"""A follower that applies an entry older than OLD_MS was cut off, and delays the replies by this long. If the leader
+has just declared the follower dead, the entry that says so arrives in that time."""
 
 
 class BlockedClient:
-    """One of them."""
+    """One client and its blocking command."""
 
     __slots__ = ("args", "has_left", "is_in_log", "name", "pending", "session", "since_s", "snapshots", "spec")
 
@@ -76,119 +65,137 @@ class BlockedClient:
         self.name = b""
         self.pending = Pending()
         self.is_in_log = False
-        """Whether it is known to wait."""
+        """Whether the wait is known to have begun."""
         self.has_left = False
         self.snapshots = 0
-        """How many snapshots this node has loaded since the command was sent under this name."""
+        """How many snapshots this node has installed since the command was sent under this name."""
 
 
 class BlockedClients:
-    """Those of one node."""
+    """Sends the blocking commands of this node's clients, and answers them from the log."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
+    def __init__(
+        self,
+        runner: Runner,
+        status: ReplicaStatus,
+        ids: UniqueIds,
+        timers: Timers,
+        internal: InternalClient,
+        rights: Rights,
+        move_time: Callable[[], None],
+    ) -> None:
+        self._runner = runner
+        self._machine = machine = runner.machine
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._internal = internal
+        self._rights = rights
+        self._move_time = move_time
         self._clients: dict[bytes, BlockedClient] = {}
-        """By the names of their waits."""
+        """By the name of the wait."""
         self._by_session: dict[Session, BlockedClient] = {}
         self._late: dict[bytes, Reply] = {}
-        """Replies of the log that wait until this node has applied all that it knows to be committed."""
-        self._gone = DeadNodes(service)
-        self._needed = NeededKeys(service)
+        """Replies that a follower keeps until it has applied every entry that it knows to be committed."""
+        self._dead_nodes = DeadNodes(status, ids, timers)
+        self._needed = NeededKeys(machine, internal)
         self._armed_ms = NEVER_MS
-        """When the timer of the first deadline is due."""
-        self._table = table = service.machine.context.tables.of(BlockedClientTable)
+        """When the timer for the earliest timeout fires."""
+        self._table = table = machine.context.tables.of(BlockedClientTable)
         table.on_end = self._ended
         table.on_take_back = self._taken_back
         table.on_refuse = self._refused
         table.on_due = self._arm
-        table.on_taken = self._look_again
-        service.this_node.rights.on_change.append(self._rights_changed)
+        table.on_taken = self._snapshot_installed
+        rights.on_change.append(self._rights_changed)
 
     def wait(self, session: Session, spec: CommandSpec, args: Args) -> Pending:
-        """Run a blocking command of a client; the reply comes when there is something for it, or its time is over."""
-        client = BlockedClient(session, spec, args, self._service.forwarder.now())
+        """Start a blocking command. The reply comes when there is data for it, or when it times out."""
+        client = BlockedClient(session, spec, args, self._timers.now())
         self._by_session[session] = client
         if spec.blocking is not None and spec.blocking.needs_key:
             self._needed.add(session, spec.blocking.keys(args))
         if spec.blocking is not None and spec.blocking.fixed is not None:
-            self._look(client)
+            self._try_as_read(client)
         else:
-            self._ask(client)
+            self._send(client)
         return client.pending
 
     def waits(self, session: Session) -> bool:
-        """Tell whether a client waits."""
+        """Return whether a session is blocked."""
         return session in self._by_session
 
-    def left(self, session: Session) -> None:
-        """Learn that a client has gone."""
+    def disconnected(self, session: Session) -> None:
+        """End the wait of a session, if it has one, without answering."""
         client = self._by_session.pop(session, None)
         if client is not None:
             client.has_left = True
             self._needed.remove(session)
+            # If the command is still in flight, ``_note_waiting`` ends the wait once it has begun.
             if client.is_in_log:
                 self._end(client.name, b"TIMEOUT")
 
     def unblock(self, session: Session, *, by_error: bool) -> Pending:
-        """End the wait of a client that waits; the reply is 0 if something else ended it first."""
+        """End the wait of a blocked session, for CLIENT UNBLOCK. The reply is 0 if something else ended it first."""
         ended = Pending()
         command = [UNWAIT, b"ERROR" if by_error else b"TIMEOUT", self._by_session[session].name]
-        self._service.ask(0, [command], lambda replies: ended.resolve(replies[0]))
+        self._internal.ask(0, [command], lambda replies: ended.resolve(replies[0]))
         return ended
 
     def _rights_changed(self) -> None:
-        # Not at once: an entry is being applied.
+        # Deferred, because an entry is being applied.
         if self._by_session:
-            self._service.after(0, self._refuse_forbidden)
+            self._timers.after(0, self._refuse_forbidden)
 
     def _refuse_forbidden(self) -> None:
-        """End the waits of clients that have lost the right to what they wait for."""
+        """End the waits of clients whose ACL rules no longer allow their command."""
         for session, client in [*self._by_session.items()]:
-            # The session of a gRPC or HTTP call still has the rights with which it began.
-            self._service.this_node.rights.represent(session, session.user)
+            # The session of a gRPC or HTTP call still has the permissions with which it began.
+            self._rights.represent(session, session.user)
             if session.forbids is not None and (error := session.forbids(client.spec, client.args)) is not None:
-                self.left(session)
+                self.disconnected(session)
                 client.pending.resolve(ErrorReply(error))
 
-    # -- asking -------------------------------------------------------------------------------------------------------
+    # -- sending ------------------------------------------------------------------------------------------------------
 
-    def _look(self, client: BlockedClient) -> None:
-        """Let a command that changes nothing run as a read, and wait if there is nothing for it."""
+    def _try_as_read(self, client: BlockedClient) -> None:
+        """Run a command that changes nothing as a read, and begin a wait only if it finds nothing."""
 
-        def looked(replies: list[Reply]) -> None:
+        def answered(replies: list[Reply]) -> None:
             if client.has_left:
                 return
             match replies[0]:
                 case [0, list(command)]:
+                    # Nothing yet. This command has "$" replaced by an id, so it misses nothing added from now on.
                     client.args = cast("Args", command)
-                    self._ask(client)
+                    self._send(client)
                 case [1, reply]:
                     self._answer_to(client, reply)
                 case refusal:
                     self._answer_to(client, refusal)
 
         command = [LOOK + client.spec.name.upper().encode(), *client.args]
-        self._service.ask(client.session.db, [command], looked)
+        self._internal.ask(client.session.db, [command], answered)
 
-    def _ask(self, client: BlockedClient) -> None:
-        service = self._service
-        client.name = service.watching.new_name()
+    def _send(self, client: BlockedClient) -> None:
+        """Send the command under a new name. The time that the client has already waited counts toward its timeout."""
+        client.name = self._ids.new_name()
         client.is_in_log, client.snapshots = False, 0
         self._clients[client.name] = client
-        waited_ms = int((service.forwarder.now() - client.since_s) * 1000)
+        waited_ms = int((self._timers.now() - client.since_s) * 1000)
         command = [PREFIX + client.spec.name.upper().encode(), client.name, b"%d" % waited_ms, *client.args]
-        service.ask(client.session.db, [command], partial(self._came, client.name))
+        self._internal.ask(client.session.db, [command], partial(self._leader_replied, client.name))
 
-    def _came(self, name: bytes, replies: list[Reply]) -> None:
-        """Take the leader's reply, which the log may have told already."""
+    def _leader_replied(self, name: bytes, replies: list[Reply]) -> None:
         [reply] = replies
         client = self._clients.get(name)
         if client is None:
+            # This node's own log was faster than the leader's reply.
             return
         is_unknown = isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError)
-        # The end of the wait may have been among the entries that a snapshot has replaced.
+        # After a snapshot, WAITS may be out of date: the wait may have ended in the entries that were skipped.
         if is_unknown or (reply == WAITS and client.snapshots):
-            self._doubt(name)
+            self._resolve_doubt(name)
         elif reply == WAITS:
             self._note_waiting(client)
         else:
@@ -201,8 +208,8 @@ class BlockedClients:
         if client.has_left:
             self._end(client.name, b"TIMEOUT")
 
-    def _doubt(self, name: bytes) -> None:
-        """Let the log say what became of a command; it may still come to it, but no more after that."""
+    def _resolve_doubt(self, name: bytes) -> None:
+        """Find out through the log whether a wait has begun. If it has not, that entry ensures that it never will."""
         client = self._clients.get(name)
         if client is None:
             return
@@ -212,44 +219,48 @@ class BlockedClients:
             if name not in self._clients:
                 return
             if isinstance(replies[0], ErrorReply) or client.snapshots != snapshots:
-                self._service.after(RETRY_SECONDS, partial(self._doubt, name))
+                # There is no answer, or another snapshot may have made it out of date.
+                self._timers.after(RETRY_SECONDS, partial(self._resolve_doubt, name))
             elif replies[0]:
                 self._note_waiting(client)
+            # Otherwise there is no such wait, and ``_refused`` is called when this node applies the entry.
 
-        self._service.ask(0, [[DOUBT, name]], answered)
+        self._internal.ask(0, [[DOUBT, name]], answered)
 
     def _end(self, name: bytes, reason: bytes) -> None:
         def answered(replies: list[Reply]) -> None:
             if isinstance(replies[0], ErrorReply) and name in self._clients:
-                self._service.after(RETRY_SECONDS, partial(self._end, name, reason))
+                self._timers.after(RETRY_SECONDS, partial(self._end, name, reason))
 
-        self._service.ask(0, [[UNWAIT, reason, name]], answered)
+        self._internal.ask(0, [[UNWAIT, reason, name]], answered)
 
-    # -- what the log says --------------------------------------------------------------------------------------------
+    # -- what applied entries report ----------------------------------------------------------------------------------
 
     def _ended(self, name: bytes, reply: Reply) -> None:
-        """Take what the log says of a client; of other nodes' clients nothing is known here."""
+        """Take the reply to a wait that has ended. The table reports the waits of all nodes."""
         if name not in self._clients:
             return
-        if self._service.node.is_leader:
+        if self._status.node.is_leader:
             self._answer(name, reply)
             return
-        # A node that was cut off may learn next that it was taken to be gone, and that others got this.
+        # A follower first catches up. If it was cut off, a later entry may say that it was declared dead, and that
+        # this element went to another client.
         if not self._late:
-            service = self._service
-            age_ms = service.runner.wall_clock_ms() - service.machine.clock.stamp_ms
-            service.after(RETURNED_SECONDS if age_ms >= OLD_MS else 0, self._answer_late)
+            age_ms = self._timers.wall_clock_ms() - self._machine.clock.stamp_ms
+            self._timers.after(RETURNED_SECONDS if age_ms >= OLD_MS else 0, self._answer_late)
         self._late[name] = reply
 
     def _answer_late(self) -> None:
-        if self._service.node.lag_entries != 0 or self._service.node.is_restoring:
-            self._service.after(LATE_SECONDS, self._answer_late)
+        node = self._status.node
+        if node.lag_entries != 0 or node.is_restoring:
+            self._timers.after(LATE_SECONDS, self._answer_late)
             return
         late, self._late = self._late, {}
         for name, reply in late.items():
             self._answer(name, reply)
 
     def _taken_back(self, name: bytes) -> None:
+        """Discard a reply that was not delivered yet, because its element has been pushed back."""
         if name in self._clients:
             self._late[name] = LEFT
 
@@ -258,12 +269,14 @@ class BlockedClients:
         if client is None:
             return
         if client.has_left or client.session.is_closed:
+            # Nobody will read the reply, so an element that was popped for it would be lost.
             blocking = client.spec.blocking
-            is_taken = blocking is not None and blocking.give_back is not None
-            if is_taken and not is_null(reply) and not isinstance(reply, (ErrorReply, Status)):
+            pops = blocking is not None and blocking.give_back is not None
+            if pops and not is_null(reply) and not isinstance(reply, (ErrorReply, Status)):
                 self._give_back(client, reply)
         elif reply == LEFT:
-            self._ask(client)
+            # The wait ended, or never began, without a result for the client, which is still there.
+            self._send(client)
         else:
             self._answer_to(client, reply)
 
@@ -271,88 +284,84 @@ class BlockedClients:
         del self._by_session[client.session]
         self._needed.remove(client.session)
         if not isinstance(reply, ErrorReply):
-            self._service.runner.on_write_answered(None)
+            self._runner.on_write_answered(None)
         client.pending.resolve(reply)
 
     def _give_back(self, client: BlockedClient, reply: Reply) -> None:
-        """Put back what nobody is there to take; a request id lets it be sent again until it has happened."""
-        service = self._service
+        """Push back what was popped for a client that has gone. A request id makes it safe to retry."""
         command = [GIVE_BACK, encode_replies([reply]), *client.args]
-        spec = service.table.find_any(GIVE_BACK)
+        spec = self._machine.table.find_any(GIVE_BACK)
         assert spec is not None
 
         def answered(replies: list[Reply]) -> None:
             if isinstance(replies[0], ErrorReply):
-                service.after(RETRY_SECONDS, partial(self._give_back, client, reply))
+                self._timers.after(RETRY_SECONDS, partial(self._give_back, client, reply))
 
-        service.ask(client.session.db, [request_ids.wrapped(client.name, spec, command)], answered)
+        self._internal.ask(client.session.db, [request_ids.wrapped(client.name, spec, command)], answered)
 
     def _refused(self, name: bytes) -> None:
-        """Ask anew what was lost on its way; not what the log has told of before, which is about to be answered."""
+        """Handle a wait that ``_resolve_doubt`` did not find: the command was lost, or a snapshot hides its end."""
         client = self._clients.get(name)
         if client is None or name in self._late:
+            # It was not found because it had ended, and its reply has been or is about to be delivered.
             return
         self._ended(name, self._outcome_by_snapshot(client) if client.snapshots else LEFT)
 
-    def _look_again(self) -> None:
-        """Learn that the state was replaced, and with it perhaps what would have ended some waits."""
+    def _snapshot_installed(self) -> None:
+        """End the waits that ended in entries which this node has skipped."""
         for name, client in list(self._clients.items()):
             client.snapshots += 1
-            has_come = client.is_in_log or name in self._late or self._table.is_refused(name)
-            if has_come and name not in self._table:
+            # A command that is still in flight is not in the table either. ``_leader_replied`` takes care of it.
+            is_decided = client.is_in_log or name in self._late or self._table.is_refused(name)
+            if is_decided and name not in self._table:
                 self._ended(name, self._outcome_by_snapshot(client))
 
     def _outcome_by_snapshot(self, client: BlockedClient) -> Reply:
-        """Return the reply for a client that does not wait, and whose command may have run in entries never seen."""
+        """Return the reply for a client that is not waiting, and whose command may have run in skipped entries."""
         if (given := self._table.given_to(client.name)) is not None:
             return given.reply
-        # A command that changes nothing, or has a request id, may run again.
+        # A command that changes nothing, or has a request id, is safe to run again.
         blocking = client.spec.blocking
         is_repeatable = (blocking is not None and blocking.fixed is not None) or client.args[0].startswith(ONCE)
         return LEFT if is_repeatable else ErrorReply(LeadershipLost())
 
-    # -- nodes that are gone ------------------------------------------------------------------------------------------
+    # -- dead nodes ---------------------------------------------------------------------------------------------------
 
     def tidy(self) -> None:
-        """End the waits of clients whose node is gone, and of those whose stream has expired."""
-        self._needed.look()
-        for life, index in self._gone.among(self._table.lives):
-            self._end_life(life, index)
+        """End the waits of clients whose node is dead, and of those whose stream has expired."""
+        self._needed.check()
+        for incarnation, index in self._dead_nodes.among(self._table.lives):
+            self._end_incarnation(incarnation, index)
 
-    def send_away(self) -> None:
-        """Let this node's clients wait here no more: it is about to stop. What they got they keep."""
+    def end_all(self) -> None:
+        """End all waits of this node, which is about to stop. Nothing that its clients were served is pushed back."""
         if self._clients:
-            self._end_life(self._service.watching.life, NEVER_MS)
+            self._end_incarnation(self._ids.incarnation, NEVER_MS)
 
-    def _end_life(self, life: bytes, index: int) -> None:
-        self._service.ask(0, [[UNWAIT_NODE, life, b"%d" % index]], lambda _replies: None)
+    def _end_incarnation(self, incarnation: bytes, index: int) -> None:
+        self._internal.ask(0, [[UNWAIT_NODE, incarnation, b"%d" % index]], lambda _replies: None)
 
-    # -- deadlines ----------------------------------------------------------------------------------------------------
+    # -- timeouts -----------------------------------------------------------------------------------------------------
 
     def _arm(self) -> None:
-        """Look when the first deadline is due."""
+        """Set the timer for the earliest timeout of any node's client."""
         due_ms = self._table.due_ms
         if due_ms not in (self._armed_ms, NEVER_MS):
             self._armed_ms = due_ms
-            left_ms = max(0, due_ms - self._service.runner.wall_clock_ms())
-            self._service.after(left_ms / 1000, partial(self._due, due_ms))
+            left_ms = max(0, due_ms - self._timers.wall_clock_ms())
+            self._timers.after(left_ms / 1000, partial(self._due, due_ms))
 
     def _due(self, due_ms: int) -> None:
-        """Bring time into the log if a deadline has passed, and this node leads."""
+        """Have the leader propose an entry with a new timestamp, because waits time out only by the log's time."""
         if due_ms != self._armed_ms:
+            # A newer timer has replaced this one.
             return
         self._armed_ms = NEVER_MS
-        service = self._service
-        if self._table.due_ms > service.runner.wall_clock_ms():
+        if self._table.due_ms > self._timers.wall_clock_ms():
+            # That wait has ended in the meantime, or the timer fired early.
             self._arm()
             return
-        service.move_time()
+        self._move_time()
+        # The entry may be lost, or this node may become the leader only later.
         self._armed_ms = self._table.due_ms
-        service.after(RETRY_SECONDS, partial(self._due, self._armed_ms))
-
-
-def let_wait(machine: Machine, batch: Batch) -> None:
-    """Let nobody be served before the end of an entry of scripts: all of it has run, and each has found what it did."""
-    if len(machine.tables.of(BlockedClientTable)):
-        batch.payload.insert(0, encode_commands([[TOGETHER]]))
-        batch.written.insert(0, (0, [machine.table.spec_for([TOGETHER])], [[TOGETHER]]))
+        self._timers.after(RETRY_SECONDS, partial(self._due, self._armed_ms))

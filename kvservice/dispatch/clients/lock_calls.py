@@ -1,52 +1,51 @@
-"""This node's calls that wait for a lock: what they ask for, and what becomes of it.
+"""This node's calls that wait for a lock.
 
-A call goes into the log under a name, whoever leads. What becomes of it stands in the log as well, so it is this node's
-own log that answers it, and a failover is a pause for it::
+A call goes into the log under a unique name. Its outcome is decided by the log too, so this node answers the call as it
+applies entries, and a failover only delays it::
 
-    asked ── free, or held by its lease ──► answered with the token
+    sent ── lock is free, or held by the same lease ──► answered with the fencing token
       ├── refused ──► answered
-      ├── outcome unknown ──► asks again: for one lease and one name of a call that does no harm
-      └── waits ──┬── its turn has come ──► answered with the token
-                  ├── its lease has ended ──► answered with LEASE_NOT_FOUND
-                  └── its time is over, its client has gone, or the node stops ──► takes its place back by an entry
+      ├── outcome unknown ──► sent again, which is harmless with the same lease and name
+      └── queued ──┬── it gets the lock ──► answered with the fencing token
+                   ├── its lease ends ──► answered with LEASE_NOT_FOUND
+                   └── it times out, its client disconnects, or the node stops ──► an entry takes it out of the queue
 
-A lock that came too late for a call, because that had ended, stays with its lease. The client may have asked again by
-then, on another node, and have been told the same token: to let go would take from it what it believes to have. Who has
-lost interest says so by Unlock, or lets the lease end.
+If the lock is granted after the call has ended, the lease keeps it. By then the client may have retried on another node
+and received the same token, so releasing the lock would take it from a client that believes it holds it. A client that
+no longer wants the lock calls Unlock, or lets the lease expire.
 
-An entry that was lost on its way may come when its call has ended. Its place in the queue then ends with its lease.
+A delayed entry may be applied after its call has ended. Its place in the queue then lasts until its lease ends.
 
-Guarantees: a call is answered once. Who waits costs nothing until something happens.
-Leaves to the caller: how long to wait (``Pending.give_up``).
+Guarantees: a call is answered once. Waiting calls are not polled.
+Leaves to the caller: the timeout (``Pending.give_up``).
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvservice.commands.internal.blocked_clients import WAITS
 from kvservice.commands.internal.locks import LEAVE, LOCK
-from kvservice.dispatch.inner_caller import InnerCaller
+from kvservice.dispatch.internal_client import InternalClient, InternalSession
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError, ShuttingDown
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
 from kvservice.state_machine.tables.leases import LeaseTable
 
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-
 RETRY_SECONDS: Final = 0.05
-"""The pause after the log did not take something; without a leader each attempt waits for one besides."""
+"""The delay before a failed command is sent again. Without a leader, each attempt also waits for one."""
 
 
 class LockCall:
-    """One call."""
+    """One call that wants a lock for a lease."""
 
     __slots__ = (
-        "asking", "farewell", "has_left", "is_doubtful", "is_in_log", "is_outdated", "lease", "lock", "name", "pending",
-        "session",
+        "final_reply", "has_left", "is_doubtful", "is_in_log", "is_outdated", "lease", "lock", "name", "pending",
+        "request", "session",
     )  # fmt: skip
 
     def __init__(self, session: Session, name: bytes, lock: bytes, lease: bytes) -> None:
@@ -55,114 +54,119 @@ class LockCall:
         self.lock = lock
         self.lease = lease
         self.pending = Pending(is_timed=True)
-        self.asking: InnerCaller | None = None
-        """Who asks for it."""
+        self.request: InternalSession | None = None
+        """The session of the latest attempt."""
         self.is_in_log = False
-        """Whether it is known to wait."""
+        """Whether the call is known to be in the lock's queue."""
         self.is_doubtful = False
-        """Whether it may wait: the fate of a question was unknown."""
+        """Whether the call may be in the queue, because the outcome of an attempt was unknown."""
         self.is_outdated = False
-        """Whether a snapshot was loaded since it asked: its turn may have come in entries that this node never saw."""
+        """Whether a snapshot was installed since the attempt. The skipped entries may have granted the lock."""
         self.has_left = False
-        """Whether it wants its place no more."""
-        self.farewell: Reply = 0
-        """What it is answered then, if its lease does not hold the lock by that time."""
+        """Whether the call has timed out or was cancelled."""
+        self.final_reply: Reply = 0
+        """The reply in that case, unless its lease holds the lock by then."""
 
     def command(self, name: bytes) -> Args:
-        """Return a command about it."""
+        """Return the internal command of this name for the call."""
         return [name, self.lock, self.lease, self.name]
 
 
 class LockCalls:
-    """Those of one node."""
+    """Sends the lock calls of this node's clients, and answers them from the log."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
+    def __init__(
+        self, runner: Runner, status: ReplicaStatus, ids: UniqueIds, timers: Timers, internal: InternalClient
+    ) -> None:
+        self._runner = runner
+        self._status = status
+        self._ids = ids
+        self._timers = timers
+        self._internal = internal
         self._calls: dict[bytes, LockCall] = {}
         self._by_session: dict[Session, LockCall] = {}
-        self._table = service.machine.tables.of(LeaseTable)
+        self._table = runner.machine.tables.of(LeaseTable)
         self._table.locks.on_end = self._ended
-        self._table.on_taken = self._look_again
+        self._table.on_taken = self._snapshot_installed
 
     def wait(self, session: Session, lock: bytes, lease: bytes) -> Pending:
-        """Take a lock for a lease, now or when it is its turn."""
-        call = LockCall(session, self._service.watching.new_name(), lock, lease)
+        """Acquire a lock for a lease, waiting in the lock's queue if necessary."""
+        call = LockCall(session, self._ids.new_name(), lock, lease)
         self._calls[call.name] = self._by_session[session] = call
         call.pending.give_up = partial(self._leave, call)
-        self._ask(call)
+        self._send(call)
         return call.pending
 
-    def left(self, session: Session) -> None:
-        """Learn that a client has gone."""
+    def disconnected(self, session: Session) -> None:
+        """Cancel the call of a session, if it has one."""
         if (call := self._by_session.get(session)) is not None:
             self._leave(call)
 
-    def send_away(self, error: RedanError | None = None) -> None:
-        """Let nobody wait here any more: the node is about to stop, or to refuse with ``error``."""
+    def end_all(self, error: RedanError | None = None) -> None:
+        """Cancel all calls, because the node is about to stop, or to refuse commands with ``error``."""
         for call in [*self._calls.values()]:
-            call.farewell = ErrorReply(error or ShuttingDown())
+            call.final_reply = ErrorReply(error or ShuttingDown())
             self._leave(call)
 
-    def _ask(self, call: LockCall) -> None:
+    def _send(self, call: LockCall) -> None:
         call.is_outdated = False
-        call.asking = InnerCaller(self._service, 0, partial(self._came, call))
-        call.asking.ask([call.command(LOCK)])
+        call.request = self._internal.new_session(0)
+        self._internal.ask(0, [call.command(LOCK)], partial(self._leader_replied, call), call.request)
 
-    def _came(self, call: LockCall, replies: list[Reply]) -> None:
-        """Take the leader's reply, which the log may have told already."""
+    def _leader_replied(self, call: LockCall, replies: list[Reply]) -> None:
+        """Take the leader's reply, unless this node's own log has answered the call already."""
         [reply] = replies
         if call.name not in self._calls:
             return
         if reply == WAITS and call.is_outdated:
             call.is_doubtful = True
-            self._go_on(call)
+            self._retry(call)
         elif reply == WAITS:
             call.is_in_log = True
             if call.has_left:
-                self._take_back(call)
-        elif isinstance(reply, ErrorReply) and self._is_open(call, reply.cause):
+                self._dequeue(call)
+        elif isinstance(reply, ErrorReply) and self._may_be_queued(call, reply.cause):
             call.is_doubtful = True
-            self._service.after(RETRY_SECONDS, partial(self._go_on, call))
+            self._timers.after(RETRY_SECONDS, partial(self._retry, call))
         else:
             self._answer(call.name, reply)
 
-    def _is_open(self, call: LockCall, error: RedanError) -> bool:
-        """Tell whether a call may wait in the log for all that its newest error says."""
+    def _may_be_queued(self, call: LockCall, error: RedanError) -> bool:
+        """Return whether a call may be in the queue despite an error, through this attempt or an earlier one."""
         return isinstance(error, OutcomeUnknownError) or (call.is_doubtful and isinstance(error, NotAppliedError))
 
-    def _go_on(self, call: LockCall) -> None:
-        """Ask again what the log may not have taken."""
+    def _retry(self, call: LockCall) -> None:
         if call.name in self._calls:
-            (self._take_back if call.has_left else self._ask)(call)
+            (self._dequeue if call.has_left else self._send)(call)
 
     def _leave(self, call: LockCall) -> None:
-        """Let a call wait no more."""
+        """Cancel a call. If an attempt is in flight, ``_leader_replied`` finishes the cancellation."""
         if not call.has_left:
             call.has_left = True
             if call.is_in_log:
-                self._take_back(call)
-            elif call.asking is not None:
-                # What waits for a leader is not sent any more.
-                call.asking.due_s = 0.0
+                self._dequeue(call)
+            elif call.request is not None:
+                # An attempt that is still waiting for a leader is now past its deadline, and will not be sent.
+                call.request.due_s = 0.0
 
-    def _take_back(self, call: LockCall) -> None:
-        """Take the place of a call back; the reply says whether its lease holds the lock by now."""
+    def _dequeue(self, call: LockCall) -> None:
+        """Take a call out of the queue. The reply says whether its lease holds the lock by now."""
 
         def answered(replies: list[Reply]) -> None:
-            if isinstance(replies[0], ErrorReply) and self._service.refusal is None:
-                self._service.after(RETRY_SECONDS, partial(self._go_on, call))
+            if isinstance(replies[0], ErrorReply) and self._status.refusal is None:
+                self._timers.after(RETRY_SECONDS, partial(self._retry, call))
             else:
-                # A node that stops asks no more, and its clients do: the error says so.
-                self._answer(call.name, replies[0] or call.farewell)
+                # A node that is stopping does not retry. The error makes its client retry elsewhere.
+                self._answer(call.name, replies[0] or call.final_reply)
 
-        self._service.ask(0, [call.command(LEAVE)], answered)
+        self._internal.ask(0, [call.command(LEAVE)], answered)
 
-    # -- what the log says --------------------------------------------------------------------------------------------
+    # -- what applied entries report ----------------------------------------------------------------------------------
 
     def _ended(self, name: bytes, reply: Reply) -> None:
-        """Take what the log says of a call; of other nodes' calls nothing is known here."""
+        """Take the reply to a call that has left the queue. The table reports the calls of all nodes."""
         call = self._calls.get(name)
-        # Who has left has asked for this, and gets the reply to that.
+        # For a cancelled call, 0 is the effect of its own LEAVE, and ``_dequeue`` answers it.
         if call is not None and not (call.has_left and reply == 0):
             self._answer(name, reply)
 
@@ -171,13 +175,13 @@ class LockCalls:
         if call is not None:
             del self._by_session[call.session]
             if not isinstance(reply, ErrorReply):
-                self._service.runner.on_write_answered(None)
+                self._runner.on_write_answered(None)
             call.pending.resolve(reply)
 
-    def _look_again(self) -> None:
-        """Learn that the state was replaced, and with it perhaps what would have answered some calls."""
+    def _snapshot_installed(self) -> None:
+        """Retry the calls that left the queue in entries which this node has skipped."""
         for name, call in self._calls.items():
             call.is_outdated = True
             if call.is_in_log and not call.has_left and not self._table.locks.is_waiting(name):
                 call.is_in_log, call.is_doubtful = False, True
-                self._service.after(0, partial(self._go_on, call))
+                self._timers.after(0, partial(self._retry, call))

@@ -1,11 +1,11 @@
 """MONITOR: a line for each command that this node's clients send.
 
-While somebody watches, every command is looked at by itself (dispatch/service) and the compiled front stands aside.
-Scripts run on the leader, so the commands that they call are shown there, whichever node their client asked.
+While there is a monitor, the fast paths are off and commands are admitted one by one (dispatch/connections). Scripts
+run on the leader, so the commands that they call are shown there, whichever node their client is connected to.
 
-Guarantees: no password is shown. A watching client gets its own reply before the line of its command, unless
-the lines of that turn are longer than WAITING_BYTES_MAX.
-Leaves to the caller: telling each command once.
+Guarantees: no password is shown. A monitor gets the reply to its own command before the line that shows it, unless the
+lines of that event-loop turn exceed WAITING_BYTES_MAX.
+Leaves to the caller: reporting each command once.
 Reference: Redis ``replicationFeedMonitors``.
 """
 
@@ -22,7 +22,7 @@ from kvservice.protocol.table import Args, CommandSpec, CommandTable
 from kvservice.protocol.transaction import Transaction
 
 WAITING_BYTES_MAX: Final = 1024 * 1024
-"""More lines than this do not wait for the end of the turn: only a connection can count and limit them."""
+"""Beyond this, lines are sent before the end of the turn, so that the connection's output limit applies to them."""
 
 _ESCAPES = {
     **{byte: f"\\x{byte:02x}" for byte in range(256)},
@@ -32,7 +32,7 @@ _ESCAPES = {
 
 
 class Monitors:
-    """Those who watch one node."""
+    """The sessions that have sent MONITOR to this node."""
 
     def __init__(self, table: CommandTable, call_soon: Callable[[Callable[[], None]], object]) -> None:
         self._table = table
@@ -41,28 +41,23 @@ class Monitors:
         self._lines: list[str] = []
         self._waiting_bytes = 0
 
-    @property
-    def are_there(self) -> bool:
-        """Whether anybody watches."""
-        return bool(self.sessions)
-
     def add(self, session: Session) -> None:
-        """Show a session what others do, from now on."""
+        """Make a session a monitor."""
         self.sessions[session] = None
         session.is_monitor = True
         session.look_at_state()
 
-    def left(self, session: Session) -> None:
-        """Show it nothing any more."""
+    def remove(self, session: Session) -> None:
+        """Stop showing commands to a session, if it is a monitor."""
         if session in self.sessions:
             del self.sessions[session]
             session.is_monitor = False
             session.look_at_state()
 
     def note(self, session: Session, args: Args, answer: object, transaction: Transaction | None) -> None:
-        """Show a command that was taken; ``answer`` is what it has got already, ``transaction`` what it belongs to.
+        """Show an admitted command. ``answer`` is its reply if admission gave one; ``transaction`` is the open MULTI.
 
-        What was refused is not shown, and what is queued is shown in front of EXEC.
+        Refused commands are not shown. Queued commands are shown just before their EXEC.
         """
         if not session.address or answer is QUEUED or isinstance(answer, ErrorReply):
             return
@@ -105,12 +100,12 @@ class Monitors:
             self._fail(error)
 
     def _fail(self, error: Exception) -> None:
-        """Close those who watch, since they would miss a line. The command that they were to see is not at fault."""
+        """Close the monitors, because they would miss a line. The command being shown is not affected."""
         for session in [*self.sessions]:
             session.reply_failed(error)
 
 
 def _is_hidden(spec: CommandSpec, args: Args) -> bool:
-    """Tell whether a command is not for all eyes, as Redis judges it."""
+    """Return whether Redis hides a command from MONITOR."""
     leaf = spec.subcommands.get(args[1].upper(), spec) if len(args) > 1 else spec
     return not {"admin", "skip_monitor"}.isdisjoint(leaf.flags) and not spec.is_script

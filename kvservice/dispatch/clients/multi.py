@@ -1,36 +1,36 @@
-"""MULTI, EXEC, DISCARD, WATCH and UNWATCH at the node that is asked: what a caller sends is queued in its session.
+"""MULTI, EXEC, DISCARD, WATCH and UNWATCH on the node that the client is connected to.
 
-A transaction leaves as one command (commands/internal/transactions), which goes the way of writes, or of reads if it
-changes nothing. If it holds commands about this node (CONFIG, CLIENT, SELECT …) too, these run here once the others
-have, and their replies take their places.
+Commands after MULTI are queued in the session. EXEC turns them into one internal command
+(commands/internal/transactions), which is routed as a write, or as a read if it changes nothing. Node commands in a
+transaction (CONFIG, CLIENT, SELECT …) run on this node after the data commands, and all replies keep their positions.
 
-Guarantees: what cannot be queued is refused at once, and EXEC runs nothing then.
-Leaves to the caller: what every command is checked for (dispatch/service).
+Guarantees: a command that cannot be queued is refused at once, and EXEC then runs nothing.
+Leaves to the caller: the checks that apply to every command (dispatch/admitter).
 Reference: Redis ``multi.c``, and ``rejectCommand`` in ``server.c``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, NamedTuple, cast
 
 from kvservice.commands.internal.transactions import Whole, composed, encoded, name_for
 from kvservice.dispatch.admission import ANSWERED, QUEUED_BYTES_MAX, answered, ping_of_subscriber
-from kvservice.dispatch.inner_caller import InnerCaller
-from kvservice.dispatch.server_call import ServerCall
+from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import OutcomeUnknownError, RedanError, RequestError, TransactionAborted
+from kvservice.node.ports import ServerCall
 from kvservice.protocol.encoding import encode_command, encode_resp2
 from kvservice.protocol.reply import OK, QUEUED, Encoded, ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import NAME_OF, Args, CommandSpec
 from kvservice.protocol.transaction import Transaction
 
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
-"""Row and arguments to run, or why nothing runs."""
+"""The spec and the arguments to run, and the error if the command is refused."""
 
 NEVER_QUEUED: Final = frozenset({"quit", "reset"})
 
@@ -39,12 +39,12 @@ MULTIS: Final = ([b"MULTI"], [b"multi"])
 EXECS: Final = ([b"EXEC"], [b"exec"])
 MULTI_RESP: Final = encode_command(MULTIS[0])
 EXEC_RESP: Final = encode_command(EXECS[0])
-BEGUN: Final = answered(OK)
-WAITS: Final = answered(QUEUED)
+ANSWER_OK: Final = answered(OK)
+ANSWER_QUEUED: Final = answered(QUEUED)
 
 SHAPES_MAX: Final = 256
 SHAPE_COMMANDS_MAX: Final = 100
-"""Programs send a few shapes again and again. So many of them, of so many commands, take less than 2 MB."""
+"""Applications repeat a few shapes. A cache of SHAPES_MAX shapes of this many commands takes less than 2 MB."""
 
 
 class Shape(NamedTuple):
@@ -52,7 +52,7 @@ class Shape(NamedTuple):
 
     name: bytes
     spec: CommandSpec
-    """Name and row of the one command that they become."""
+    """The name and the spec of the internal command that they become."""
     level: int
     """The feature level that they need."""
     answers: Args
@@ -60,15 +60,23 @@ class Shape(NamedTuple):
 
 
 class Transactions:
-    """Those of one node's callers."""
+    """Queues and admits the transactions of this node's sessions."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._watching = service.watching
+    def __init__(
+        self,
+        replica: Replica,
+        watches: ClientWatches,
+        monitors: Monitors,
+        refusal_of: Callable[[Session, CommandSpec, Args], RedanError | None],
+    ) -> None:
+        self._replica = replica
+        self._watches = watches
+        self._monitors = monitors
+        self._refusal_of = refusal_of
         self._shapes: dict[tuple[bytes | int, ...], Shape] = {}
 
     def admit(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
-        """Take a command that is sent within a transaction, or is about one; ``error`` is why it may not run."""
+        """Admit a command that is inside a transaction or controls one. ``error`` is its refusal so far, if any."""
         transaction = session.transaction
         name = spec.name if spec is not None else ""
         match name:
@@ -81,14 +89,14 @@ class Transactions:
             case "watch" if error is None:
                 return self._watch(session, spec, args)
             case "unwatch" if error is None and transaction is None:
-                self._watching.end(session)
+                self._watches.end(session)
                 self._count(spec)
-                return ANSWERED, BEGUN, None
+                return ANSWERED, ANSWER_OK, None
             case "reset":
                 self.end(session)
                 return spec, args, error
         if transaction is None:
-            # A whole transaction, of another node's caller or of one that is code of this node.
+            # A transaction may also arrive as one internal command: forwarded, or from code in this node.
             is_whole = spec is not None and spec.inside is not None
             return spec, args, discarded(error) if error is not None and is_whole else error
         if name in NEVER_QUEUED:
@@ -99,39 +107,39 @@ class Transactions:
         if error is not None:
             transaction.spoil()
             return spec, args, error
-        return ANSWERED, WAITS, None
+        return ANSWERED, ANSWER_QUEUED, None
 
-    def take_whole(self, session: Session, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
-        """Take a transaction that came in one piece and has nothing unusual in it; tell whether it was one. Hot.
+    def submit_whole(self, session: Session, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
+        """Dispatch a pipelined MULTI … EXEC of fast-path commands; return False if ``commands`` is not one. Hot.
 
-        It does at once for all commands what ``admit`` does for each. ``raw`` is their RESP if it is at hand.
+        This does for the whole transaction what ``admit`` does command by command. ``raw`` is its RESP, if known.
         """
         if commands[0] not in MULTIS or commands[-1] not in EXECS or not session.takes_fast_path or session.watch:
             return False
-        service = self._service
+        replica = self._replica
         inside = commands[1:-1]
         words = (*map(NAME_OF, inside), *map(len, inside))
         shape = self._shapes.get(words) or self._shape_of(words, inside)
         if shape is None:
             return False
         whole = Whole(shape.name, b"", inside)
-        if not self._is_usual(session, shape, len(raw) if raw is not None else sum(map(len, whole))):
+        if not self._may_use_fast_path(session, shape, len(raw) if raw is not None else sum(map(len, whole))):
             return False
-        service.stats.ran(service.table.by_name[b"MULTI"], 1, 0, 0)
+        replica.stats.ran(replica.table.by_name[b"MULTI"], 1, 0, 0)
         payload = b""
         if shape.spec.is_write:
             payload = encoded(whole, raw[len(MULTI_RESP) : -len(EXEC_RESP)] if raw is not None else b"")
         if raw is not None and session.fd >= 0 and session.reply_mode == "on":
-            # Nobody counts the replies on their way to a socket, so those that are known already go as one.
-            service.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
+            # A socket does not count replies, so +OK and all +QUEUED can go as one pre-encoded reply.
+            replica.dispatch(session, [ANSWERED, shape.spec], [shape.answers, whole], arrived_ns, payload)
         else:
             specs = [*[ANSWERED] * (len(inside) + 1), shape.spec]
-            service.dispatch(session, specs, [BEGUN, *[WAITS] * len(inside), whole], arrived_ns, payload)
+            replica.dispatch(session, specs, [ANSWER_OK, *[ANSWER_QUEUED] * len(inside), whole], arrived_ns, payload)
         return True
 
     def _shape_of(self, words: tuple[bytes | int, ...], inside: list[Args]) -> Shape | None:
-        """Return what follows from the names and lengths of commands; None unless all are plain."""
-        table = self._service.table
+        """Compute and cache the shape of a transaction; None unless all its commands take the fast path."""
+        table = self._replica.table
         specs: set[CommandSpec] = set()
         for name, length in set(zip(words, words[len(inside) :], strict=False)):
             spec = table.by_name.get(cast("bytes", name))
@@ -144,33 +152,33 @@ class Transactions:
                 return None
             specs.add(spec)
         name = name_for(specs, is_watching=False)
-        its_spec = table.find_any(name)
-        assert its_spec is not None
-        level = max(spec.level for spec in (its_spec, *specs))
+        internal_spec = table.find_any(name)
+        assert internal_spec is not None
+        level = max(spec.level for spec in (internal_spec, *specs))
         answers = Encoded(encode_resp2([OK, *[QUEUED] * len(inside)]))
-        shape = Shape(name, its_spec, level, answered(cast("Reply", answers)))
+        shape = Shape(name, internal_spec, level, answered(cast("Reply", answers)))
         if len(inside) <= SHAPE_COMMANDS_MAX:
             if len(self._shapes) >= SHAPES_MAX:
                 self._shapes.clear()
             self._shapes[words] = shape
         return shape
 
-    def _is_usual(self, session: Session, shape: Shape, size_bytes: int) -> bool:
-        """Tell whether the node takes every plain command now, and no argument can be too long."""
-        service, config = self._service, self._service.config
+    def _may_use_fast_path(self, session: Session, shape: Shape, size_bytes: int) -> bool:
+        """Return whether admission cannot refuse or hold the transaction. If so, its memory is reserved."""
+        replica, status = self._replica, self._replica.status
         return (
-            service.refusal is None
-            and not service.monitors.sessions
-            and not service.holds.is_paused
-            and shape.level <= service.machine.level
-            and (not session.pending or service.router.may_write(session))
-            and service.node.bytes_pending <= QUEUED_BYTES_MAX
-            and size_bytes <= config.key_bytes_max
-            and (not service.maxmemory or not shape.spec.deny_oom or service.reserve(size_bytes))
+            status.refusal is None
+            and not self._monitors.sessions
+            and not replica.pauses.is_paused
+            and shape.level <= replica.machine.level
+            and (not session.pending or replica.router.may_write(session))
+            and status.node.bytes_pending <= QUEUED_BYTES_MAX
+            and size_bytes <= replica.config.key_bytes_max
+            and (not status.maxmemory or not shape.spec.deny_oom or replica.reserve(size_bytes))
         )
 
     def _queue(self, transaction: Transaction, spec: CommandSpec, args: Args) -> RedanError | None:
-        """Queue a command unless it may not be part of a transaction, or makes it too long."""
+        """Queue a command, or return the error if it is not allowed in a transaction."""
         if "no_multi" in spec.flags:
             return RequestError("Command not allowed inside a transaction")
         if not transaction.is_spoilt:
@@ -184,130 +192,139 @@ class Transactions:
             return spec, args, RequestError("MULTI calls can not be nested")
         session.transaction = Transaction()
         self._count(spec)
-        return ANSWERED, BEGUN, None
+        return ANSWERED, ANSWER_OK, None
 
     def _discard(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is None:
             return spec, args, RequestError("DISCARD without MULTI")
         self.end(session)
         self._count(spec)
-        return ANSWERED, BEGUN, None
+        return ANSWERED, ANSWER_OK, None
 
     def _watch(self, session: Session, spec: CommandSpec | None, args: Args) -> Admitted:
         if session.transaction is not None:
             return spec, args, RequestError("WATCH inside MULTI is not allowed")
-        args = self._watching.command(session, args[1:])
-        its_spec = self._service.table.find_any(args[0])
-        assert its_spec is not None
-        return its_spec, args, self._service.refusal_of(session, its_spec, args)
+        args = self._watches.command(session, args[1:])
+        internal_spec = self._replica.table.find_any(args[0])
+        assert internal_spec is not None
+        return internal_spec, args, self._refusal_of(session, internal_spec, args)
 
     def _exec(self, session: Session, spec: CommandSpec | None, args: Args, error: RedanError | None) -> Admitted:
         transaction = session.transaction
         if transaction is None:
             return spec, args, error or RequestError("EXEC without MULTI")
         if error is None and session.forbids is not None:
-            # Rights may have changed since the commands were queued.
+            # ACL rules may have changed since the commands were queued.
             error = next(filter(None, map(session.forbids, transaction.specs, transaction.commands)), None)
         if error is not None or transaction.is_spoilt:
             self.end(session)
             return spec, args, TransactionAborted() if error is None else discarded(error)
         if not all(queued.is_data for queued in set(transaction.specs)):
+            # EXEC runs as a node command then, and starts a MixedTransaction.
             return spec, args, None
-        watch = self._watching.take(session)
+        watch = self._watches.take(session)
         session.transaction = None
         if not transaction.specs and not watch:
             self._count(spec)
             return ANSWERED, answered([]), None
         whole = composed(watch, transaction.specs, transaction.commands)
-        its_spec = self._service.table.find_any(whole[0])
-        assert its_spec is not None
-        error = self._service.refusal_of(session, its_spec, whole)
+        internal_spec = self._replica.table.find_any(whole[0])
+        assert internal_spec is not None
+        error = self._refusal_of(session, internal_spec, whole)
         if error is None:
-            return its_spec, whole, None
-        self._watching.forget(watch)
-        return its_spec, whole, discarded(error)
+            return internal_spec, whole, None
+        self._watches.forget(watch)
+        return internal_spec, whole, discarded(error)
 
     def _count(self, spec: CommandSpec | None) -> None:
-        """Count a command that has run already, and taken no time."""
+        """Count a command that admission itself has carried out, as taking no time."""
         assert spec is not None
-        self._service.stats.ran(spec, 1, 0, 0)
+        self._replica.stats.ran(spec, 1, 0, 0)
 
     def end(self, session: Session) -> None:
-        """Forget what a caller has queued, and the keys that it watches."""
+        """Discard the queued commands of a session, and unwatch its keys."""
         session.transaction = None
-        self._watching.end(session)
+        self._watches.end(session)
 
 
 class MixedTransaction:
-    """One transaction that holds commands about this node."""
+    """The EXEC of a transaction that contains node commands."""
 
-    def __init__(self, service: Service, call: ServerCall) -> None:
+    def __init__(
+        self,
+        call: ServerCall,
+        watches: ClientWatches,
+        internal: InternalClient,
+        run_node_command: Callable[[ServerCall, CommandSpec, Args, int], Reply | Pending],
+    ) -> None:
         transaction = call.session.transaction
         assert transaction is not None
-        self._service = service
         self._call = call
+        self._watches = watches
+        self._internal = internal
+        self._run_node_command = run_node_command
         self._queued = iter(zip(transaction.specs, transaction.commands, strict=True))
         self._transaction = transaction
         self._answers: Iterator[Reply] = iter(())
-        """Replies of the commands on data, in order."""
+        """The replies of the data commands, in order."""
         self._replies: list[Reply] = []
         self._pending = Pending()
 
     def begin(self) -> Pending:
-        """Run the commands on data, as a whole; then the others."""
+        """Run the data commands atomically, and then the node commands."""
         session = self._call.session
-        watch = self._service.watching.take(session)
+        watch = self._watches.take(session)
         specs, commands = [], []
         for spec, args in zip(self._transaction.specs, self._transaction.commands, strict=True):
-            if spec.is_data or self._is_choice(spec, args):
+            if spec.is_data or self._is_valid_select(spec, args):
                 specs.append(spec)
                 commands.append(args)
         if watch or any(spec.is_data for spec in specs):
-            caller = InnerCaller(self._service, session.db, self._came)
-            # Scripts are checked as they run, by the rights of their caller.
+            caller = self._internal.new_session(session.db)
+            # The commands that a script calls are checked as it runs, against the ACL rules of the client.
             caller.user, caller.forbids = session.user, session.forbids
             caller.look_at_state()
-            caller.ask([composed(watch, specs, commands)])
+            self._internal.ask(session.db, [composed(watch, specs, commands)], self._data_replied, caller)
         else:
-            self._came([[OK] * len(specs)])
+            self._data_replied([[OK] * len(specs)])
         return self._pending
 
-    def _is_choice(self, spec: CommandSpec, args: Args) -> bool:
-        """Tell whether a command chooses a database that exists: those behind it run there."""
-        databases = len(self._service.machine.databases)
+    def _is_valid_select(self, spec: CommandSpec, args: Args) -> bool:
+        """Return whether a command selects an existing database, in which the data commands after it must run."""
+        databases = len(self._call.node.machine.databases)
         return spec.name == "select" and args[1].isdigit() and int(args[1]) < databases
 
-    def _came(self, replies: list[Reply]) -> None:
+    def _data_replied(self, replies: list[Reply]) -> None:
         [reply] = replies
         if isinstance(reply, list):
             self._answers = iter(reply)
-            self._go_on()
+            self._continue()
             return
         session = self._call.session
         if isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError):
             session.is_in_doubt = True
         self._end(reply)
 
-    def _go_on(self, late: Reply | None = None) -> None:
-        """Answer one command behind the other; those about the node run now."""
+    def _continue(self) -> None:
+        """Collect the replies in the order of the queue, running each node command when its turn comes."""
         for spec, args in self._queued:
             if spec.is_data:
                 answer = next(self._answers)
                 is_confined = self._call.session.is_confined and spec.name == "ping"
                 self._replies.append(ping_of_subscriber(args) if is_confined else answer)
                 continue
-            if self._is_choice(spec, args):
+            if self._is_valid_select(spec, args):
                 next(self._answers)
-            reply = self._service.server_plane.run(self._call, spec, args, perf_counter_ns())
+            reply = self._run_node_command(self._call, spec, args, perf_counter_ns())
             if isinstance(reply, Pending):
-                reply.then(self._came_late)
+                reply.then(self._node_command_replied)
                 return
             self._replies.append(reply)
         self._end(self._replies)
 
-    def _came_late(self, reply: Reply) -> None:
+    def _node_command_replied(self, reply: Reply) -> None:
         self._replies.append(reply)
-        self._go_on()
+        self._continue()
 
     def _end(self, reply: Reply) -> None:
         self._call.session.transaction = None
@@ -315,5 +332,5 @@ class MixedTransaction:
 
 
 def discarded(error: RedanError) -> TransactionAborted:
-    """Return Redis's error for an EXEC that may not run itself."""
+    """Return Redis's error for an EXEC that is itself refused."""
     return TransactionAborted(f"Transaction discarded because of: {error.line.removeprefix('ERR ')}")

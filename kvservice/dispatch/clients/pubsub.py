@@ -1,53 +1,54 @@
-"""This node's subscribers: what they subscribe to, and the messages that they get.
+"""This node's Pub/Sub subscribers, and the delivery of messages to them.
 
-The log tells the cluster how many clients of this node each name has (commands/pubsub). A client is answered when this
-node applies that entry: it hears every message behind it, and none before. If the log cannot take it now, the client is
-answered all the same, for it hears from that moment on; the others learn its count later.
+The node reports through the log how many of its clients subscribe to each channel or pattern (commands/pubsub).
+SUBSCRIBE is answered when this node applies that entry, so the client receives every message after the entry and none
+before it. If the entry cannot be committed now, the subscription takes effect and is answered anyway, and the count is
+reported later.
 
-Messages wait until the callers of their entry have their replies, then leave together.
+Messages are collected while an entry is applied, and sent together after that entry's replies.
 
-Guarantees: each subscriber gets messages in the order of the log. Without subscribers a message costs one look.
-Leaves to the caller: holding back what a client sends behind SUBSCRIBE (dispatch/service).
+Guarantees: each subscriber receives messages in log order. With no subscribers, a message costs one lookup.
+Leaves to the caller: holding the commands that a client sends after SUBSCRIBE (dispatch/node_commands).
 Reference: Redis ``pubsub.c``.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvservice.commands.base.glob import literal_start, matcher
 from kvservice.commands.pubsub import HEAR, HEAR_NOT
+from kvservice.dispatch.internal_client import InternalClient
 from kvservice.dispatch.leader.dead_nodes import DeadNodes
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.protocol.encoding import encode_command
 from kvservice.protocol.reply import ErrorReply, Pending, PushReply, Reply, Several
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.notifications import EVERY_KEY
 from kvservice.state_machine.tables.subscriptions import CHANNEL, PATTERN, SHARD, Subscriptions
 
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-
 RETRY_SECONDS: Final = 0.2
 NAMES_MAX: Final = 1000
-"""So many names one command of the log tells of."""
-LOOKED_AT_MAX: Final = 64
-"""Among more names than these it is quicker to tell every event than to find out who hears which."""
+"""Channels and patterns per internal command."""
+FILTERED_NAMES_MAX: Final = 64
+"""With more subscribed names than this, publishing every keyspace notification is cheaper than filtering them."""
 MESSAGE: Final = {CHANNEL: b"message", SHARD: b"smessage"}
 WORDS: Final = {CHANNEL: b"subscribe", PATTERN: b"psubscribe", SHARD: b"ssubscribe"}
 LEAVING_WORDS: Final = {CHANNEL: b"unsubscribe", PATTERN: b"punsubscribe", SHARD: b"sunsubscribe"}
 
 Message = tuple[bytes, bytes, bytes]
-"""Kind and name of a channel, and what was sent to it."""
+"""The type of a channel (CHANNEL or SHARD), its name, and the payload."""
 
 
 class Request:
-    """A client that subscribes or unsubscribes, and is not answered yet."""
+    """A SUBSCRIBE or UNSUBSCRIBE, in any variant, that is not answered yet."""
 
     __slots__ = ("joins", "kind", "names", "number", "pending", "session")
 
@@ -58,51 +59,54 @@ class Request:
         self.joins = joins
         self.pending = Pending()
         self.number = 0
-        """Of the command that tells the cluster; 0 before there is one."""
+        """The sequence number of the report that includes this request; 0 until it is sent."""
 
 
 class PubSub:
-    """Those of one node."""
+    """The subscriptions of this node's sessions."""
 
-    def __init__(self, service: Service, call_soon: Callable[[Callable[[], None]], object]) -> None:
-        self._service = service
-        self._call_soon = call_soon
-        self._hearers: dict[bytes, dict[Session, None]] = {}
-        """Who subscribes to a name, which has the letter of its kind in front."""
+    def __init__(
+        self, machine: Machine, status: ReplicaStatus, ids: UniqueIds, timers: Timers, internal: InternalClient
+    ) -> None:
+        self._ids = ids
+        self._timers = timers
+        self._internal = internal
+        self._subscribers: dict[bytes, dict[Session, None]] = {}
+        """The subscribers of each name. A name is prefixed with the letter of its type: CHANNEL, PATTERN or SHARD."""
         self._patterns: dict[bytes, dict[Session, None]] = {}
-        """The same of patterns, without the letter."""
+        """The subscribers of each pattern, without the prefix."""
         self._counts: dict[bytes, int] = {}
         """How many clients each name will have once all requests are done."""
         self._changed: dict[bytes, None] = {}
-        """Names whose count the cluster does not know."""
+        """Names whose current count has not been reported yet."""
         self._requests: deque[Request] = deque()
         self._number = 0
-        self._is_asking = False
+        self._is_in_flight = False
         self._messages: list[Message] = []
-        """What waits for the end of its entry."""
-        self._gone = DeadNodes(service)
-        self._table = table = service.machine.context.tables.of(Subscriptions)
-        table.on_heard = self._heard
+        """Messages that wait for the end of their entry."""
+        self._dead_nodes = DeadNodes(status, ids, timers)
+        self._table = table = machine.context.tables.of(Subscriptions)
+        table.on_heard = self._report_applied
         table.on_forgotten = self._forgotten
-        table.on_taken = self._look_again
-        service.machine.context.publish = self.tell
-        service.machine.notifications.heard_keys = self._heard_keys
+        table.on_taken = self._snapshot_installed
+        machine.context.publish = self.publish
+        machine.notifications.heard_keys = self._subscribed_prefixes
 
     # -- subscribing --------------------------------------------------------------------------------------------------
 
     def subscribe(self, session: Session, kind: bytes, names: Sequence[bytes]) -> Pending:
-        """Let a client hear channels or patterns from now on."""
-        return self._ask(Request(session, kind, names, joins=True))
+        """Subscribe a session to channels or patterns."""
+        return self._begin(Request(session, kind, names, joins=True))
 
     def unsubscribe(self, session: Session, kind: bytes, names: Sequence[bytes]) -> Reply | Pending:
-        """Let a client hear channels or patterns no more; all of a kind if none is named."""
+        """Unsubscribe a session from channels or patterns, or from all of one type if none is named."""
         names = names or [name[1:] for name in session.subscribed_names if name.startswith(kind)]
         if not names:
             return PushReply([LEAVING_WORDS[kind], None, _count(session, kind)])
-        return self._ask(Request(session, kind, names, joins=False))
+        return self._begin(Request(session, kind, names, joins=False))
 
-    def left(self, session: Session) -> None:
-        """Let a client hear nothing any more that has gone or is made as new."""
+    def unsubscribe_all(self, session: Session) -> None:
+        """Drop all subscriptions of a session that has disconnected or sent RESET."""
         for request in [request for request in self._requests if request.session is session]:
             self._requests.remove(request)
             self._settle(request)
@@ -111,16 +115,16 @@ class PubSub:
                 self._remove(session, name[:1], name[1:])
                 self._change(name, -1)
             session.look_at_state()
-            self._tell_cluster()
+            self._report()
 
-    def _ask(self, request: Request) -> Pending:
-        heard, kind = request.session.subscribed_names, request.kind
-        changed = [name for name in dict.fromkeys(request.names) if (kind + name in heard) != request.joins]
+    def _begin(self, request: Request) -> Pending:
+        subscribed, kind = request.session.subscribed_names, request.kind
+        changed = [name for name in dict.fromkeys(request.names) if (kind + name in subscribed) != request.joins]
         for name in changed:
             self._change(kind + name, 1 if request.joins else -1)
         self._requests.append(request)
         if changed:
-            self._tell_cluster()
+            self._report()
         else:
             self._answer(request)
         return request.pending
@@ -136,8 +140,8 @@ class PubSub:
         request.pending.resolve(self._settle(request))
 
     def _settle(self, request: Request) -> Several:
-        """Do what a client has asked for; return the replies."""
-        # What was sent before is for those who heard then.
+        """Carry out a request and return its replies."""
+        # Queued messages belong to the subscribers from before this change.
         self.send_messages()
         session, kind = request.session, request.kind
         replies = Several()
@@ -155,112 +159,112 @@ class PubSub:
         if kind + name not in session.subscribed_names:
             session.subscribed_names[kind + name] = None
             session.shards_heard += kind == SHARD
-            hearers = self._hearers.setdefault(kind + name, {})
-            hearers[session] = None
+            subscribers = self._subscribers.setdefault(kind + name, {})
+            subscribers[session] = None
             if kind == PATTERN:
-                self._patterns[name] = hearers
+                self._patterns[name] = subscribers
 
     def _remove(self, session: Session, kind: bytes, name: bytes) -> None:
         if kind + name in session.subscribed_names:
             del session.subscribed_names[kind + name]
             session.shards_heard -= kind == SHARD
-            hearers = self._hearers[kind + name]
-            del hearers[session]
-            if not hearers:
-                del self._hearers[kind + name]
+            subscribers = self._subscribers[kind + name]
+            del subscribers[session]
+            if not subscribers:
+                del self._subscribers[kind + name]
                 if kind == PATTERN:
                     del self._patterns[name]
 
-    # -- telling the cluster ------------------------------------------------------------------------------------------
+    # -- reporting the counts ----------------------------------------------------------------------------------------
 
-    def _tell_cluster(self) -> None:
-        """Let the log have the counts that it does not know, unless it is being told already."""
-        if self._is_asking or not self._changed:
+    def _report(self) -> None:
+        """Report the changed counts through the log. Only one report is in flight at a time."""
+        if self._is_in_flight or not self._changed:
             return
-        self._is_asking = True
+        self._is_in_flight = True
         changed, self._changed = self._changed, {}
         commands: list[Args] = []
-        told = [*changed]
-        for first in range(0, len(told), NAMES_MAX):
+        all_names = [*changed]
+        for first in range(0, len(all_names), NAMES_MAX):
             self._number += 1
-            names = told[first : first + NAMES_MAX]
+            names = all_names[first : first + NAMES_MAX]
             counts = [part for name in names for part in (name, b"%d" % self._counts.get(name, 0))]
-            commands.append([HEAR, self._service.watching.life, b"%d" % self._number, *counts])
+            commands.append([HEAR, self._ids.incarnation, b"%d" % self._number, *counts])
         for request in self._requests:
             request.number = request.number or self._number
-        self._service.ask(0, commands, partial(self._told, changed, self._number))
+        self._internal.ask(0, commands, partial(self._reported, changed, self._number))
 
-    def _told(self, changed: dict[bytes, None], number: int, replies: list[Reply]) -> None:
-        self._is_asking = False
+    def _reported(self, changed: dict[bytes, None], number: int, replies: list[Reply]) -> None:
+        self._is_in_flight = False
         if not any(isinstance(reply, ErrorReply) for reply in replies):
-            self._tell_cluster()
+            self._report()
             return
         self._changed = changed | self._changed
         self._answer_until(number)
-        self._service.after(RETRY_SECONDS, self._tell_cluster)
+        self._timers.after(RETRY_SECONDS, self._report)
 
-    def _heard(self, life: bytes, number: int) -> None:
-        """Learn that an entry which is being applied has a command of a node."""
-        if self._requests and life == self._service.watching.life:
+    def _report_applied(self, incarnation: bytes, number: int) -> None:
+        """Answer the requests that a report covers, as its entry is applied."""
+        if self._requests and incarnation == self._ids.incarnation:
             self._answer_until(number)
 
     def _answer_until(self, number: int) -> None:
         for request in [request for request in self._requests if 0 < request.number <= number]:
             self._answer(request)
 
-    def _forgotten(self, life: bytes) -> None:
-        """Tell the cluster anew if it took this node to be gone."""
-        if life == self._service.watching.life and self._counts:
+    def _forgotten(self, incarnation: bytes) -> None:
+        """Report all counts again if the cluster has dropped them because it considered this node dead."""
+        if incarnation == self._ids.incarnation and self._counts:
             self._changed |= dict.fromkeys(self._counts)
-            self._call_soon(self._tell_cluster)
+            self._timers.soon(self._report)
 
-    def _look_again(self) -> None:
-        """Learn that the state was replaced, and with it perhaps what would have answered some."""
-        life = self._service.watching.life
-        self._answer_until(self._table.numbers.get(life, 0))
-        if self._table.lives.get(life, {}) != self._counts:
-            self._forgotten(life)
+    def _snapshot_installed(self) -> None:
+        """Catch up with reports that were applied, or dropped, in entries which this node has skipped."""
+        incarnation = self._ids.incarnation
+        self._answer_until(self._table.numbers.get(incarnation, 0))
+        if self._table.lives.get(incarnation, {}) != self._counts:
+            self._forgotten(incarnation)
 
     def tidy(self) -> None:
-        """Let the log forget the clients of nodes that are gone."""
-        if gone := self._gone.among(self._table.lives):
-            self._service.ask(0, [[HEAR_NOT, *(life for life, _ in gone)]], lambda _replies: None)
+        """Remove the subscriber counts of dead nodes from the replicated state."""
+        if gone := self._dead_nodes.among(self._table.lives):
+            self._internal.ask(0, [[HEAR_NOT, *(incarnation for incarnation, _ in gone)]], lambda _replies: None)
 
     # -- messages -----------------------------------------------------------------------------------------------------
 
-    def tell(self, kind: bytes, channel: bytes, message: bytes) -> None:
-        """Take a message for this node's subscribers; hot."""
-        if kind + channel in self._hearers or (self._patterns and kind == CHANNEL):
+    def publish(self, kind: bytes, channel: bytes, message: bytes) -> None:
+        """Queue a message for this node's subscribers; hot."""
+        if kind + channel in self._subscribers or (self._patterns and kind == CHANNEL):
             if not self._messages:
-                self._call_soon(self.send_messages)
+                self._timers.soon(self.send_messages)
             self._messages.append((kind, channel, message))
 
-    def _heard_keys(self, head: bytes | None, channels: list[bytes]) -> tuple[bytes, ...]:
-        """Do what ``News.heard_keys`` says."""
-        if len(self._hearers) > LOOKED_AT_MAX:
+    def _subscribed_prefixes(self, head: bytes | None, channels: list[bytes]) -> tuple[bytes, ...]:
+        """Return the prefixes of the keys whose notifications have a subscriber here (tables/notifications)."""
+        if len(self._subscribers) > FILTERED_NAMES_MAX:
             return EVERY_KEY
-        if any(CHANNEL + channel in self._hearers or self._matching(channel) for channel in channels):
+        if any(CHANNEL + channel in self._subscribers or self._matching(channel) for channel in channels):
             return EVERY_KEY
         if head is None:
             return ()
         starts = [literal_start(pattern) for pattern in self._patterns]
         if any(map(head.startswith, starts)):
             return EVERY_KEY
-        starts += [name[1:] for name in self._hearers if name.startswith(CHANNEL)]
+        starts += [name[1:] for name in self._subscribers if name.startswith(CHANNEL)]
         return tuple(start[len(head) :] for start in starts if start.startswith(head))
 
     def send_messages(self) -> None:
-        """Send what has come since the last time; hot."""
+        """Send the queued messages; hot."""
         messages, self._messages = self._messages, []
         for (kind, channel), group in groupby(messages, itemgetter(0, 1)):
-            hearers = self._hearers.get(kind + channel, ())
+            subscribers = self._subscribers.get(kind + channel, ())
             heads = [MESSAGE[kind], channel]
             patterns = self._matching(channel) if kind == CHANNEL and self._patterns else []
             if not patterns:
-                _send(hearers, [[*heads, message] for _, _, message in group])
+                _send(subscribers, [[*heads, message] for _, _, message in group])
                 continue
             for _, _, message in group:
-                _send(hearers, [[*heads, message]])
+                _send(subscribers, [[*heads, message]])
                 for pattern in patterns:
                     _send(self._patterns.get(pattern, ()), [[b"pmessage", pattern, channel, message]])
 
@@ -269,14 +273,14 @@ class PubSub:
 
 
 def _count(session: Session, kind: bytes) -> int:
-    """Return how many names a client hears, as SUBSCRIBE counts them: those of shards apart from the others."""
+    """Return the subscription count in a SUBSCRIBE reply. Shard channels are counted apart from the others."""
     return session.shards_heard if kind == SHARD else len(session.subscribed_names) - session.shards_heard
 
 
-def _send(hearers: Iterable[Session], messages: list[list[bytes]]) -> None:
+def _send(subscribers: Iterable[Session], messages: list[list[bytes]]) -> None:
     """Send messages to some clients; each is encoded once for each protocol."""
     encoded = {2: b"", 3: b""}
-    for session in tuple(hearers):
+    for session in tuple(subscribers):
         if session.is_closed:
             continue
         try:

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvservice.dispatch.forwarding.pending_call import NO_TOUCH
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import Busy, OutcomeUnknownError, RequestError
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
@@ -75,7 +75,7 @@ class Backlog(deque[list[Args]]):
     newest = 0
     """The call that came last."""
     taken = 0
-    """The call that is being taken by the service."""
+    """The call that is being submitted."""
     _calls: deque[int] | None = None
     """That of each part; most callers have to wait with nothing."""
 
@@ -111,7 +111,7 @@ class RemoteSession(CollectingSession[int]):
     """Its own node would have answered it otherwise."""
 
     def __init__(self, stream: ForwardedStream, remote_id: int) -> None:
-        super().__init__(stream.service.next_session_id(), stream.peer, "", 0.0)
+        super().__init__(stream.replica.ids.next_session_id(), stream.peer, "", 0.0)
         self.is_trusted = True
         self.remote_id = remote_id
         """The other node's id of the caller."""
@@ -141,12 +141,12 @@ class RemoteSession(CollectingSession[int]):
         # The same for all calls that wait: a caller that changes it waits for their answers before.
         self.db = call.db
         self.no_touch = bool(call.flags & NO_TOUCH)
-        self._stream.service.this_node.rights.represent(self, call.user)
+        self._stream.replica.this_node.rights.represent(self, call.user)
         self.waiting.append((len(commands), call.call_id))
         self.backlog.newest = call.call_id
         if not self.held:
             self.backlog.taken = call.call_id
-        self._stream.service.submit(self, [*commands], call.commands)
+        self._stream.connections.submit(self, [*commands], call.commands)
 
     def complete(self, submission: int, replies: list[Reply]) -> None:
         """Answer a call; hot."""
@@ -161,7 +161,7 @@ class RemoteSession(CollectingSession[int]):
         if self.coming_bytes + size_bytes > self._stream.call_bytes_max:
             raise ReplyTooLong
         self.coming_bytes += size_bytes
-        self._stream.service.this_node.buffers.hold(self, self.coming_bytes)
+        self._stream.replica.this_node.buffers.hold(self, self.coming_bytes)
 
     def evict(self) -> None:
         """Let no further long reply be made for the call that is being answered."""
@@ -169,7 +169,7 @@ class RemoteSession(CollectingSession[int]):
 
     def _forget_coming(self) -> None:
         self.coming_bytes = 0
-        self._stream.service.this_node.buffers.hold(self, 0)
+        self._stream.replica.this_node.buffers.hold(self, 0)
 
     def give_back(self) -> None:
         """Give calls beyond the first ``pending`` ones back to the other node, and take no more."""
@@ -193,8 +193,9 @@ class RemoteSession(CollectingSession[int]):
 class ForwardedStream:
     """The calls that come over one stream."""
 
-    def __init__(self, service: Service, peer: str, wake: Callable[[], None]) -> None:
-        self.service = service
+    def __init__(self, replica: Replica, peer: str, wake: Callable[[], None]) -> None:
+        self.replica = replica
+        self.connections = replica.connections
         self.peer = peer
         self.is_refusing = False
         """Whether everything that comes is refused, for good."""
@@ -202,7 +203,7 @@ class ForwardedStream:
         """The start of the other node, by which the log names its calls; empty if it is not to."""
         self._term = 0
         """The one in which the calls come; no entry of another term gets any of them."""
-        service.on_switched.add(self._leader_changed)
+        replica.status.on_leader_change.add(self._leader_changed)
         self._wake = wake
         """Told when ``next_response`` has something."""
         self._sessions: dict[int, RemoteSession] = {}
@@ -216,7 +217,7 @@ class ForwardedStream:
     @property
     def call_bytes_max(self) -> int:
         """How long the replies to one call may be together: the other node keeps them all until the last has come."""
-        return self.service.this_node.buffers.bytes_max // 2
+        return self.replica.this_node.buffers.bytes_max // 2
 
     @property
     def callers(self) -> int:
@@ -225,17 +226,17 @@ class ForwardedStream:
 
     def received(self, request: raft_pb2.ForwardRequest) -> None:
         """Run the calls of a request, or refuse them. Raises CallDamaged."""
-        service = self.service
-        node = service.node
-        is_refused = service.refusal is not None and not isinstance(service.refusal, Busy)
-        if is_refused or service.is_forwarding or not node.is_leader or node.term != request.term:
+        replica = self.replica
+        node = replica.status.node
+        is_refused = replica.status.refusal is not None and not isinstance(replica.status.refusal, Busy)
+        if is_refused or replica.router.is_forwarding or not node.is_leader or node.term != request.term:
             self.refuse_from_now_on()
         self._term = request.term
         self.origin = request.origin
         for call in request.calls:
             if self.is_refusing:
                 self.returned(call.call_id)
-            elif call.db >= len(service.machine.databases):
+            elif call.db >= len(replica.machine.databases):
                 self.answered(call.call_id, _no_such_database(call))
             else:
                 session = self._sessions.get(call.session_id)
@@ -252,7 +253,7 @@ class ForwardedStream:
             session.give_back()
 
     def _leader_changed(self) -> None:
-        if self._term and (self.service.is_forwarding or self.service.node.term != self._term):
+        if self._term and (self.replica.router.is_forwarding or self.replica.status.node.term != self._term):
             self.refuse_from_now_on()
 
     def next_response(self) -> raft_pb2.ForwardResponse | None:
@@ -272,7 +273,7 @@ class ForwardedStream:
             encoded = self._encoded(replies)
             length += len(encoded)
             answers.append(raft_pb2.ForwardReply(call_id=call_id, replies=encoded))
-        return raft_pb2.ForwardResponse(replies=answers, term=self.service.node.term, refused=self.is_refusing)
+        return raft_pb2.ForwardResponse(replies=answers, term=self.replica.status.node.term, refused=self.is_refusing)
 
     def _next_part(self, call_id: int, replies: list[Reply]) -> list[Reply]:
         """Take the replies that go into one response out of a long answer; the rest stays first in line."""
@@ -284,7 +285,7 @@ class ForwardedStream:
         if replies:
             self._outgoing.appendleft((call_id, replies))
         else:
-            self.service.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
+            self.replica.this_node.buffers.hold(self._long_answers.pop(call_id), 0)
         return part
 
     def _encoded(self, replies: list[Reply]) -> bytes:
@@ -298,24 +299,24 @@ class ForwardedStream:
     def ended(self) -> None:
         """Learn that the other node has gone: nobody is there to be answered."""
         self._has_ended = True
-        self.service.on_switched.discard(self._leader_changed)
+        self.replica.status.on_leader_change.discard(self._leader_changed)
         self.is_refusing = True
         for session in self._sessions.values():
             session.close()
         self._sessions.clear()
         self._outgoing.clear()
         while self._long_answers:
-            self.service.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
+            self.replica.this_node.buffers.hold(self._long_answers.popitem()[1], 0)
 
     # -- for its sessions ---------------------------------------------------------------------------------------------
 
     def answered(self, call_id: int, replies: list[Reply]) -> None:
         """Send the replies of a call."""
         if size_of(replies) > RESPONSE_BYTES_MAX and not self._has_ended:
-            reply_bytes_max = min(REPLY_BYTES_MAX, self.service.config.output_buffer_bytes_max + HEAD_BYTES)
+            reply_bytes_max = min(REPLY_BYTES_MAX, self.replica.config.output_buffer_bytes_max + HEAD_BYTES)
             replies = _within(replies, reply_bytes_max, self.call_bytes_max + HEAD_BYTES)
             answer = self._long_answers[call_id] = LongAnswer(self.peer, replies)
-            self.service.this_node.buffers.hold(answer, memory_of(replies))
+            self.replica.this_node.buffers.hold(answer, memory_of(replies))
         self._put(call_id, replies)
 
     def returned(self, call_id: int) -> None:

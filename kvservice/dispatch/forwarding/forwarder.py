@@ -63,13 +63,14 @@ class Forwarder:
     def __init__(
         self,
         answer: Callable[[Call, list[Reply]], None],
+        take_over_locally: Callable[[Call], None],
         now: Callable[[], float],
         call_soon: Callable[[Callable[[], None]], object],
         call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         self.dial: Dial | None = None
         """None: there are no other nodes."""
-        self.take_over_locally: Callable[[Call], None] = lambda _call: None
+        self.take_over_locally = take_over_locally
         """Runs a call on this node, which leads; it is still counted as pending."""
         self.leader_wait_s = 2.0
         self.outcome_timeout_s = 2.0

@@ -16,7 +16,7 @@ import grpc
 
 from kvservice.dispatch.forwarding.forwarded import CallDamaged, ForwardedStream
 from kvservice.dispatch.forwarding.forwarder import Forwarder
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from redan.raft.v1 import raft_pb2
 from replication.peer_link import LinkBroken
 from replication.peer_servicer import ForwardStream, RpcRefused, StreamEnded
@@ -101,10 +101,10 @@ def dial(forwarder: Forwarder, open_forward: OpenForward) -> None:
     forwarder.dial = lambda leader: StreamLink(forwarder, open_forward, leader)
 
 
-async def serve_forward(service: Service, stream: ForwardStream) -> None:
+async def serve_forward(replica: Replica, stream: ForwardStream) -> None:
     """Serve one stream of another node until it ends. Raises RpcRefused."""
     has_work = asyncio.Event()
-    forwarded = ForwardedStream(service, stream.peer.name, has_work.set)
+    forwarded = ForwardedStream(replica, stream.peer.name, has_work.set)
     writer = asyncio.get_running_loop().create_task(_write(forwarded, stream, has_work))
     serving = asyncio.current_task()
     assert serving is not None

@@ -1,77 +1,69 @@
-"""Which starts of nodes are over, of those that the replicated state still has something of.
+"""Decides which incarnations (runs of a node's process) are dead, so that their waits and subscriptions can be removed.
 
-Guarantees: an earlier start of this node is known at once; of other nodes the leader decides, after ``GONE_SECONDS``.
-Leaves to the caller: asking several times a second; letting the log forget what they left behind.
+Guarantees: a node knows at once that its own earlier incarnations are dead. About other nodes only the leader decides.
+Leaves to the caller: asking several times a second, and removing what the dead incarnations have left behind.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import Final, cast
 
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
-from replication.core.messages import HardState
-
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-    from replication.node import Node
+from replication.node import Node
 
 GONE_SECONDS: Final = 0.3
-"""A member that the leader has heard nothing of for an election timeout, and then for so long, is taken to be gone."""
-
-
-class EarlierStart(NamedTuple):
-    """What a node found on its disk when it started."""
-
-    last_index: int
-    hard_state: HardState
+"""A member is considered dead after it has been silent for an election timeout plus this long."""
 
 
 class DeadNodes:
-    """Remembers since when nodes are missed."""
+    """Tracks how long each incarnation has been unreachable."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
+    def __init__(self, status: ReplicaStatus, ids: UniqueIds, timers: Timers) -> None:
+        self._status = status
+        self._ids = ids
+        self._timers = timers
         self._missing_since_s: dict[bytes, float] = {}
 
-    def among(self, lives: Iterable[bytes]) -> list[tuple[bytes, int]]:
-        """Return the starts that are over, each with the last entry that it can have seen."""
-        service = self._service
-        if service.refusal is not None:
+    def among(self, incarnations: Iterable[bytes]) -> list[tuple[bytes, int]]:
+        """Return the dead incarnations, each with the index of the last entry that it can have applied."""
+        if self._status.refusal is not None:
             return []
-        own = service.watching.life
-        gone: list[tuple[bytes, int]] = []
-        for life in lives:
-            name, _, _ = life.partition(SEPARATOR)
-            if life != own and own.startswith(name + SEPARATOR):
-                gone.append((life, self._seen_by_earlier_start()))
-            elif life != own and service.node.is_leader:
-                told = service.node.told_if_missed(name.decode())
-                if self._is_over(life, told):
-                    gone.append((life, told or 0))
-        return gone
+        own = self._ids.incarnation
+        dead: list[tuple[bytes, int]] = []
+        for incarnation in incarnations:
+            name, _, _ = incarnation.partition(SEPARATOR)
+            if incarnation != own and own.startswith(name + SEPARATOR):
+                dead.append((incarnation, self._applied_before_restart()))
+            elif incarnation != own and self._status.node.is_leader:
+                last_index = self._status.node.told_if_missed(name.decode())
+                if self._is_dead(incarnation, last_index):
+                    dead.append((incarnation, last_index or 0))
+        return dead
 
-    def _seen_by_earlier_start(self) -> int:
-        """Return the last entry that this node can have applied before its restart.
+    def _applied_before_restart(self) -> int:
+        """Return the index of the last entry that this node can have applied before its restart.
 
-        What its clients got behind that entry is given back. In doubt nothing is: they may have been answered.
+        What later entries popped for its clients is pushed back. When in doubt, the index is too high, because a client
+        may have received its element.
         """
-        service = self._service
-        last_index, hard_state = service.earlier_start
+        last_index, hard_state = self._status.last_index_at_start, self._status.hard_state_at_start
         if hard_state.quarantined:
-            return service.node.last_index
-        if service.watching.life.startswith(hard_state.vote.encode() + SEPARATOR):
-            # A leader applies an entry that its followers have, even if its own disk has not got it yet.
-            log = cast("Node", service.node).raft.log
+            # The node has lost entries, so its disk does not show how far it had come.
+            return self._status.node.last_index
+        if self._ids.incarnation.startswith(hard_state.vote.encode() + SEPARATOR):
+            # It voted for itself and may have led. A leader applies what a majority has, even before its own disk does.
+            log = cast("Node", self._status.node).raft.log
             return max(last_index, log.last_of_term_at_most(log.last_index, hard_state.term)[0])
         return last_index
 
-    def _is_over(self, life: bytes, told: int | None) -> bool:
-        """Tell whether a node, ``told`` that so much is committed or None if it is heard of, is missed long enough."""
-        now_s = self._service.forwarder.now()
-        if told is None:
-            self._missing_since_s.pop(life, None)
-        elif now_s - self._missing_since_s.setdefault(life, now_s) >= GONE_SECONDS:
-            del self._missing_since_s[life]
+    def _is_dead(self, incarnation: bytes, last_index: int | None) -> bool:
+        """Return whether a node has been unreachable long enough. ``last_index`` is None while it is reachable."""
+        now_s = self._timers.now()
+        if last_index is None:
+            self._missing_since_s.pop(incarnation, None)
+        elif now_s - self._missing_since_s.setdefault(incarnation, now_s) >= GONE_SECONDS:
+            del self._missing_since_s[incarnation]
             return True
         return False

@@ -1,63 +1,62 @@
-"""What the leader puts into the log because leases have passed: their names, so that every node forgets them at once.
+"""The leader puts the ids of expired leases into the log, so that every node removes them at the same entry.
 
-Guarantees: a lease that has passed is in the log some ms later. Many that pass together go some at a time, an entry for
-each slice. A node without leases does nothing, and one with leases looks when the first of them may end.
+Guarantees: an expired lease is in the log some milliseconds later. Many that expire together are spread over several
+entries. There is no timer without leases, and otherwise one for the earliest expiry time.
 Leaves to the caller: nothing.
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvservice.commands.internal.leases import PASSED
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.status import ReplicaStatus, Timers
 from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS
 from kvservice.state_machine.tables.leases import LeaseTable
 
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-
-LOOK_MS: Final = 10
-"""The shortest pause between two looks, of which each may find that the first leases were kept alive."""
+CHECK_MS: Final = 10
+"""The shortest time between two checks. A check may find only that the earliest leases were renewed."""
 RETRY_MS: Final = 100
-"""The pause after the log did not take what was found."""
+"""The delay after a proposal has failed."""
 
 
 class LeaseExpiry:
-    """Those of one node, while it leads."""
+    """Expires leases while this node is the leader."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._table = service.machine.tables.of(LeaseTable)
+    def __init__(self, machine: Machine, status: ReplicaStatus, timers: Timers, internal: InternalClient) -> None:
+        self._status = status
+        self._timers = timers
+        self._internal = internal
+        self._table = machine.tables.of(LeaseTable)
         self._table.on_due = self._arm
         self._armed_ms = NEVER_MS
-        """When the next look is due."""
-        self._is_asked = False
-        """Whether an entry is on its way."""
-        service.on_switched.add(self._arm)
+        """When the next check is due."""
+        self._is_in_flight = False
+        self._status.on_leader_change.add(self._arm)
 
-    def _arm(self, pause_ms: int = LOOK_MS) -> None:
-        """Look when the first lease may have passed."""
-        service = self._service
-        if self._is_asked or self._table.due_ms >= self._armed_ms or not service.node.is_leader:
+    def _arm(self, pause_ms: int = CHECK_MS) -> None:
+        """Set the timer for the earliest expiry time, unless an earlier timer is set."""
+        if self._is_in_flight or self._table.due_ms >= self._armed_ms or not self._status.node.is_leader:
             return
-        now_ms = service.runner.wall_clock_ms()
+        now_ms = self._timers.wall_clock_ms()
         self._armed_ms = due_ms = max(self._table.due_ms, now_ms + pause_ms)
-        service.after((due_ms - now_ms) / 1000, partial(self._look, due_ms))
+        self._timers.after((due_ms - now_ms) / 1000, partial(self._check, due_ms))
 
-    def _look(self, due_ms: int) -> None:
+    def _check(self, due_ms: int) -> None:
         if due_ms != self._armed_ms:
             return
         self._armed_ms = NEVER_MS
-        service = self._service
-        numbers = self._table.passed(service.runner.wall_clock_ms()) if service.node.is_leader else []
+        numbers = self._table.passed(self._timers.wall_clock_ms()) if self._status.node.is_leader else []
         if numbers:
-            self._is_asked = True
-            service.ask(0, [[PASSED, *(b"%d" % number for number in numbers)]], self._answered)
+            self._is_in_flight = True
+            self._internal.ask(0, [[PASSED, *(b"%d" % number for number in numbers)]], self._answered)
         else:
             self._arm()
 
     def _answered(self, replies: list[Reply]) -> None:
-        self._is_asked = False
-        self._arm(RETRY_MS if isinstance(replies[0], ErrorReply) else LOOK_MS)
+        self._is_in_flight = False
+        self._arm(RETRY_MS if isinstance(replies[0], ErrorReply) else CHECK_MS)

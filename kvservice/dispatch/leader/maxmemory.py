@@ -1,12 +1,13 @@
-"""maxmemory: which keys go before a write that needs memory is proposed, and when it is refused instead.
+"""Enforces maxmemory: evicts keys before a write that needs memory is proposed, or refuses the write.
 
-Guarantees: decided here, on the leader, before proposing; what is evicted goes through the log by name, so that every
-node evicts the same. A write is refused only if nothing may be evicted and nothing is on its way out.
-Leaves to the caller: asking before each group of writes that may need memory (service).
-Bounds: writes that are not applied yet are counted by dispatch/leader/admitted_writes. A limit that memory is far
-above, as after CONFIG SET, is reached in slices of SLICE_VICTIMS; a write evicts a slice as well, or twice its own size
-if that is more, up to VICTIMS_MAX. A node that comes to lead while it loads a received snapshot lets in what its
-callers sent before: the keys that it still has say nothing of those that come.
+Guarantees: the leader decides before proposing, and evicted keys go through the log by name, so every node evicts the
+same keys. A write is refused only if nothing can be evicted and no eviction is in flight.
+Leaves to the caller: calling ``make_room`` before each group of writes that may need memory (dispatch/admitter,
+``Replica.reserve``).
+Bounds: writes that are not applied yet are counted by dispatch/leader/admitted_writes. When memory is far above the
+limit, as after CONFIG SET, keys are evicted in slices of SLICE_VICTIMS. A write also evicts a slice, or twice its own
+size if that is more, up to VICTIMS_MAX keys. A node that becomes the leader while it installs a snapshot admits what
+its clients sent before, because its current keys say nothing about those in the snapshot.
 Reference: Redis ``evict.c``, performEvictions and maxmemory-eviction-tenacity.
 """
 
@@ -21,7 +22,7 @@ from typing import Final
 from kvservice.commands.internal.notifications import EVICT, EVICT_IF
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.leader.admitted_writes import bytes_of
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.keyspace.eviction import NOT_USE, VICTIMS_MAX, Evictor, Victim
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
@@ -30,8 +31,8 @@ from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from replication.feature_level import CORRECTED_LEVEL
 
 SLICE_VICTIMS: Final = 128
-"""Keys that go at one time: about 5 ms. What is left to go follows slice by slice, between the turns of others."""
-TIMES_COMING: Final = 2
+"""Keys evicted at a time, in about 5 ms. Other clients are served between two slices."""
+EVICTION_FACTOR: Final = 2
 POLICY_FIELDS: Final = frozenset({"maxmemory_policy", "maxmemory_samples", "lfu_log_factor", "lfu_decay_time"})
 
 
@@ -40,7 +41,7 @@ def _wall_clock_ms() -> int:
 
 
 class EvictionSession(Session):
-    """The caller of evictions: the node itself."""
+    """The session in which the node proposes evictions."""
 
     kind = "internal"
 
@@ -49,55 +50,58 @@ class EvictionSession(Session):
         self._limit = limit
 
     def deliver(self, replies: list[Reply]) -> None:
-        """Count what is gone."""
+        """Count the keys that were deleted."""
         self._limit.evicted(sum(1 for reply in replies if reply == 1))
 
     def close(self, after_replies: bool = True) -> None:
-        """Nobody is there to be told."""
+        """Do nothing: there is no connection."""
 
 
 class MemoryLimit:
-    """maxmemory of one node."""
+    """Chooses and evicts keys while this node is the leader."""
 
     def __init__(
-        self, service: Service, chance: Callable[[], float] = random.random, now_ms: Callable[[], int] = _wall_clock_ms
+        self,
+        replica: Replica,
+        random_source: Callable[[], float] = random.random,
+        now_ms: Callable[[], int] = _wall_clock_ms,
     ) -> None:
-        self._service = service
+        self._replica = replica
         self._now_ms = now_ms
-        self._evictor = Evictor(service.machine.databases, chance)
+        self._evictor = Evictor(replica.machine.databases, random_source)
         self._session = EvictionSession(self)
         self._leaving: deque[list[Victim]] = deque()
-        """Victims on their way out, one list for each proposal, in the order they will be answered."""
+        """The evictions in flight: one list for each proposal, in the order in which they will be answered."""
         self._overhead_bytes = 0
         self._over_since_s: float | None = None
         """When memory was first seen above the limit; None while it is below."""
         self.refresh()
         self.config_changed(POLICY_FIELDS)
-        service.make_room = self.make_room
-        service.this_node.on_config_changed.append(self.config_changed)
+        replica.make_room = self.make_room
+        replica.this_node.on_config_changed.append(self.config_changed)
 
     def refresh(self) -> None:
-        """Take over the size of the slot dicts, and whether use is tracked; call ten times a second."""
-        self._overhead_bytes = self._service.machine.memory.overhead_bytes
+        """Update the overhead of the slot dictionaries, the statistics, and whether key accesses are recorded."""
+        self._overhead_bytes = self._replica.machine.memory.overhead_bytes
         self._count_time_above()
         self._evictor.drop_unasked(self._now_ms())
-        self._service.runner.touch = self._touch if self._evictor.is_tracking else None
+        self._replica.runner.touch = self._touch if self._evictor.is_tracking else None
 
     def tick(self) -> None:
-        """Refresh, and go on evicting where no write comes to ask for it; call ten times a second."""
+        """Refresh, and continue evicting even if no write arrives; call ten times a second."""
         self.refresh()
         self._shrink()
 
     def _shrink(self) -> None:
         """Evict a slice; the next follows when this one is applied."""
-        service = self._service
-        is_asked = service.config.maxmemory and not self._leaving and not service.holds.is_paused
-        if is_asked and service.node.is_leader and service.refusal is None:
+        replica = self._replica
+        may_evict = replica.config.maxmemory and not self._leaving and not replica.pauses.is_paused
+        if may_evict and replica.status.node.is_leader and replica.status.refusal is None:
             self.make_room()
 
     def _count_time_above(self) -> None:
-        stats, limit = self._service.stats, self._service.config.maxmemory
-        if limit and self._service.machine.memory.used_bytes > limit:
+        stats, limit = self._replica.stats, self._replica.config.maxmemory
+        if limit and self._replica.machine.memory.used_bytes > limit:
             now_s = perf_counter()
             if self._over_since_s is None:
                 self._over_since_s = now_s
@@ -108,8 +112,8 @@ class MemoryLimit:
             stats.over_limit_now_ms = 0
 
     def config_changed(self, fields: frozenset[str]) -> None:
-        """Take over the policy; a lower limit evicts at once, as in Redis."""
-        config = self._service.config
+        """Apply a new policy or limit. A lower limit evicts at once, as in Redis."""
+        config = self._replica.config
         if fields & POLICY_FIELDS:
             self._evictor.configure(
                 config.maxmemory_policy,
@@ -118,23 +122,23 @@ class MemoryLimit:
                 config.lfu_log_factor,
                 config.lfu_decay_time,
             )
-            self._service.runner.touch = self._touch if self._evictor.is_tracking else None
+            self._replica.runner.touch = self._touch if self._evictor.is_tracking else None
         if "maxmemory" in fields:
             self._shrink()
 
-    def make_room(self, commands: Sequence[Args] = (), coming_bytes: int = 0) -> bool:
-        """Evict a slice of what the limit demands, for ``commands`` or so many bytes that are about to be written.
+    def make_room(self, commands: Sequence[Args] = (), write_bytes: int = 0) -> bool:
+        """If memory is above the limit, evict a slice before ``commands`` or ``write_bytes`` are written.
 
-        False if a write that needs memory must be refused.
+        Return False if a write that needs memory must be refused.
         """
-        service = self._service
-        used = sum([database.bytes_used for database in service.machine.databases]) + self._overhead_bytes
-        excess = used - self._evictor.leaving_bytes - service.config.maxmemory
-        if excess <= 0 or service.node.is_restoring:
+        replica = self._replica
+        used = sum([database.bytes_used for database in replica.machine.databases]) + self._overhead_bytes
+        excess = used - self._evictor.leaving_bytes - replica.config.maxmemory
+        if excess <= 0 or replica.status.node.is_restoring:
             return True
         started = perf_counter()
-        victims = self._victims(excess, coming_bytes or bytes_of(commands))
-        service.stats.latency.note("eviction-cycle", (perf_counter() - started) * 1000)
+        victims = self._victims(excess, write_bytes or bytes_of(commands))
+        replica.stats.latency.note("eviction-cycle", (perf_counter() - started) * 1000)
         if not victims:
             return bool(self._leaving)
         by_database: dict[int, list[Victim]] = {}
@@ -143,41 +147,41 @@ class MemoryLimit:
         for database, leaving in by_database.items():
             self._leaving.append(leaving)
             self._session.db = database
-            service.propose(self._session, self._evictions([key for _database, key in leaving]))
+            replica.propose(self._session, self._evictions([key for _database, key in leaving]))
         return True
 
     def _evictions(self, keys: list[bytes]) -> list[Args]:
         """Return the commands that evict keys.
 
-        They enter the log behind writes that are not applied yet, so they carry the reasons for the choice along.
+        Writes that are not applied yet precede them in the log and may invalidate the choice. So each command carries
+        the conditions under which its key was chosen.
         """
-        machine = self._service.machine
+        machine = self._replica.machine
         if machine.level < CORRECTED_LEVEL:
             return [[EVICT if machine.notifications.table.is_needed else b"UNLINK", key] for key in keys]
-        among = self._service.config.maxmemory_policy.partition("-")[0].encode()
+        among = self._replica.config.maxmemory_policy.partition("-")[0].encode()
         settings_digest = b"%d" % machine.tables.of(ClusterSettings).digest
         return [[EVICT_IF, key, among, settings_digest] for key in keys]
 
-    def _victims(self, excess: int, coming_bytes: int) -> list[Victim]:
-        """Choose a slice of victims unless one is on its way, and as many more as free twice what is coming.
+    def _victims(self, excess: int, write_bytes: int) -> list[Victim]:
+        """Choose a slice of victims unless one is in flight, plus enough to free twice the size of the write.
 
-        So memory shrinks while it is above the limit, however fast it is written, and whoever writes little waits for
-        little.
+        So memory above the limit shrinks however fast clients write, and a small write waits for few evictions.
         """
         evictor, now_ms = self._evictor, self._now_ms()
         before = evictor.leaving_bytes
         victims = [] if self._leaving else evictor.victims(excess, now_ms, SLICE_VICTIMS)
-        wanted = min(excess, TIMES_COMING * coming_bytes) - (evictor.leaving_bytes - before)
+        wanted = min(excess, EVICTION_FACTOR * write_bytes) - (evictor.leaving_bytes - before)
         if wanted > 0:
             victims += evictor.victims(wanted, now_ms, VICTIMS_MAX - len(victims))
         return victims
 
     def evicted(self, count: int) -> None:
         """Note that the victims of the oldest proposal were deleted."""
-        self._service.stats.evicted_keys += count
+        self._replica.stats.evicted_keys += count
         self._evictor.settled(self._leaving.popleft())
         if count and not self._leaving:
-            self._service.after(0.0, self._shrink)
+            self._replica.timers.after(0.0, self._shrink)
 
     def _touch(self, call: Call) -> None:
         if call.session.no_touch:

@@ -11,15 +11,12 @@ would make that node send all of it again.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from kvservice.dispatch.batch import Call
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import NoLeader, OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Session
-
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
 
 
 class CallInParts(Session):
@@ -28,44 +25,44 @@ class CallInParts(Session):
     kind = "remote"
     """The router calls ``give_back`` of such a session, instead of forwarding a part."""
 
-    def __init__(self, service: Service, call: Call) -> None:
+    def __init__(self, replica: Replica, call: Call) -> None:
         caller = call.session
         super().__init__(caller.id, caller.address, caller.local_address, caller.created_s)
         self.user, self.forbids, self.protocol = caller.user, caller.forbids, caller.protocol
         self.due_s, self.first_sent_as = caller.due_s, caller.first_sent_as
         self.pending = 1
-        self._service = service
-        self._term = service.node.term
+        self._replica = replica
+        self._term = replica.status.node.term
         self._unanswered = call
 
     def deliver(self, replies: list[Reply]) -> None:
         """Take the replies of a part. They are passed on later, because an entry may be half applied now."""
-        self._service.after(0, partial(self._pass_on, replies))
+        self._replica.timers.after(0, partial(self._pass_on, replies))
 
     def give_back(self) -> None:
         """Learn that a part has not run and cannot run on this node."""
-        self._service.after(0, self._hand_over)
+        self._replica.timers.after(0, self._hand_over)
 
     def _pass_on(self, replies: list[Reply]) -> None:
-        service, call, count = self._service, self._unanswered, len(replies)
+        replica, call, count = self._replica, self._unanswered, len(replies)
         caller = call.session
         if any(type(reply) is ErrorReply and isinstance(reply.cause, OutcomeUnknownError) for reply in replies):
             caller.is_in_doubt = True
         if count == len(call.commands):
-            service.runner.answer(call, replies)
+            replica.runner.answer(call, replies)
             return
         caller.deliver(replies)
         self._unanswered = call._replace(specs=call.specs[count:], commands=call.commands[count:])
-        if caller.is_closed or service.is_forwarding or service.node.term != self._term:
+        if caller.is_closed or replica.router.is_forwarding or replica.status.node.term != self._term:
             self._hand_over()
         else:
-            service.router.enqueue_scripts(self._unanswered._replace(session=self))
+            replica.router.enqueue_scripts(self._unanswered._replace(session=self))
 
     def _hand_over(self) -> None:
         """Let the remaining commands run wherever the leader is, or refuse them."""
         call = self._unanswered
         if call.session.kind == "normal" and not call.session.is_closed:
             call.session.pending -= 1
-            self._service.router.enqueue_scripts(call)
+            self._replica.router.enqueue_scripts(call)
         else:
-            self._service.runner.answer(call, call.refused(NoLeader()).with_refusals([]))
+            self._replica.runner.answer(call, call.refused(NoLeader()).with_refusals([]))

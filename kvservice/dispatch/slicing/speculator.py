@@ -12,19 +12,17 @@ part of a forwarded call would put it into two entries, and the sender would tak
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvservice.commands.internal import request_ids
 from kvservice.keyspace.pausing import Sliced
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import MANY_ARGUMENTS, Args, CommandSpec
+from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.speculation import Speculation
-
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
 
 SLICE_NS: Final = 1_000_000
 """A write of another client takes several turns, and each of them may have a slice."""
@@ -45,9 +43,19 @@ class _Running(NamedTuple):
 class Speculator:
     """The speculations of one node."""
 
-    def __init__(self, service: Service) -> None:
-        self._service = service
-        self._machine = service.machine
+    def __init__(
+        self,
+        machine: Machine,
+        call_later: Callable[[float, Callable[[], None]], object],
+        is_forwarding: Callable[[], bool],
+        is_refusing: Callable[[], bool],
+        release: Callable[[Session], None],
+    ) -> None:
+        self._machine = machine
+        self._call_later = call_later
+        self._is_forwarding = is_forwarding
+        self._is_refusing = is_refusing
+        self._release = release
         self._running: deque[_Running] = deque()
         self._until_ns = 0
 
@@ -63,14 +71,14 @@ class Speculator:
                 yield spec, args
             return
         for command in [args[request_ids.COMMAND_AT :]] if spec.inside is None else spec.inside(args):
-            its_spec = self._service.table.spec_for(command)
+            its_spec = self._machine.table.spec_for(command)
             if its_spec.name == "select":
                 return
             yield from self._candidates(its_spec, command)
 
     def holds(self, session: Session, spec: CommandSpec, args: Args) -> bool:
         """Begin what may run ahead of a write; tell whether the caller has to be held, to send it again."""
-        if self._service.is_forwarding:
+        if self._is_forwarding():
             return False
         tried = [each.args for each in self._machine.speculations if each.caller == session.id]
         return any(self._begin(session, *found) for found in self._candidates(spec, args) if found[1] not in tried)
@@ -89,7 +97,7 @@ class Speculator:
         self._machine.follow(speculation, is_on=True)
         self._running.append(_Running(speculation, slices, session))
         if len(self._running) == 1:
-            self._service.after(0, self._slice)
+            self._call_later(0, self._slice)
         return True
 
     def _begin_slice(self) -> None:
@@ -100,23 +108,23 @@ class Speculator:
 
     def _slice(self) -> None:
         """Work for the caller whose turn it is."""
-        service, machine = self._service, self._machine
+        machine = self._machine
         if machine.is_paused:
-            service.after(LOOK_SECONDS, self._slice)
+            self._call_later(LOOK_SECONDS, self._slice)
             return
         speculation, slices, session = self._running[0]
-        is_wanted = not session.is_closed and not service.is_forwarding and service.refusal is None
+        is_wanted = not session.is_closed and not self._is_forwarding() and not self._is_refusing()
         machine.begin_read(0)
         self._begin_slice()
         if is_wanted and speculation.is_valid and slices.go_on():
             self._running.rotate(-1)
-            service.after(0, self._slice)
+            self._call_later(0, self._slice)
             return
         self._running.popleft()
         if self._running:
-            service.after(0, self._slice)
+            self._call_later(0, self._slice)
         slices.abandon()
         speculation.is_valid &= is_wanted
         machine.speculations.keep(speculation)
-        service.after(KEPT_SECONDS, partial(machine.speculations.drop, speculation))
-        service.release(session)
+        self._call_later(KEPT_SECONDS, partial(machine.speculations.drop, speculation))
+        self._release(session)

@@ -19,7 +19,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
 from kvservice.errors import OutcomeUnknownError
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.edge import SessionEnded
@@ -53,8 +53,8 @@ HEADERS: Final = {
 class WebApplication:
     """The HTTP API and the console of one node."""
 
-    def __init__(self, service: Service, vitals: Vitals, gate: Gate) -> None:
-        self._service = service
+    def __init__(self, connections: Connections, vitals: Vitals, gate: Gate) -> None:
+        self._connections = connections
         self._vitals = vitals
         self._gate = gate
         self._sessions: set[ApiSession] = set()
@@ -80,11 +80,11 @@ class WebApplication:
             session.close()
 
     async def _answer(self, request: Request, route: Route) -> Response:
-        guards.check_host(request, self._service.config)
+        guards.check_host(request, self._connections.config)
         guards.check_origin(request)
         if route.has_body:
             guards.check_json(request)
-        user = None if route.is_open else await guards.user_of(request, self._service)
+        user = None if route.is_open else await guards.user_of(request, self._connections.replica)
         request_id = request_id_of(request)
         query = query_of(request, route.types.get("query", Strict))
         async with received(request, self._gate, BODY_BYTES_MAX if route.has_body else UNUSED_BODY_BYTES_MAX) as body:
@@ -92,7 +92,7 @@ class WebApplication:
             arguments = {name: part for name, part in parts.items() if name in route.types}
             session = self._open_session(request, user)
             try:
-                call = Call(self._service, self._vitals, session, request_id)
+                call = Call(self._connections.replica, self._vitals, session, request_id)
                 result = await _while_wanted(request, route.handler(call, **arguments))
                 return self._json(request, result, route.status)
             finally:
@@ -100,16 +100,16 @@ class WebApplication:
                 session.forget()
 
     def _json(self, request: Request, body: msgspec.Struct, status: int) -> Response:
-        return json_response(body, status, self._service.this_node.buffers, guards.address_of(request))
+        return json_response(body, status, self._connections.this_node.buffers, guards.address_of(request))
 
     def _open_session(self, request: Request, user: bytes | None) -> ApiSession:
-        session = ApiSession(self._service, guards.address_of(request), asyncio.get_running_loop())
+        session = ApiSession(self._connections, guards.address_of(request), asyncio.get_running_loop())
         session.is_tls = request.scope["scheme"] == "https"
         session.end_in(ANSWER_SECONDS)
         if user is None:
             session.authenticated = False
         else:
-            self._service.this_node.rights.represent(session, user)
+            self._connections.this_node.rights.represent(session, user)
         self._sessions.add(session)
         return session
 

@@ -7,7 +7,7 @@ Leaves to the caller: ending the session (http/api/application).
 from __future__ import annotations
 
 from kvservice.commands.internal.txn import Comparison, composed
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.grpc.commands import succeeded
 from kvservice.grpc.request_ids import once
 from kvservice.grpc.session import ApiSession
@@ -21,9 +21,9 @@ from kvservice.protocol.table import Args
 class Call:
     """The context that is passed to a route's handler."""
 
-    def __init__(self, service: Service, vitals: Vitals, session: ApiSession, request_id: str) -> None:
-        self.service = service
-        self.config = service.config
+    def __init__(self, replica: Replica, vitals: Vitals, session: ApiSession, request_id: str) -> None:
+        self.replica = self.service = replica
+        self.config = replica.config
         self.vitals = vitals
         self.session = session
         self._request_id = request_id
@@ -37,24 +37,24 @@ class Call:
     def may(self, *command: bytes) -> bool:
         """Return whether the user may run a command, without adding an entry to ACL LOG."""
         forbids, args = self.session.forbids, list(command)
-        return forbids is None or forbids(self.service.table.spec_for(args), args, is_noted=False) is None
+        return forbids is None or forbids(self.replica.table.spec_for(args), args, is_noted=False) is None
 
     def require(self, *command: bytes) -> None:
         """Raise NoPermission unless the user may run a command."""
         forbids, args = self.session.forbids, list(command)
-        if forbids is not None and (error := forbids(self.service.table.spec_for(args), args)) is not None:
+        if forbids is not None and (error := forbids(self.replica.table.spec_for(args), args)) is not None:
             raise error
 
     async def run(self, *command: bytes) -> Reply:
         """Run a command and return its reply, or raise its error. Writes are deduplicated by Idempotency-Key."""
-        [reply] = await self.session.run([once(self.service.table, list(command), self._request_id, IDEMPOTENCY_KEY)])
+        [reply] = await self.session.run([once(self.replica.table, list(command), self._request_id, IDEMPOTENCY_KEY)])
         return succeeded(reply)
 
     async def transact(
         self, comparisons: list[Comparison], success: list[Args], failure: list[Args]
     ) -> tuple[bool, list[Reply]]:
         """Atomically compare and run one of two command lists. Return whether all comparisons held, and the replies."""
-        specs = [self.service.table.spec_for(command) for command in (*success, *failure)]
+        specs = [self.replica.table.spec_for(command) for command in (*success, *failure)]
         reply = await self.run(*composed(comparisons, specs, success, failure))
         assert isinstance(reply, list)
         has_held, replies = reply

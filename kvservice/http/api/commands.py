@@ -108,7 +108,7 @@ async def run_transaction(call: Call, body: TransactionRequest) -> TransactionRe
 
 def _error_of(call: Call, args: Args, error: RedanError) -> RedanError:
     """Return the error to report. A failed script is marked as possibly applied: as in Redis, its writes stay."""
-    if call.service.table.spec_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
+    if call.replica.table.spec_for(args).is_script and not isinstance(error, (ScriptMissing, ScriptStopped)):
         return HttpError(status_of(error), failure_of(error).error.code, error.text, "unknown")
     return error
 
@@ -122,10 +122,10 @@ def _checked(call: Call, command: Command) -> Args:
     """Convert a command to its arguments, and check that this request may run it. Raises RequestError."""
     args = [from_json(argument) for argument in command]
     name = args[0].upper()
-    if name in call.service.table.connection_names:
+    if name in call.replica.table.connection_names:
         hint = {b"SELECT": "; set the field db", b"MULTI": "; use /v1/transaction"}.get(name, "")
         raise RequestError(f"'{name.decode()}' needs a connection of the Redis protocol{hint}")
-    if (error := refusal(args, call.config, call.service.table)) is not None:
+    if (error := refusal(args, call.config, call.replica.table)) is not None:
         raise error
     call.require(*args)
     return args
@@ -134,7 +134,7 @@ def _checked(call: Call, command: Command) -> Args:
 def _branch(call: Call, commands: list[Command], field: str) -> list[Args]:
     branch = [_checked(call, command) for command in commands]
     for position, args in enumerate(branch):
-        spec = call.service.table.spec_for(args)
+        spec = call.replica.table.spec_for(args)
         if not spec.is_data or "no_multi" in spec.flags:
             raise InvalidField(f"{field}[{position}]", f"'{spec.name}' cannot be part of a transaction")
     return branch

@@ -19,7 +19,7 @@ from typing import Final
 
 from starlette.requests import Request
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, WrongPassword
 from kvservice.grpc.callers import authenticated
 from kvservice.http.api.errors import HttpError
@@ -69,11 +69,11 @@ def check_json(request: Request) -> None:
         raise HttpError(415, "NOT_JSON", "Send the header 'Content-Type: application/json', as `curl --json` does.")
 
 
-async def user_of(request: Request, service: Service) -> bytes:
+async def user_of(request: Request, replica: Replica) -> bytes:
     """Authenticate the request and return the user name. Raises NoAuthentication, WrongPassword, Loading, HttpError."""
-    if isinstance(service.refusal, Loading):
+    if isinstance(replica.status.refusal, Loading):
         raise Loading  # users and their passwords are part of what is being loaded
-    rights, address = service.this_node.rights, address_of(request)
+    rights, address = replica.this_node.rights, address_of(request)
     authorization = request.headers.get("authorization")
     if authorization is not None:
         authorization = authorization.encode("latin-1").decode("utf-8", "replace")

@@ -41,7 +41,7 @@ async def test_status_of_a_node_alone_shows_that_it_leads(capsys: pytest.Capture
         assert await ctl("status", "-o", "json", "--endpoint", str(node.api.address)) == 0
         seen = json.loads(capsys.readouterr().out)
         assert (seen["leader"], seen["problems"]) == ("n1", [])
-        assert seen["nodes"][0]["commit_index"] == node.service.node.commit_index
+        assert seen["nodes"][0]["commit_index"] == node.replica.node.commit_index
         node.health.reasons.append("draining")
         assert await ctl("status", "--endpoint", str(node.api.address)) == 1
         assert "n1 is not ready: draining" in capsys.readouterr().err

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
 import pytest
 
@@ -12,9 +12,6 @@ from kvservice.cluster.addresses import Movers, advertised, can_be_dialed
 from kvservice.cluster.members import Addresses, Members
 from kvservice.settings.values import HostPort
 from replication.core.membership import CHANGE_ADDRESS, Change, Configuration
-
-if TYPE_CHECKING:
-    from kvservice.cluster.peer_plane import PeerPlane
 
 ADDRESSES = {"n1": "n1:7401", "n2": "n2:7401", "n3": "n3:7401"}
 
@@ -28,7 +25,7 @@ class Setting:
         self.reached = {"n2": "n2:7401", "n3": "n3:7401"}
         self.changes: list[Change] = []
         plane = SimpleNamespace(reached=lambda: self.reached)
-        self.movers = Movers(self.members, cast("PeerPlane", plane))
+        self.movers = Movers(self.members, plane.reached)
         self.node: Any = SimpleNamespace(is_leader=True, change=self._change)
 
     def _change(self, changes: list[Change], done: Callable[[Exception | None], None]) -> None:

@@ -13,7 +13,8 @@ from kvservice.cluster.containment import LEADER_LOOKS, NO_DIGEST, SILENT_LOOKS,
 from kvservice.cluster.errors import Diverged
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_files import RECORD, RepairFiles
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.replica import Replica
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.settings.config import Config
@@ -43,20 +44,21 @@ class Member:
         self.disk = disk or SimulatedDisk()
         self.machine = Machine(TABLE, 1, random.Random)
         self.machine.tables.of(FeatureLevel).raise_to(level)
-        self.service = Service(CONFIG, TABLE, self.machine, Stats(CONFIG), nothing, nothing)
+        self.replica = Replica(CONFIG, TABLE, self.machine, Stats(CONFIG), nothing, nothing)
+        self.connections = Connections(self.replica)
         self.raft = lone_raft.node(size=size, terms=[1] * entries)
         self.raft.leader = "n2"
-        self.node = Node(self.raft, None, self.service.runner, wall_clock_ms=int, steady_clock_ms=int)
-        self.service.node = self.node
+        self.node = Node(self.raft, None, self.replica.runner, wall_clock_ms=int, steady_clock_ms=int)
+        self.replica.node = self.node
         directory = DataDir.open(Path("/n1"), self.disk, identity=b"n1", make_salt=lambda: b"12345678", lock=False)
         files = RepairFiles(directory, self.disk, no_crash)
         self.containment = Containment(
-            self.service, self.node, files, files.open(), other_refusal=nothing, on_failed=pytest.fail
+            self.replica, self.node, files, files.open(), other_refusal=nothing, on_failed=pytest.fail
         )
-        self.service.refusal = self.service.divergence.refusal
+        self.replica.status.refusal = self.replica.divergence.refusal
         courier = SimpleNamespace(tell=nothing)
         self.repair = Repair(
-            self.service,
+            self.replica,
             self.node,
             None,
             self.containment,
@@ -81,15 +83,15 @@ class Member:
         return self
 
     def answer_a_write(self):
-        self.service.runner.on_write_answered(None)
+        self.replica.runner.on_write_answered(None)
 
     def restarted(self):
         return Member(disk=self.disk, entries=self.raft.log.last_index)
 
     @property
     def serves(self):
-        assert isinstance(self.service.refusal, Diverged) is self.raft.is_contained
-        return self.service.refusal is None
+        assert isinstance(self.replica.status.refusal, Diverged) is self.raft.is_contained
+        return self.replica.status.refusal is None
 
     @property
     def begins_repair(self):
@@ -210,7 +212,7 @@ def test_a_clean_stop_vouches_for_the_next_run_only():
 def test_the_state_that_an_operator_chose_is_not_replaced_by_that_of_the_majority_again():
     member = Member().second(n2=SAME, n3=SAME)
     member.containment.contain("an operator trusts a learner")
-    member.service.divergence.state_replaced()
+    member.replica.divergence.state_replaced()
     member.containment.state_repaired()
     assert not member.second(n2=1, n3=1).begins_repair
     assert not member.restarted().second(n2=1, n3=1).begins_repair

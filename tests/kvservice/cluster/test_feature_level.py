@@ -25,7 +25,7 @@ class Setting:
         self.bench = Bench()
         self.bench.machine.level_told = OLDEST_LEVEL
         self.said = said
-        self.levels = Levels(self.bench.service, lambda peer: self.said[peer])
+        self.levels = Levels(self.bench.replica, lambda peer: self.said[peer])
         self.node: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
 
     def look(self) -> list[bytes]:
@@ -62,7 +62,7 @@ def test_it_is_proposed_once_while_the_entry_is_on_its_way() -> None:
 
 async def test_a_node_alone_has_the_newest_level_before_it_serves() -> None:
     setting = Setting()
-    setting.bench.service.refusal = Loading()
+    setting.bench.replica.status.refusal = Loading()
     settling = asyncio.ensure_future(setting.levels.settle(setting.node))
     await asyncio.sleep(0)
     setting.bench.turn()

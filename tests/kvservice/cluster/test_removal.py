@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any
 
 import pytest
 
@@ -16,20 +16,17 @@ from kvservice.dispatch.divergence import Agreement
 from kvservice.errors import Loading
 from replication.core.membership import Configuration
 
-if TYPE_CHECKING:
-    from kvservice.dispatch.service import Service
-
 
 class Setting:
-    """A removal, and stand-ins for the node and its service."""
+    """A removal, and stand-ins for the node and its replica."""
 
     def __init__(self) -> None:
-        self.service: Any = SimpleNamespace(refusal=None)
+        self.replica: Any = SimpleNamespace(status=SimpleNamespace(refusal=None))
         self.members = Members("n1", Addresses("n1:7401"), "c1")
         self.members.configuration_changed(Configuration(("n1", "n2", "n3")), 5)
         self.node: Any = SimpleNamespace(leader_id=None, raft=SimpleNamespace(is_removed=False))
         self.asked = 0
-        self.removal = Removal(cast("Service", self.service), self.members, self._ask)
+        self.removal = Removal(self.replica.status, self.members, self._ask)
 
     def _ask(self) -> None:
         self.asked += 1
@@ -59,10 +56,10 @@ def test_a_removed_node_refuses_stands_for_nothing_and_asks_no_more(setting: Set
     setting.removal.answered(setting.node, is_removed=True)
     setting.removal.answered(setting.node, is_removed=True)
     assert setting.removal.is_removed
-    assert isinstance(setting.service.refusal, Removed)
-    assert setting.removal.refusal is setting.service.refusal
-    setting.service.divergence = SimpleNamespace(agreement=Agreement.EQUAL)
-    assert GroupView(setting.service, setting.members, PeerLiveness(lambda _peer: False)).agreement == "unknown"
+    assert isinstance(setting.replica.status.refusal, Removed)
+    assert setting.removal.refusal is setting.replica.status.refusal
+    setting.replica.divergence = SimpleNamespace(agreement=Agreement.EQUAL)
+    assert GroupView(setting.replica, setting.members, PeerLiveness(lambda _peer: False)).agreement == "unknown"
     assert setting.node.raft.is_removed
     setting.tick(2 * ASK_TICKS)
     assert setting.asked == 0
@@ -74,7 +71,7 @@ def test_the_word_of_others_counts_for_nothing_once_a_leader_has_spoken(setting:
     setting.node.leader_id = None
     setting.removal.answered(setting.node, is_removed=False)
     assert not setting.removal.is_removed
-    assert setting.service.refusal is None
+    assert setting.replica.status.refusal is None
 
 
 def test_it_belongs_again_once_a_leader_speaks_and_it_is_a_member(setting: Setting) -> None:
@@ -82,17 +79,17 @@ def test_it_belongs_again_once_a_leader_speaks_and_it_is_a_member(setting: Setti
     setting.removal.answered(setting.node, is_removed=True)
     setting.node.leader_id = "n2"
     setting.tick(1)
-    assert isinstance(setting.service.refusal, Removed), "it has yet to catch up with its coming back"
+    assert isinstance(setting.replica.status.refusal, Removed), "it has yet to catch up with its coming back"
     setting.members.configuration_changed(Configuration(("n2", "n3"), learners=("n1",)), 9)
     setting.tick(1)
     assert not setting.removal.is_removed
-    assert setting.service.refusal is None
+    assert setting.replica.status.refusal is None
 
 
 def test_a_refusal_for_another_reason_stays(setting: Setting) -> None:
-    loading = setting.service.refusal = Loading()
+    loading = setting.replica.status.refusal = Loading()
     setting.removal.answered(setting.node, is_removed=True)
-    assert setting.service.refusal is loading
+    assert setting.replica.status.refusal is loading
     setting.node.leader_id = "n2"
     setting.tick(1)
-    assert setting.service.refusal is loading
+    assert setting.replica.status.refusal is loading

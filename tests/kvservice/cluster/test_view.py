@@ -19,8 +19,8 @@ SILENT = Sighting(False, 0)
 def view_of(node: object, name: str, *streams: str) -> tuple[GroupView, PeerLiveness]:
     """Return what a node shows that has streams from or to others."""
     hearing = PeerLiveness(lambda peer: peer in streams)
-    service = SimpleNamespace(node=node)
-    return GroupView(cast("Any", service), Members(name, Addresses("")), hearing), hearing
+    replica = SimpleNamespace(node=node)
+    return GroupView(cast("Any", replica), Members(name, Addresses("")), hearing), hearing
 
 
 def test_a_leader_goes_by_what_its_followers_acknowledge() -> None:

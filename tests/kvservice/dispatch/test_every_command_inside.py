@@ -49,7 +49,7 @@ def calls_of(spec: CommandSpec) -> list[list[bytes]]:
 def answer(bench: Bench, peer: Peer, *commands: list[bytes]) -> Reply:
     """Send commands one by one, let everything happen, and return the last reply."""
     for command in commands:
-        bench.service.submit(peer, [command], None)
+        bench.connections.submit(peer, [command], None)
         for _ in range(20):
             bench.turn()
             bench.end_round()
@@ -68,7 +68,7 @@ def test_a_command_answers_inside_as_outside(spec: CommandSpec) -> None:
         return
     outside, inside = Bench(), Bench()
     for bench in (outside, inside):
-        bench.service.runner.wall_clock_ms = lambda: START_MS
+        bench.replica.runner.wall_clock_ms = lambda: START_MS
     there, here = outside.peer(), inside.peer()
     # In RESP2 a subscriber may not ask for anything else.
     there.protocol = here.protocol = 3 if spec.group == "pubsub" else 2

@@ -111,8 +111,8 @@ def test_reads_behind_a_round_of_a_stopped_node_are_refused() -> None:
 def test_a_refused_round_is_not_waited_for() -> None:
     bench, callers = readers(2)
     ask(bench, callers)
-    bench.service.runner.refused(bench.node.reads.popleft(), NotLeading("n2"))
-    assert bench.service.router.calls_open == 0
+    bench.replica.runner.refused(bench.node.reads.popleft(), NotLeading("n2"))
+    assert bench.replica.router.calls_open == 0
     ask(bench, [bench.peer()])
     assert rounds(bench) == [1]
 
@@ -121,10 +121,10 @@ def test_a_stop_waits_for_no_reads() -> None:
     bench, callers = readers(4)
     ask(bench, callers[:1])
     assert rounds(bench) == []
-    bench.service.flush()
+    bench.replica.router.flush()
     assert rounds(bench) == [1]
     bench.node.is_stopped = True
-    bench.service.runner.refused(bench.node.reads.popleft(), Stopped())
+    bench.replica.runner.refused(bench.node.reads.popleft(), Stopped())
     assert texts(callers[0].taken()) == ["CLUSTERDOWN The node is shutting down"]
 
 

@@ -97,7 +97,7 @@ def test_a_replay_keeps_the_answer_of_a_request_with_its_reads(bench):
     inside = [[b"INCR", b"n"], [b"STRLEN", b"big"]]
     whole = composed(b"", map(TABLE.spec_for, inside), inside)
     replies = []
-    bench.service.ask(0, [request_ids.wrapped(b"id", TABLE.spec_for(whole), whole)], replies.extend)
+    bench.replica.client.ask(0, [request_ids.wrapped(b"id", TABLE.spec_for(whole), whole)], replies.extend)
     bench.run(bench.peer(), "PING")
     assert replies == [[1, MB]]
     assert replayed(bench)[0].once.answers() == bench.machine.once.answers()
@@ -113,10 +113,10 @@ def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monke
 
 
 def test_an_entry_that_pauses_keeps_its_budget(bench):
-    long_entries = bench.service.runner.long_entries
+    long_entries = bench.replica.runner.long_entries
     long_entries.first_slice_ns = long_entries.slice_ns = 0
     pauses = []
-    bench.service.holds.begin_entry = lambda: pauses.append(True)
+    bench.replica.pauses.begin_entry = lambda: pauses.append(True)
     replies = bench.run(
         bench.peer(), "MULTI", "SET a 1", *["STRLEN a"] * 3_000, *["GET big", *["STRLEN a"] * 500] * 9, "EXEC"
     )[-1]

@@ -34,17 +34,17 @@ def test_a_batch_is_sent_off_when_a_turn_brings_nothing_more() -> None:
 def test_calls_are_open_until_their_batch_is_sent_off() -> None:
     bench = Bench()
     one, another = bench.peer(), bench.peer()
-    assert bench.service.router.calls_open == 0
+    assert bench.replica.router.calls_open == 0
     bench.send(one, "SET k v")
     bench.turn()
-    assert (bench.service.router.calls_open, len(bench.node.log)) == (0, 1)
+    assert (bench.replica.router.calls_open, len(bench.node.log)) == (0, 1)
     # It waits for the one before.
     bench.send(another, "SET k v")
     bench.turn()
-    assert (bench.service.router.calls_open, len(bench.node.log)) == (1, 1)
+    assert (bench.replica.router.calls_open, len(bench.node.log)) == (1, 1)
     bench.commit()
     bench.turn()
-    assert (bench.service.router.calls_open, len(bench.node.log)) == (0, 2)
+    assert (bench.replica.router.calls_open, len(bench.node.log)) == (0, 2)
 
 
 def test_callers_that_keep_coming_hold_nothing_back_for_long() -> None:
@@ -158,7 +158,7 @@ def test_a_flush_waits_for_nothing() -> None:
     bench = Bench()
     for number in range(2):
         bench.send(bench.peer(), f"SET k{number} v")
-        bench.service.flush()
+        bench.replica.router.flush()
         assert len(bench.node.log) == number + 1
     bench.turn()
     assert [entry.kind for entry in bench.node.log] == [EntryKind.COMMANDS] * 2

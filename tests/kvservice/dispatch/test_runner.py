@@ -64,11 +64,11 @@ def test_callers_of_one_entry_write_to_their_own_databases() -> None:
 def test_entries_of_earlier_runs_answer_nobody_and_are_not_counted() -> None:
     bench = Bench()
     payload = resp("SET k 1", "APPEND k x", "INCR k", "SELECT 2", "SET j 2")
-    bench.service.runner.apply(Entry(3, 9, EntryKind.COMMANDS, START_MS, payload), None)
-    bench.service.runner.apply(Entry(3, 10, EntryKind.NOOP, START_MS + 5, b""), None)
+    bench.replica.runner.apply(Entry(3, 9, EntryKind.COMMANDS, START_MS, payload), None)
+    bench.replica.runner.apply(Entry(3, 10, EntryKind.NOOP, START_MS + 5, b""), None)
     assert [database.key_count for database in bench.machine.databases[:3]] == [1, 0, 1]
     assert (bench.machine.index, bench.machine.term) == (10, 3)
-    assert bench.service.runner.stamp_ms == START_MS + 5
+    assert bench.replica.runner.stamp_ms == START_MS + 5
     assert counted(bench, "set") == (0, 0, 0)
     assert bench.machine.failures == []
     assert not bench.machine.context.applying
@@ -76,9 +76,9 @@ def test_entries_of_earlier_runs_answer_nobody_and_are_not_counted() -> None:
 
 def test_an_entry_with_an_earlier_stamp_does_not_move_time_back() -> None:
     bench = Bench()
-    bench.service.runner.apply(Entry(1, 1, EntryKind.NOOP, START_MS, b""), None)
-    bench.service.runner.apply(Entry(1, 2, EntryKind.NOOP, START_MS - 1000, b""), None)
-    assert bench.service.runner.stamp_ms == START_MS
+    bench.replica.runner.apply(Entry(1, 1, EntryKind.NOOP, START_MS, b""), None)
+    bench.replica.runner.apply(Entry(1, 2, EntryKind.NOOP, START_MS - 1000, b""), None)
+    assert bench.replica.runner.stamp_ms == START_MS
 
 
 def test_a_slow_log_of_everything_names_each_command_of_a_group() -> None:
@@ -152,7 +152,7 @@ def test_what_ran_is_told_to_who_tracks_use() -> None:
     bench = Bench()
     peer = bench.peer()
     touched: list[Args] = []
-    bench.service.runner.touch = lambda call: touched.extend(call.commands)
+    bench.replica.runner.touch = lambda call: touched.extend(call.commands)
     bench.run(peer, "SET a 1", "GET a")
     bench.run(peer, "GET a")
     assert [command[0] for command in touched] == [b"SET", b"GET", b"GET"]

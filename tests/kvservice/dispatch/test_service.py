@@ -161,7 +161,7 @@ def test_a_late_reply_holds_back_what_follows() -> None:
         saves.append(Pending())
         return saves[-1]
 
-    bench.service.this_node.save = start_save
+    bench.replica.this_node.save = start_save
     peer, other = bench.peer(), bench.peer()
     bench.send(peer, "SAVE", "GET k")
     bench.send(peer, "SET k 1")
@@ -178,7 +178,7 @@ def test_a_late_reply_holds_back_what_follows() -> None:
 def test_a_late_reply_for_a_caller_that_left_is_dropped() -> None:
     bench = Bench()
     late = Pending()
-    bench.service.this_node.save = lambda: late
+    bench.replica.this_node.save = lambda: late
     peer = bench.peer()
     bench.send(peer, "SAVE")
     peer.close()
@@ -268,8 +268,8 @@ def test_a_read_is_answered_by_the_log_when_the_wall_clock_stepped_back(wall_clo
 
 def test_time_moves_once_a_turn() -> None:
     bench = Bench()
-    bench.service.move_time()
-    bench.service.move_time()
+    bench.replica.router.move_time()
+    bench.replica.router.move_time()
     bench.send(bench.peer(), "SET k v")
     bench.turn()
     assert [entry.kind for entry in bench.node.log] == [EntryKind.COMMANDS]
@@ -294,7 +294,7 @@ def test_a_pause_of_writes_holds_writes_and_lets_reads_pass(wall_clock: list[int
 def test_a_pause_of_all_holds_reads_and_ends_by_itself(wall_clock: list[int]) -> None:
     bench = Bench()
     peer, admin = bench.peer(), bench.peer()
-    bench.service.pause(wall_clock[0] + 1000, False)
+    bench.replica.pauses.pause(wall_clock[0] + 1000, False)
     assert bench.run(peer, "GET k") == []
     assert bench.run(peer, "SET k 1", "GET k") == []
     wall_clock[0] += 400
@@ -313,10 +313,10 @@ def test_writes_proposed_before_a_pause_are_answered_and_later_ones_wait(wall_cl
     peer = bench.peer()
     bench.send(peer, "SET k 1")
     bench.turn()
-    bench.service.pause(wall_clock[0] + 1000, True)
+    bench.replica.pauses.pause(wall_clock[0] + 1000, True)
     bench.send(peer, "INCR k")
     bench.commit()
     assert peer.taken() == [OK]
     assert peer.held
-    bench.service.unpause()
+    bench.replica.pauses.unpause()
     assert bench.run(peer, "ECHO end") == [2, b"end"]

@@ -32,7 +32,7 @@ def test_refusals_are_answered_in_their_place() -> None:
 
 def test_a_loading_node_answers_loading_and_nothing_is_proposed() -> None:
     bench = Bench()
-    bench.service.refusal = Loading()
+    bench.replica.status.refusal = Loading()
     peer = bench.peer()
     replies = texts(bench.run(peer, "SET k 1", "GET k", "PING"))
     assert [str(reply).split(" ")[0] for reply in replies] == ["LOADING"] * 3
@@ -45,7 +45,7 @@ def test_a_draining_node_refuses_new_writes_and_finishes_those_proposed() -> Non
     peer = bench.peer()
     bench.send(peer, "SET k 1")
     bench.turn()
-    bench.service.drain()
+    bench.replica.drain()
     bench.send(peer, "SET k 2")
     bench.commit()
     [first, second] = peer.taken()
@@ -115,7 +115,7 @@ def test_the_length_of_a_value_that_has_expired_does_not_count() -> None:
     bench = Bench(value_bytes_max=1024, key_bytes_max=100)
     peer = bench.peer()
     bench.run(peer, "SET k " + "v" * 1024 + " PX 5")
-    bench.service.runner.wall_clock_ms = lambda: bench.service.runner.stamp_ms + 5
+    bench.replica.runner.wall_clock_ms = lambda: bench.replica.runner.stamp_ms + 5
     bench.send(peer, "APPEND k x")
     bench.turn()
     assert bench.payloads()[1:] == [resp("APPEND k x")]
@@ -152,7 +152,7 @@ def test_a_defect_of_a_server_command_is_answered_and_not_fatal(monkeypatch: pyt
     def broken() -> Pending:
         raise ZeroDivisionError("oops")
 
-    bench.service.this_node.save = broken
+    bench.replica.this_node.save = broken
     peer: Peer = bench.peer()
     assert texts(bench.run(peer, "SAVE", "ECHO on")) == ["ERR internal error in 'save': ZeroDivisionError", b"on"]
     assert seen == ["save: oops"]
@@ -161,7 +161,7 @@ def test_a_defect_of_a_server_command_is_answered_and_not_fatal(monkeypatch: pyt
 def test_settings_reach_those_who_listen() -> None:
     bench = Bench()
     told: list[frozenset[str]] = []
-    bench.service.this_node.on_config_changed.append(told.append)
+    bench.replica.this_node.on_config_changed.append(told.append)
     assert bench.run(bench.peer(), "CONFIG SET maxmemory 1mb") == [OK]
     assert told == [frozenset({"maxmemory"})]
 
@@ -177,7 +177,7 @@ def test_quit_ends_the_session_behind_its_replies() -> None:
 def test_shutdown_asks_the_process_to_stop() -> None:
     bench = Bench()
     asked: list[bool] = []
-    bench.service.this_node.shutdown = lambda: asked.append(True)
+    bench.replica.this_node.shutdown = lambda: asked.append(True)
     bench.run(bench.peer(), "SHUTDOWN")
     assert asked == [True]
 
@@ -203,7 +203,7 @@ def test_nothing_of_a_transaction_runs_while_a_member_could_not_read_it(
 
 
 def test_a_command_that_cannot_travel_is_refused_for_good(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("admission", "service"):
+    for module in ("admission", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     bench = Bench(key_bytes_max=900)
     peer = bench.peer()
@@ -226,9 +226,9 @@ def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monk
     peer = bench.peer()
     refusal = "ERR 'newer' needs every member of the cluster to run a newer version; it works once the last is renewed"
     assert texts(bench.run(peer, "NEWER")) == [refusal]
-    bench.service.refusal = Loading()
+    bench.replica.status.refusal = Loading()
     assert texts(bench.run(peer, "UNWATCH")) == [Loading().line], "the level may rise before the node serves"
-    bench.service.refusal = None
+    bench.replica.status.refusal = None
     assert texts(bench.run(peer, "NEWER", "SET k 1")) == [refusal, "OK"]
     assert bench.payloads() == [resp("SET k 1")]
     bench.machine.level_told = NEWEST_LEVEL

@@ -71,7 +71,7 @@ def small_bench() -> Bench:
 
 
 def connected(bench: Bench, loop: asyncio.AbstractEventLoop) -> tuple[Connection, Wire]:
-    connection, wire = Connection(bench.service, Limits(), loop, Outbox(loop.call_soon)), Wire()
+    connection, wire = Connection(bench.connections, Limits(), loop, Outbox(loop.call_soon)), Wire()
     connection.connection_made(wire)
     return connection, wire
 
@@ -128,8 +128,8 @@ def test_a_command_that_has_half_arrived_is_seen_in_memory(loop: asyncio.Abstrac
 
 def test_a_queue_without_end_has_the_bound_of_unfinished_commands(loop: asyncio.AbstractEventLoop) -> None:
     bench, limits = small_bench(), Limits(1 << 20, 1 << 20)
-    budget_bytes = bench.service.this_node.buffers.bytes_max
-    client, other = [Connection(bench.service, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
+    budget_bytes = bench.replica.this_node.buffers.bytes_max
+    client, other = [Connection(bench.connections, limits, loop, Outbox(loop.call_soon)) for _ in range(2)]
     for each in (client, other):
         each.connection_made(Wire())
     client.data_received(b"*1\r\n$5\r\nMULTI\r\n")
@@ -144,7 +144,7 @@ def test_a_queue_without_end_has_the_bound_of_unfinished_commands(loop: asyncio.
 
 def test_unfinished_commands_of_all_clients_have_one_bound(loop: asyncio.AbstractEventLoop) -> None:
     bench, limits = small_bench(), Limits(1 << 20, 1 << 20)
-    clients = [Connection(bench.service, limits, loop, Outbox(loop.call_soon)) for _ in range(4)]
+    clients = [Connection(bench.connections, limits, loop, Outbox(loop.call_soon)) for _ in range(4)]
     for client, size in zip(clients, (700_000, 900_000, 300_000, 100_000), strict=True):
         client.connection_made(Wire())
         client.data_received(b"*2\r\n$4\r\nECHO\r\n$1000000\r\n")
@@ -156,7 +156,7 @@ def test_unfinished_commands_of_all_clients_have_one_bound(loop: asyncio.Abstrac
     assert [client.is_closed for client in clients] == [True, False, False, False], "the oldest that holds much"
     for client in clients:
         client.connection_lost(None)
-    assert bench.service.this_node.buffers.held_bytes == 0
+    assert bench.replica.this_node.buffers.held_bytes == 0
 
 
 @pytest.mark.parametrize("wraps", [False, True])

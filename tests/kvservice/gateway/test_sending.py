@@ -83,7 +83,7 @@ class Loop:
 
 def connected(bench, request=b""):
     loop, wire = Loop(bench), Wire()
-    connection = Connection(bench.service, Limits(), loop, Outbox(loop.call_soon))
+    connection = Connection(bench.connections, Limits(), loop, Outbox(loop.call_soon))
     connection.connection_made(wire)
     connection.data_received(request)
     settle(bench)
@@ -114,7 +114,7 @@ def test_a_reply_that_fails_closes_its_connection_and_the_entry_is_applied(monke
     connection.data_received(b"GETDEL old\r\nINCR count\r\n")
     assert bench.run(writer, "INCR count") == [2]
     assert connection.is_closed
-    assert bench.service.this_node.buffers.held_bytes == 0
+    assert bench.replica.this_node.buffers.held_bytes == 0
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,7 @@ def test_a_client_that_is_owed_too_many_invalidations_is_told_to_forget_all(monk
     for number in range(100):
         bench.run(bench.peer(), f"SET key:{number} v")
     connection.pending -= 1
-    bench.service.runner.settle(connection)
+    bench.replica.runner.settle(connection)
     bench.turn()
     assert wire.sent == b">2\r\n$10\r\ninvalidate\r\n_\r\n"
 
@@ -162,10 +162,10 @@ def test_replies_that_wait_keep_their_protocol_and_their_place_among_pushes():
 def forwarded_call(count):
     """Return a leader with a budget of 2 MiB, its stream from another node, and a caller there that waits."""
     bench = small_bench()
-    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    stream = ForwardedStream(bench.replica, "n2", lambda: None)
     session = RemoteSession(stream, 1)
     session.waiting.append((count, 7))
-    return bench.service.this_node.buffers, stream, session
+    return bench.replica.this_node.buffers, stream, session
 
 
 def passed_on(stream):

@@ -18,7 +18,8 @@ from google.rpc import error_details_pb2, status_pb2  # type: ignore[import-unty
 from grpc_status import rpc_status  # type: ignore[import-untyped]
 
 from kvservice.cluster.members import Addresses, Members, first_configuration
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.connections import Connections
+from kvservice.dispatch.replica import Replica
 from kvservice.grpc.server import ApiServer
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
@@ -99,14 +100,15 @@ class LocalNode:
         self.machine = Machine(TABLE, self.config.databases, random.Random)
         self.machine.level_told = NEWEST_LEVEL
         stats = Stats(self.config)
-        self.service = Service(self.config, TABLE, self.machine, stats, loop.call_soon, loop.call_later)
-        runs = self.service.router.scripts.runs
+        self.replica = Replica(self.config, TABLE, self.machine, stats, loop.call_soon, loop.call_later)
+        self.connections = Connections(self.replica)
+        runs = self.replica.router.scripts.runs
         runs.interpreter = SimulatedInterpreter(loop.call_soon, runs.take_writes)
         self.log = MemoryLog(loop)
         self.health = Readiness()
         members = Members(self.config.name, Addresses(""), CLUSTER_ID)
         members.configuration_changed(first_configuration(self.config), 0)
-        self.api = ApiServer(self.service, self.health, members)
+        self.api = ApiServer(self.connections, self.health, members)
 
     async def start(self) -> None:
         """Elect this node and serve."""
@@ -114,15 +116,15 @@ class LocalNode:
         node = Node(
             raft,
             self.log,
-            self.service.runner,
+            self.replica.runner,
             wall_clock_ms=lambda: time_ns() // 1_000_000,
             steady_clock_ms=lambda: monotonic_ns() // 1_000_000,
         )
-        self.service.node = node
+        self.replica.node = node
         self.log.durable = node.durable
         node.start()
         await until(lambda: node.is_leader and node.applied_index > 0)
-        self.service.refusal = None
+        self.replica.status.refusal = None
         await self.api.start()
 
     def channel(self, **options: int) -> grpc.aio.Channel:

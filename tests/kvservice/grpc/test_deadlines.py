@@ -24,8 +24,8 @@ def _long_way_back(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def lead_again(node: LocalNode) -> None:
-    node.service.node.reads_at_once = True
-    node.service.runner.on_leadership(None, True, node.service.node.term)
+    node.replica.node.reads_at_once = True
+    node.replica.runner.on_leadership(None, True, node.replica.node.term)
 
 
 async def test_a_write_that_waits_for_a_leader_ends_with_its_deadline_and_is_told_that_nothing_was_done() -> None:
@@ -52,7 +52,7 @@ async def test_nothing_is_done_for_a_caller_who_has_gone_while_its_commands_wait
         stream = client.kv.Pipeline()
         for number in range(3):
             await stream.write(batch(number, f"SET k{number} v"))
-        await until(lambda: node.service.forwarder.calls_pending == 4)
+        await until(lambda: node.replica.forwarder.calls_pending == 4)
         call.cancel()
         stream.cancel()
         await until(lambda: node.api.gate.running == 0)
@@ -70,7 +70,7 @@ async def test_callers_of_one_turn_give_up_one_by_one() -> None:
             client.kv.Set(kv_pb2.SetRequest(key=name.encode(), value=b"v"), timeout=seconds)
             for name, seconds in zip(names, (4, None, 600, 5), strict=True)
         )
-        await until(lambda: node.service.forwarder.calls_pending > 0)
+        await until(lambda: node.replica.forwarder.calls_pending > 0)
         gone.cancel()
         assert [(await failure_of(call)).outcome for call in (hasty, late)] == ["not_applied"] * 2
         lead_again(node)
@@ -90,11 +90,11 @@ async def test_a_write_that_comes_back_from_a_lost_leadership_is_not_done_for_a_
         await client.kv.Get(kv_pb2.GetRequest())
         node.log.is_held = True
         first = asyncio.ensure_future(client.kv.Set(kv_pb2.SetRequest(key=b"first")))
-        await until(lambda: node.service.node.proposals_pending > 0)
+        await until(lambda: node.replica.node.proposals_pending > 0)
         gone, stays = (client.kv.Set(kv_pb2.SetRequest(key=key)) for key in (b"gone", b"stays"))
-        await until(lambda: node.api.gate.running == 3 and node.service.router.calls_open > 0)
+        await until(lambda: node.api.gate.running == 3 and node.replica.router.calls_open > 0)
         lose_leader(node)
-        await until(lambda: node.service.forwarder.calls_pending > 0)
+        await until(lambda: node.replica.forwarder.calls_pending > 0)
         gone.cancel()
         await until(lambda: node.api.gate.running == 2)
         lead_again(node)
@@ -107,8 +107,8 @@ async def test_a_script_that_waits_for_its_turn_does_not_run_for_a_caller_who_ha
     async with serving() as (node, client):
         node.log.is_held = True
         write = asyncio.ensure_future(client.execute(b"SET", b"first", b"1"))
-        await until(lambda: node.service.node.proposals_pending > 0)
-        scripts = node.service.router.scripts
+        await until(lambda: node.replica.node.proposals_pending > 0)
+        scripts = node.replica.router.scripts
         call = client.kv.Execute(kv_pb2.ExecuteRequest(args=[b"EVAL", b"return redis.call('SET','k',1)", b"0"]))
         await until(lambda: len(scripts._waiting) == 1)
         call.cancel()

@@ -190,7 +190,7 @@ async def test_commands_about_a_connection_are_refused(node: Node, command: byte
 
 async def test_a_loading_node_says_that_nothing_was_done(node: Node) -> None:
     running, client = node
-    running.service.refusal = Loading()
+    running.replica.status.refusal = Loading()
     failure = await failure_of(client.kv.Get(kv_pb2.GetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == ("UNAVAILABLE", "LOADING", "not_applied")
     assert failure.has_retry_delay
@@ -198,7 +198,7 @@ async def test_a_loading_node_says_that_nothing_was_done(node: Node) -> None:
 
 async def test_a_draining_node_says_that_nothing_was_done(node: Node) -> None:
     running, client = node
-    running.service.drain()
+    running.replica.drain()
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == ("UNAVAILABLE", ShuttingDown.reason, "not_applied")
 
@@ -206,8 +206,8 @@ async def test_a_draining_node_says_that_nothing_was_done(node: Node) -> None:
 async def test_a_full_memory_is_told(node: Node) -> None:
     running, client = node
     running.config.change({"maxmemory": 1})
-    running.service.this_node.config_changed(frozenset({"maxmemory"}))
-    running.service.make_room = lambda _commands, _bytes: False
+    running.replica.this_node.config_changed(frozenset({"maxmemory"}))
+    running.replica.make_room = lambda _commands, _bytes: False
     failure = await failure_of(client.kv.Set(kv_pb2.SetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == (
         "RESOURCE_EXHAUSTED",
@@ -220,7 +220,7 @@ async def test_a_write_in_flight_when_the_node_stops_has_an_unknown_outcome(node
     running, client = node
     running.log.is_held = True
     call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"))
-    await until(lambda: running.service.node.proposals_pending > 0)
+    await until(lambda: running.replica.node.proposals_pending > 0)
     await running.api.stop()
     failure = await failure_of(call)
     assert (failure.code.name, failure.reason, failure.outcome) == ("ABORTED", "SESSION_ENDED", "unknown")
@@ -230,7 +230,7 @@ async def test_a_call_past_its_deadline_may_still_be_applied(node: Node) -> None
     running, client = node
     running.log.is_held = True
     call = client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"v"), timeout=1.5)
-    await until(lambda: running.service.node.proposals_pending > 0)
+    await until(lambda: running.replica.node.proposals_pending > 0)
     failure = await failure_of(call)
     assert failure.code.name == "DEADLINE_EXCEEDED"
     await until(lambda: running.api.gate.methods["redan.kv.v1.KVService/Set"].by_code.get("CANCELLED") == 1)
@@ -289,7 +289,7 @@ async def test_a_defect_is_reported_and_answered_as_internal(node: Node, monkeyp
     running, client = node
     reported: list[str] = []
     monkeypatch.setattr(running.api.gate, "_on_defect", lambda method, _error: reported.append(method))
-    monkeypatch.setattr(running.service, "submit", lambda *_: 1 // 0)
+    monkeypatch.setattr(running.connections, "submit", lambda *_: 1 // 0)
     failure = await failure_of(client.kv.Get(kv_pb2.GetRequest(key=b"k")))
     assert (failure.code.name, failure.reason, failure.outcome) == ("INTERNAL", "INTERNAL", "unknown")
     assert reported == ["Get"]

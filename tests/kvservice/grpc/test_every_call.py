@@ -65,7 +65,7 @@ async def test_what_is_right_is_answered_with_the_header_of_the_node(node: Node)
             request = altered(name, lease_id=lease.lease_id)
         response = await call(client.channel, name, request)
         header = response.header  # type: ignore[attr-defined]
-        assert (name, header.node, header.term) == (name, "n1", running.service.node.term)
+        assert (name, header.node, header.term) == (name, "n1", running.replica.node.term)
         assert header.index > 0
 
 

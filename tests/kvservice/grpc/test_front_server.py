@@ -232,7 +232,7 @@ async def test_a_client_that_does_not_read_is_told_whether_its_call_ran(node: No
     await client.execute(b"SET", b"k", bytes(10_000))
     running.log.is_held = True
     taken = asyncio.ensure_future(failure_of(client.execute(b"GETDEL", b"k")))
-    await until(lambda: running.service.node.proposals_pending > 0)
+    await until(lambda: running.replica.node.proposals_pending > 0)
     front_of(running).unsent_bytes_max = 0
     running.log.release()
     dropped, refused = await taken, await failure_of(client.execute(b"PING"))

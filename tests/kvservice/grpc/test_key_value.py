@@ -48,7 +48,7 @@ async def test_every_response_says_which_node_and_state_it_speaks_of(node: Node)
     running, client = node
     first = (await set_key(client, b"k", b"1")).header
     second = (await set_key(client, b"k", b"2")).header
-    assert (first.cluster_id, first.node, first.term) == (CLUSTER_ID, "n1", running.service.node.term)
+    assert (first.cluster_id, first.node, first.term) == (CLUSTER_ID, "n1", running.replica.node.term)
     assert 0 < first.index < second.index == running.machine.index
 
 

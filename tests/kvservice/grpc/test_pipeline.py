@@ -123,12 +123,12 @@ async def test_databases_stay_apart_while_the_stream_is_held_back(node: Node) ->
     call = client.kv.Pipeline()
     await call.write(batch(1, "PING"))
     await next_of(call)
-    running.service.pause(2**62, writes_only=False)
+    running.replica.pauses.pause(2**62, writes_only=False)
     for number in range(6):
         await call.write(batch(number, f"SET k {number}", "GET k", database=number % 3))
-    [session] = running.service.this_node.sessions.values()
+    [session] = running.replica.this_node.sessions.values()
     await until(lambda: len(session.backlog) == 6)
-    running.service.unpause()
+    running.replica.pauses.unpause()
     assert [shown(await next_of(call)) for _ in range(6)] == [["OK", b"%d" % number] for number in range(6)]
     stored = [running.machine.databases[number].get(b"k") for number in range(4)]
     assert stored == [3, 4, 5, None]
@@ -141,8 +141,8 @@ async def test_batches_do_not_wait_for_the_commits_of_each_other(node: Node) -> 
     call = client.kv.Pipeline()
     for number in range(50):
         await call.write(batch(number, f"SET k{number} v"))
-    await until(lambda: len(running.service.this_node.sessions) == 1)
-    [session] = running.service.this_node.sessions.values()
+    await until(lambda: len(running.replica.this_node.sessions) == 1)
+    [session] = running.replica.this_node.sessions.values()
     await until(lambda: session.pending == 50)
     running.log.release()
     assert [(await next_of(call)).batch_id for _ in range(50)] == list(range(50))
@@ -157,7 +157,7 @@ async def test_a_server_command_between_writes_waits_its_turn(node: Node) -> Non
 
 async def test_a_loading_node_answers_every_command(node: Node) -> None:
     running, client = node
-    running.service.refusal = Loading()
+    running.replica.status.refusal = Loading()
     [response] = await converse(client, batch(1, "SET k 1", "GET k"))
     assert [value.error.outcome for value in response.values] == [kv_pb2.OUTCOME_NOT_APPLIED] * 2
 
@@ -214,7 +214,7 @@ async def test_a_client_that_does_not_read_is_not_read_from(node: Node) -> None:
     sender.cancel()
     call.cancel()
     await until(lambda: gate.request_bytes == 0)
-    assert not running.service.this_node.sessions
+    assert not running.replica.this_node.sessions
 
 
 async def test_bytes_of_waiting_batches_are_bounded(node: Node) -> None:
@@ -259,12 +259,12 @@ async def test_a_stream_is_listed_and_can_be_killed(node: Node) -> None:
     call = client.kv.Pipeline()
     await call.write(batch(1, "PING"))
     await next_of(call)
-    [session] = running.service.this_node.sessions.values()
+    [session] = running.replica.this_node.sessions.values()
     assert b"id=%d addr=127.0.0.1:" % session.id in (await client.execute(b"CLIENT", b"LIST")).verbatim.text
     assert (await client.execute(b"CLIENT", b"KILL", b"ID", b"%d" % session.id)).integer == 1
     failure = await failure_of(call.read())
     assert (failure.code.name, failure.reason, failure.outcome) == ("ABORTED", "SESSION_ENDED", "unknown")
-    await until(lambda: not running.service.this_node.sessions)
+    await until(lambda: not running.replica.this_node.sessions)
 
 
 @pytest.mark.parametrize("answered", [0, 1], ids=["the first response", "a later response"])
@@ -277,13 +277,13 @@ async def test_a_killed_stream_ends_while_its_client_does_not_read(node: Node, a
             await call.write(batch(0, "PING"))
             await next_of(call)
         await call.write(batch(1, *["GET large"] * 10))
-        await until(lambda: bool(running.service.this_node.sessions))
-        [session] = running.service.this_node.sessions.values()
+        await until(lambda: bool(running.replica.this_node.sessions))
+        [session] = running.replica.this_node.sessions.values()
         # A later batch is answered by the service, and its response waits for the first one to be read.
         await call.write(batch(2, "SET k v"))
         await until(lambda: running.machine.databases[0].get(b"k") == b"v")
         assert (await client.execute(b"CLIENT", b"KILL", b"ID", b"%d" % session.id)).integer == 1
-        await until(lambda: not running.service.this_node.sessions and running.api.gate.request_bytes == 0)
+        await until(lambda: not running.replica.this_node.sessions and running.api.gate.request_bytes == 0)
         assert [value.bulk for value in (await next_of(call)).values] == [b"x" * 1_000_000] * 10
         failure = await failure_of(call.read())
     assert (failure.code.name, failure.reason) == ("ABORTED", "SESSION_ENDED")
@@ -294,8 +294,8 @@ async def test_a_killed_stream_with_writes_in_flight_has_an_unknown_outcome(node
     running.log.is_held = True
     call = client.kv.Pipeline()
     await call.write(batch(1, "SET k v"))
-    await until(lambda: len(running.service.this_node.sessions) == 1)
-    [session] = running.service.this_node.sessions.values()
+    await until(lambda: len(running.replica.this_node.sessions) == 1)
+    [session] = running.replica.this_node.sessions.values()
     await until(lambda: session.pending == 1)
     session.close()
     failure = await failure_of(call.read())
@@ -311,7 +311,7 @@ async def test_a_client_that_goes_away_leaves_nothing_behind(node: Node) -> None
     await call.write(batch(1, "SET k v"))
     await until(lambda: running.api.gate.request_bytes > 0)
     call.cancel()
-    await until(lambda: running.api.gate.request_bytes == 0 and not running.service.this_node.sessions)
+    await until(lambda: running.api.gate.request_bytes == 0 and not running.replica.this_node.sessions)
     running.log.release()
     await until(lambda: running.machine.databases[0].get(b"k") == b"v")
 

@@ -142,7 +142,7 @@ async def test_an_id_that_is_too_long_is_refused_by_name(node: Node) -> None:
 
 async def test_no_call_may_name_what_the_log_stores(node: Node) -> None:
     _, client = node
-    table = node[0].service.table
+    table = node[0].replica.table
     names = [row.name.encode() for row in table._internal.values()]
     assert len(names) > 5
     for name in names + [name.upper() for name in names]:

@@ -251,7 +251,7 @@ async def test_a_stopping_server_ends_idle_streams_by_itself(node: Node) -> None
     # A stream that the end of the grace period cuts off is CANCELLED.
     failure = await failure_of(call.read())
     assert failure.code.name == "ABORTED"
-    await until(lambda: not running.service.this_node.sessions)
+    await until(lambda: not running.replica.this_node.sessions)
 
 
 async def test_a_stream_ended_while_its_first_response_is_sent_is_told_so() -> None:
@@ -262,7 +262,7 @@ async def test_a_stream_ended_while_its_first_response_is_sent_is_told_so() -> N
         call = Client(channel).kv.Pipeline()
         # What is long is under way for some turns of the loop.
         await call.write(kv_pb2.PipelineRequest(commands=[kv_pb2.Command(args=[b"ECHO", bytes(16_000_000)])]))
-        sessions = running.service.this_node.sessions
+        sessions = running.replica.this_node.sessions
         await until(lambda: any(session.last_command == "echo" for session in sessions.values()))
         for session in list(sessions.values()):
             session.close()

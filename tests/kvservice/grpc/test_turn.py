@@ -163,7 +163,7 @@ async def test_protected_mode_looks_at_every_client(
 
 async def test_a_node_that_drains_or_loads_refuses_with_its_reason(node: Node, groups: Groups) -> None:
     running, client = node
-    running.service.drain()
+    running.replica.drain()
     failure = await failure_of(client.kv.Set(set_request()))
     assert (failure.code, failure.outcome) == (grpc.StatusCode.UNAVAILABLE, "not_applied")
     assert groups.sizes == []
@@ -171,9 +171,9 @@ async def test_a_node_that_drains_or_loads_refuses_with_its_reason(node: Node, g
 
 async def test_full_memory_refuses_writes_and_answers_reads(node: Node, groups: Groups) -> None:
     running, client = node
-    running.service.make_room = lambda _commands, _bytes: False
+    running.replica.make_room = lambda _commands, _bytes: False
     change_redis_settings(running.config, [("maxmemory", "1mb")])
-    running.service.this_node.config_changed(frozenset({"maxmemory"}))
+    running.replica.this_node.config_changed(frozenset({"maxmemory"}))
     failure = await failure_of(client.kv.Set(set_request()))
     assert (failure.code, failure.outcome) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "not_applied")
     assert not (await client.kv.Get(kv_pb2.GetRequest(key=b"k"))).HasField("value")
@@ -263,8 +263,8 @@ class Ear(ApiSession):
 
 async def test_a_monitor_sees_which_client_asked(node: Node, groups: Groups) -> None:
     running, client = node
-    ear = Ear(running.service, "", asyncio.get_running_loop())
-    running.service.monitor(ear)
+    ear = Ear(running.connections, "", asyncio.get_running_loop())
+    running.connections.monitors.add(ear)
     await asyncio.gather(*(client.kv.Set(set_request(b"k%d" % at)) for at in range(3)))
     await until(lambda: ear.heard.count(b"\r\n") == 3)
     assert len(re.findall(rb'\[0 127\.0\.0\.1:\d+\] "SET" "k\d" "v"', ear.heard)) == 3

@@ -37,7 +37,9 @@ async def add(running: LocalNode, name: bytes, *rules: bytes) -> None:
     user = User(TABLE)
     user.follow(rules)
     told: list[Any] = []
-    running.service.ask(0, [[USER, name, running.service.this_node.rights.rules_of(name), user.text()]], told.extend)
+    running.replica.client.ask(
+        0, [[USER, name, running.replica.this_node.rights.rules_of(name), user.text()]], told.extend
+    )
     await until(lambda: told == [1])
 
 
@@ -142,4 +144,4 @@ async def test_wrong_passwords_are_counted_once_and_told_later_each_time(node: N
     for _ in range(5):
         assert await told(client, "Get", kv_pb2.GetRequest(key=b"k"), basic("nobody")) == "WRONG_PASSWORD"
     assert [call.args for call in sleep.await_args_list] == [(0.1,), (0.2,)]
-    assert running.service.this_node.rights.log.counts == {"auth": 5}
+    assert running.replica.this_node.rights.log.counts == {"auth": 5}

@@ -249,7 +249,7 @@ async def test_a_node_that_is_behind_comes_as_far_as_the_client_was_elsewhere(no
     earlier = await watch(client, key=b"k")
     running.log.is_held = True
     write = asyncio.ensure_future(client.kv.Set(kv_pb2.SetRequest(key=b"k", value=b"not told")))
-    await until(lambda: running.service.node.proposals_pending > 0)
+    await until(lambda: running.replica.node.proposals_pending > 0)
     beginning = asyncio.ensure_future(watch(client, key=b"k", start=kv_pb2.WatchPosition(index=earlier.next.index + 1)))
     await until(lambda: running.api.gate.running == 3)
     running.log.release()

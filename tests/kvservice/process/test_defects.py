@@ -98,13 +98,13 @@ async def test_a_node_whose_driver_was_cut_short_ends_with_1_as_a_kill_would_end
 @pytest.mark.parametrize("place", ["a long entry", "the router", "the forwarder"])
 def test_a_defect_that_would_leave_callers_waiting_ends_the_node(place):
     bench = Bench()
-    peer, service = bench.peer(), bench.service
+    peer, replica = bench.peer(), bench.replica
 
     def fail(*_arguments):
         raise MemoryError
 
     if place == "a long entry":
-        service.runner.long_entries.first_slice_ns, bench.ends_long_entries = 0, False
+        replica.runner.long_entries.first_slice_ns, bench.ends_long_entries = 0, False
         bench.send(peer, "MULTI", *["INCR n", "GET n"] * 10_000, "EXEC")
         bench.turn()
         bench.commit()
@@ -116,7 +116,7 @@ def test_a_defect_that_would_leave_callers_waiting_ends_the_node(place):
         bench.lead(None, 2)
         bench.send(peer, "SET a 1")
         bench.lead("n1", 3, is_leader=True)
-        service.forwarder.take_over_locally = fail
+        replica.forwarder.take_over_locally = fail
 
     def run_the_loop():
         for _ in range(1_000):

@@ -64,7 +64,7 @@ class Ticker:
         self.loop = FakeLoop(self.bench)
         self.listener = FakeListener()
         self.housekeeping = Housekeeping(
-            self.bench.service, cast(Listener, self.listener), cast(asyncio.AbstractEventLoop, self.loop)
+            self.bench.connections, cast(Listener, self.listener), cast(asyncio.AbstractEventLoop, self.loop)
         )
         self.now_ms = START_MS
         for module in ("dispatch.runner", "dispatch.leader.maxmemory"):
@@ -148,11 +148,11 @@ def test_nothing_expires_while_something_forbids_it(ticker: Ticker, reason: str)
     bench = ticker.bench
     bench.run(bench.peer(), "SET k v PX 100")
     if reason == "pause":
-        bench.service.holds.is_paused = True
+        bench.replica.pauses.is_paused = True
     elif reason == "debug":
         bench.stats.is_expiring_actively = False
     else:
-        bench.service.drain()
+        bench.replica.drain()
     for _ in range(5):
         ticker.tick()
         ticker.settle()
@@ -190,7 +190,7 @@ def test_others_are_called_each_tick_and_idle_connections_looked_for_each_tenth(
 def test_the_longest_sync_since_the_last_tick_is_noted_for_latency(ticker: Ticker) -> None:
     bench = ticker.bench
     wal = WalStats()
-    bench.service.this_node.wal_stats = wal
+    bench.replica.this_node.wal_stats = wal
     bench.run(bench.peer(), "CONFIG SET latency-monitor-threshold 100")
     for seconds in (0.150, 0.300, 0.001):
         wal.count_sync(seconds)
@@ -208,7 +208,7 @@ def test_after_stop_no_tick_is_due(ticker: Ticker) -> None:
 def test_stop_before_start_is_harmless() -> None:
     bench = Bench()
     loop = cast(asyncio.AbstractEventLoop, FakeLoop(bench))
-    Housekeeping(bench.service, cast(Listener, FakeListener()), loop).stop()
+    Housekeeping(bench.connections, cast(Listener, FakeListener()), loop).stop()
 
 
 def test_a_key_that_is_due_is_saved_for_a_running_snapshot_before_it_goes(ticker: Ticker) -> None:
@@ -268,7 +268,7 @@ def test_a_node_does_not_rest_while_something_goes_on(ticker: Ticker, reason: st
     bench = ticker.bench
     assert rest(ticker) == REST_SECONDS
     if reason == "entries":
-        ticker.housekeeping.each_tick.append(bench.service.move_time)
+        ticker.housekeeping.each_tick.append(bench.replica.router.move_time)
     elif reason == "memory":
         bench.stats.over_limit_now_ms = 1
     elif reason == "debug":

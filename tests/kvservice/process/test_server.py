@@ -104,7 +104,7 @@ async def test_readiness_says_why_not(tmp_path: Path) -> None:
     seen = {tuple(node.server.reasons_not_ready())}
     _reader, writer = await node.connect()
     seen.add(tuple(node.server.reasons_not_ready()))
-    node.server.service.this_node.shutdown()
+    node.server.replica.this_node.shutdown()
     await until(lambda: "draining" in node.server.reasons_not_ready())
     assert await node.ended() == 0
     writer.close()
@@ -145,7 +145,7 @@ async def test_a_snapshot_that_comes_during_the_replay_keeps_clients_out_until_i
     assert await said(again, "DBSIZE", "GET n", "GET old") == [loading] * 3
     assert "loading a snapshot" in again.server.reasons_not_ready()
     loaded.set()
-    await until(lambda: not again.server.service.node.is_restoring)
+    await until(lambda: not again.server.replica.node.is_restoring)
     assert await said(again, "DBSIZE", "GET n", "GET old") == [b":1", b"20", b"$-1"]
     assert await again.stopped() == 0
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import encode_commands
@@ -184,13 +184,13 @@ class Replaying:
         end = self.storage.recover(0, 0)
         loop = asyncio.get_running_loop()
         config = Config()
-        service = Service(config, TABLE, new_machine(), Stats(config), loop.call_soon, loop.call_later)
-        self.machine = service.machine
+        replica = Replica(config, TABLE, new_machine(), Stats(config), loop.call_soon, loop.call_later)
+        self.machine = replica.machine
         raft = recovery.new_raft("n1", end, 0)
         self.node = Node(
             raft,
             self.storage,
-            service.runner,
+            replica.runner,
             wall_clock_ms=lambda: 0,
             steady_clock_ms=lambda: 0,
             last_stamp_ms=end.last_stamp_ms,

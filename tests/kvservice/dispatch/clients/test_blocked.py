@@ -116,12 +116,12 @@ def test_the_leader_ends_the_waits_of_a_node_that_it_misses(clients: Clients) ->
     other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/1", b"0", b"BLPOP", b"q", b"0")
     say(clients, "a> BLPOP q 0")
     say(clients, "d> RPUSH q 1")
-    bench.service.blocked.tidy()
+    bench.replica.blocked.tidy()
     assert clients.peers["a"].taken() == []
     other_node(clients, b"REDAN.WAIT.BLPOP", b"n2/7/2", b"0", b"BLPOP", b"r", b"0")
     bench.node.missed["n2"] = 0
     for _ in range(2):
-        bench.service.blocked.tidy()
+        bench.replica.blocked.tidy()
         clients.settle()
         bench.now_s += 1
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
@@ -135,8 +135,8 @@ def test_a_command_whose_fate_is_unknown_is_looked_up_in_the_log(clients: Client
     bench.send(a, "BLPOP q 0")
     bench.turn()
     entry, batch = bench.node.queued.popleft()
-    bench.service.runner.refused(batch, LOST)
-    bench.service.runner.apply(entry, None)
+    bench.replica.runner.refused(batch, LOST)
+    bench.replica.runner.apply(entry, None)
     clients.settle()
     assert a.taken() == [[b"q", b"1"]]
     bench.send(b, "BLPOP q 0")
@@ -180,7 +180,7 @@ def test_only_a_node_that_was_cut_off_waits_before_it_passes_on_what_it_learns_l
     clients: Clients, late_ms: int, waits_s: float
 ) -> None:
     bench = clients.bench
-    bench.service.runner.wall_clock_ms = lambda: bench.node.now_ms
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     say(clients, "a> BLPOP q 0")
     bench.lead("n2", 2)
     given_ms = bench.node.now_ms
@@ -195,7 +195,7 @@ def test_only_a_node_that_was_cut_off_waits_before_it_passes_on_what_it_learns_l
 def test_who_was_taken_to_be_gone_waits_anew(clients: Clients) -> None:
     bench = clients.bench
     say(clients, "a> BLPOP q 0")
-    other_node(clients, UNWAIT_NODE, bench.service.watching.life, b"0")
+    other_node(clients, UNWAIT_NODE, bench.replica.ids.incarnation, b"0")
     assert clients.peers["a"].taken() == []
     say(clients, "d> RPUSH q 1")
     assert clients.peers["a"].taken() == [[b"q", b"1"]]
@@ -218,7 +218,7 @@ def test_those_who_wait_have_a_bound(clients: Clients, monkeypatch: pytest.Monke
 
 def test_a_node_that_stops_sends_away_who_waits(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
-    clients.bench.service.drain()
+    clients.bench.replica.drain()
     clients.settle()
     assert texts(clients.peers["a"].taken()) == ["CLUSTERDOWN The node is shutting down"]
     assert len(waits_of(clients.bench)) == 0
@@ -230,7 +230,7 @@ def test_client_list_shows_who_waits(clients: Clients) -> None:
     assert isinstance(line, Verbatim)
     assert b" flags=b " in line.text
     assert b" cmd=blpop " in line.text
-    assert clients.bench.service.this_node.timed_clients == 1
+    assert clients.bench.replica.this_node.timed_clients == 1
 
 
 # -- streams -----------------------------------------------------------------------------------------------------------

@@ -29,14 +29,14 @@ def settle(bench: Bench) -> None:
 def holder() -> Owner:
     """Somebody who holds a lock."""
     bench = Bench()
-    bench.service.runner.wall_clock_ms = lambda: bench.node.now_ms
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     owner = Owner(bench)
     lock(owner)
     return owner
 
 
 def lock(owner: Owner, name: bytes = b"l") -> Reply:
-    owner.bench.service.submit(owner.peer, [[b"REDAN.LOCK", name, b"%d" % owner.number, b""]], None)
+    owner.bench.connections.submit(owner.peer, [[b"REDAN.LOCK", name, b"%d" % owner.number, b""]], None)
     settle(owner.bench)
     [token] = owner.peer.taken()
     return token
@@ -59,7 +59,7 @@ class Waiting:
 
     def leave(self) -> None:
         self.peer.close()
-        self.bench.service.left(self.peer)
+        self.bench.connections.disconnected(self.peer)
 
 
 def in_queue(bench: Bench) -> int:
@@ -141,9 +141,9 @@ def test_a_question_whose_fate_is_unknown_is_asked_again(holder: Owner, is_appli
     waiting = Waiting(bench)
     bench.turn()
     entry, batch = bench.node.queued.popleft()
-    bench.service.runner.refused(batch, LOST)
+    bench.replica.runner.refused(batch, LOST)
     if is_applied:
-        bench.service.runner.apply(entry, None)
+        bench.replica.runner.apply(entry, None)
     else:
         bench.node.log.pop()
     settle(bench)
@@ -157,7 +157,7 @@ def test_who_may_have_got_a_place_takes_it_back_although_his_next_question_was_n
     waiting = Waiting(bench)
     bench.turn()
     entry, batch = bench.node.queued.popleft()
-    bench.service.runner.refused(batch, LOST)
+    bench.replica.runner.refused(batch, LOST)
     bench.turn()
     bench.fire_timers()
     bench.turn()
@@ -166,7 +166,7 @@ def test_who_may_have_got_a_place_takes_it_back_although_his_next_question_was_n
     bench.node.log.pop()
     bench.lead(None, 2)
     waiting.leave()
-    bench.service.runner.apply(entry, None)
+    bench.replica.runner.apply(entry, None)
     assert in_queue(bench) == 1
     bench.now_s += 10
     settle(bench)
@@ -201,7 +201,7 @@ def test_who_waits_with_a_lease_that_ends_is_told_so(holder: Owner) -> None:
 def test_a_node_that_stops_sends_away_who_waits(holder: Owner) -> None:
     waiting = Waiting(holder.bench)
     settle(holder.bench)
-    holder.bench.service.drain()
+    holder.bench.replica.drain()
     settle(holder.bench)
     assert waiting.peer.taken() == [ErrorReply(ShuttingDown())]
     assert in_queue(holder.bench) == 0
@@ -212,7 +212,7 @@ def test_a_node_that_stops_without_a_leader_asks_no_more(holder: Owner) -> None:
     waiting = Waiting(bench)
     settle(bench)
     bench.lead(None, 2)
-    bench.service.drain()
+    bench.replica.drain()
     for _ in range(3):
         bench.now_s += 10
         settle(bench)
@@ -243,7 +243,7 @@ def test_what_was_certainly_not_applied_is_answered_so(holder: Owner) -> None:
     bench = holder.bench
     waiting = Waiting(bench)
     bench.turn()
-    bench.service.forwarder.leader_wait_s = 0
+    bench.replica.forwarder.leader_wait_s = 0
     bench.refuse(NotLeading(None))
     bench.lead(None, 2)
     bench.now_s += 10

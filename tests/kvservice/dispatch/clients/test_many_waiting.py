@@ -30,7 +30,7 @@ def lines_run_beside(waiting: int) -> int:
     before = sys.gettrace()
     sys.settrace(count)  # type: ignore[arg-type]
     try:
-        bench.service.blocked.tidy()
+        bench.replica.blocked.tidy()
         bench.fire_timers()
         bench.run(writer, "RPUSH other 2", "RPUSH queue:0 job")
     finally:

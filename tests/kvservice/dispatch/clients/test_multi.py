@@ -43,7 +43,7 @@ class Talk:
         return [self._said(command) for command in commands]
 
     def _said(self, command: list[bytes]) -> bytes:
-        self.bench.service.submit(self.peer, [command], None)
+        self.bench.connections.submit(self.peer, [command], None)
         for _ in range(4):
             self.bench.turn()
             self.bench.end_round()
@@ -107,7 +107,7 @@ def test_one_that_comes_in_one_piece_is_answered_and_stored_as_one_that_does_not
     for bench, pieces in zip(benches, ([commands], [[command] for command in commands]), strict=True):
         peer = bench.peer()
         for piece in pieces:
-            bench.service.submit(peer, piece, encode_commands(piece))
+            bench.connections.submit(peer, piece, encode_commands(piece))
             settle(bench)
         replies.append(peer.taken())
     assert texts(replies[0]) == texts(replies[1])
@@ -199,7 +199,7 @@ def test_together_commands_make_no_value_longer_than_one_may() -> None:
 
 
 def test_one_that_cannot_travel_is_refused_as_a_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("admission", "service"):
+    for module in ("admission", "connections"):
         monkeypatch.setattr(f"kvservice.dispatch.{module}.CARRIED_BYTES_MAX", 1000)
     bench = Bench()
     bench.node.is_sole_voter = False

@@ -15,7 +15,7 @@ def test_a_consumer_that_waits_is_told_soon_after_its_stream_has_expired(
 ) -> None:
     ticker = Ticker(monkeypatch)
     bench = ticker.bench
-    ticker.housekeeping.each_tick.append(bench.service.blocked.tidy)
+    ticker.housekeeping.each_tick.append(bench.replica.blocked.tidy)
     if letters:
         listen(ticker, letters)
     consumer, reader, other = bench.peer(), bench.peer(), bench.peer()

@@ -21,10 +21,10 @@ def reader(bench: Bench, keys: int) -> Peer:
     """Return a client that has asked for keys and waits for the answers."""
     peer = bench.peer()
     peer.protocol = 3
-    bench.service.track(peer, TrackingMode())
+    bench.connections.tracking.track(peer, TrackingMode())
     peer.pending = 1
     for number in range(keys):
-        bench.service.tracking.remember(peer, GET, [b"GET", b"%d" % number])
+        bench.connections.tracking.remember(peer, GET, [b"GET", b"%d" % number])
     return peer
 
 
@@ -33,19 +33,19 @@ def test_a_full_table_makes_room_once_nobody_waits_for_the_answers(
 ) -> None:
     monkeypatch.setattr(tracking, "KEYS_MAX", 3)
     peer = reader(bench, 9)
-    assert bench.service.tracking.counts()[0] == 9
+    assert bench.connections.tracking.counts()[0] == 9
     peer.pending = 0
-    bench.service.tracking.remember(peer, GET, [b"GET", b"last"])
-    assert bench.service.tracking.counts()[0] == 3
+    bench.connections.tracking.remember(peer, GET, [b"GET", b"last"])
+    assert bench.connections.tracking.counts()[0] == 3
 
 
 def test_keys_are_remembered_when_all_are_flushed_before_the_answer(bench: Bench) -> None:
     peer = reader(bench, 5)
-    bench.service.tracking.forget_all()
-    assert bench.service.tracking.counts()[0] == 5
+    bench.connections.tracking.forget_all()
+    assert bench.connections.tracking.counts()[0] == 5
     peer.pending = 0
-    bench.service.tracking.forget_all()
-    assert bench.service.tracking.counts()[0] == 0
+    bench.connections.tracking.forget_all()
+    assert bench.connections.tracking.counts()[0] == 0
 
 
 @pytest.mark.parametrize("is_broadcast", [False, True])
@@ -58,7 +58,7 @@ def test_a_change_is_told_behind_a_reply_that_is_older(bench: Bench, is_broadcas
     peer.protocol = 3
     replies_before: list[int] = []
     peer.push = lambda _encoded: replies_before.append(len(peer.taken()))
-    bench.service.track(peer, mode)
+    bench.connections.tracking.track(peer, mode)
     assert bench.run(peer, "LRANGE list 0 -1") == [], "a long reply takes its time"
     assert bench.run(writer, "DEL list") == [1]
     for _ in range(100):

@@ -24,7 +24,7 @@ def view_of(bench: Bench, *matches: int) -> FakeGroup:
     group.all_peers = [
         PeerView(f"n{number}", match, 0, "replicate", True, "equal") for number, match in enumerate(matches, 2)
     ]
-    bench.service.this_node.group = cast("GroupPort", group)
+    bench.replica.this_node.group = cast("GroupPort", group)
     bench.node.applied_index = APPLIED
     return group
 
@@ -66,7 +66,7 @@ def test_nothing_is_waited_for_within_a_transaction(name: str) -> None:
 def test_more_is_waited_for_until_they_have_it(name: str) -> None:
     cluster, group = three_nodes(APPLIED, APPLIED - 1)
     peer = asked(cluster, name, "WAIT 2 0")
-    node = cluster.benches[name].service.this_node
+    node = cluster.benches[name].replica.this_node
     assert (peer.taken(), node.blocked_clients, node.timed_clients) == ([], 1, 0)
     group.all_peers = [peer_view._replace(match_index=APPLIED) for peer_view in group.all_peers]
     cluster.settle()
@@ -80,7 +80,7 @@ def test_when_the_time_is_over_all_that_the_leader_knows_is_told(name: str, line
     peer = asked(cluster, name, line)
     cluster.pass_time(0.45)
     cluster.settle()
-    node = cluster.benches[name].service.this_node
+    node = cluster.benches[name].replica.this_node
     assert (peer.taken(), node.timed_clients) == ([], 1)
     cluster.pass_time(0.45)
     assert (peer.taken(), node.timed_clients) == ([reply], 0)
@@ -161,7 +161,7 @@ def test_who_led_for_a_moment_tells_what_is_certain() -> None:
 def test_nobody_is_asked_for_a_caller_that_has_gone() -> None:
     cluster, _ = three_nodes(APPLIED, APPLIED - 1)
     peer = asked(cluster, "n2", "WAIT 2 0")
-    forwarder = cluster.benches["n2"].service.forwarder
+    forwarder = cluster.benches["n2"].replica.forwarder
     sent = forwarder.calls_sent
     cluster.pass_time(1.0)
     cluster.settle()

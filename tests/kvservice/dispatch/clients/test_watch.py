@@ -96,7 +96,7 @@ def test_a_watch_ends(bench: Bench, end: str) -> None:
     assert len(table_of(bench)) == 1
     assert bench.machine.databases[0].saver is not None
     if end == "a closed connection":
-        bench.service.transactions.end(peer)
+        bench.connections.transactions.end(peer)
     else:
         before = {"EXEC": ["MULTI"], "DISCARD": ["MULTI"], "a spoilt EXEC": ["MULTI", "NOSUCH"]}.get(end, [])
         bench.run(peer, *before, end.split()[-1])
@@ -111,7 +111,7 @@ def test_what_could_not_be_forgotten_is_tried_again(bench: Bench) -> None:
     peer = bench.peer()
     bench.run(peer, "WATCH a")
     bench.lead("n2", 2)
-    bench.service.transactions.end(peer)
+    bench.connections.transactions.end(peer)
     bench.turn()
     bench.now_s += 100
     bench.fire_timers()
@@ -119,19 +119,19 @@ def test_what_could_not_be_forgotten_is_tried_again(bench: Bench) -> None:
     assert len(table_of(bench)) == 1
     bench.lead("n1", 3, is_leader=True)
     bench.now_s += 100
-    bench.service.watching.tidy()
+    bench.connections.watches.tidy()
     settle(bench)
     assert len(table_of(bench)) == 0
 
 
 def test_a_node_forgets_what_it_watched_before_its_start(bench: Bench) -> None:
-    bench.service.watching.begin_life("n1", 1)
+    bench.replica.begin_incarnation("n1", 1)
     bench.run(bench.peer(), "WATCH a")
-    bench.service.watching.begin_life("n1", 2)
+    bench.replica.begin_incarnation("n1", 2)
     peer = bench.peer()
     bench.run(peer, "WATCH b")
     bench.now_s += 2
-    bench.service.watching.tidy()
+    bench.connections.watches.tidy()
     settle(bench)
     assert len(table_of(bench)) == 1
     assert bench.run(peer, "MULTI", "PING", "EXEC")[-1] != NULL_ARRAY
@@ -144,7 +144,7 @@ def test_the_leader_forgets_the_watches_of_a_node_that_stays_away(bench: Bench) 
     machine.end_entry()
     for seconds, left in ((2.0, 1), (9.0, 1), (2.0, 0)):
         bench.now_s += seconds
-        bench.service.watching.tidy()
+        bench.connections.watches.tidy()
         settle(bench)
         assert len(table_of(bench)) == left
 
@@ -190,7 +190,7 @@ def test_a_plain_write_is_noticed_by_who_proposes_and_who_replays(bench: Bench, 
 
 
 def test_whether_a_node_has_removed_an_expired_key_already_makes_no_difference(bench: Bench) -> None:
-    bench.service.runner.wall_clock_ms = lambda: bench.node.now_ms
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     peer, late = bench.peer(), bench.peer()
     bench.run(peer, "SET k 1 PX 100", "WATCH k")
     bench.node.now_ms += 200

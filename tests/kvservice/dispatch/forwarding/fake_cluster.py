@@ -36,7 +36,7 @@ class WireLink:
         self.is_closed = False
         self.requests: list[bytes] = []
         self.responses: list[bytes] = []
-        self.stream = ForwardedStream(leader.service, name, lambda: None)
+        self.stream = ForwardedStream(leader.replica, name, lambda: None)
 
     def wake(self) -> None:
         """Be looked after by ``carry``."""
@@ -51,11 +51,11 @@ class WireLink:
         """Let the stream be there."""
         if not self.is_open and not self.is_closed:
             self.is_open = True
-            self.follower.service.forwarder.opened(self)
+            self.follower.replica.forwarder.opened(self)
 
     def send(self) -> None:
         """Put what the follower has to say on the wire."""
-        while (request := self.follower.service.forwarder.next_request(self)) is not None:
+        while (request := self.follower.replica.forwarder.next_request(self)) is not None:
             self.requests.append(request.SerializeToString())
 
     def arrive(self) -> None:
@@ -72,7 +72,7 @@ class WireLink:
         """Let the follower have the next response."""
         if self.responses and not self.is_closed:
             response = raft_pb2.ForwardResponse.FromString(self.responses.pop(0))
-            self.follower.service.forwarder.received(self, response)
+            self.follower.replica.forwarder.received(self, response)
 
     def carry(self) -> None:
         """Let everything arrive on both sides."""
@@ -89,7 +89,7 @@ class WireLink:
         """Break the connection: what is under way is lost."""
         if not self.is_closed:
             self.stream.ended()
-            self.follower.service.forwarder.broken(self)
+            self.follower.replica.forwarder.broken(self)
             assert self.is_closed
 
 
@@ -111,11 +111,11 @@ class FakeCluster:
         for name, bench in self.benches.items():
             bench.node.reads_at_once = False
             bench.node.has_applied_all = partial(self._has_applied_all, name)
-            bench.service.watching.begin_life(name, 1)
-            bench.service.forwarder.dial = self._dial(name, bench)
+            bench.replica.begin_incarnation(name, 1)
+            bench.replica.forwarder.dial = self._dial(name, bench)
             if not adds_origin_headers:
                 # Members of an earlier version could not read it.
-                bench.service.forwarder.begin_origin_headers = lambda: None  # type: ignore[method-assign]
+                bench.replica.forwarder.begin_origin_headers = lambda: None  # type: ignore[method-assign]
 
     def _dial(self, name: str, bench: Bench) -> Callable[[str], Link]:
         def dial(leader: str) -> Link:
@@ -174,7 +174,7 @@ class FakeCluster:
             self.log.append(entry)
             bench.node.applied_index = entry.index
             self.applied[self.leader] += 1
-            bench.service.runner.apply(entry, batch)
+            bench.replica.runner.apply(entry, batch)
 
     def learn(self, name: str, count: int | None = None) -> None:
         """Let a node apply the next ``count`` committed entries, or all, and learn the fate of its own."""
@@ -187,7 +187,7 @@ class FakeCluster:
                 self.lose(name)
             batch = own.pop(0)[1] if own and own[0][0] is entry else None
             self.applied[name] += 1
-            bench.service.runner.apply(entry, batch)
+            bench.replica.runner.apply(entry, batch)
 
     def lose(self, name: str) -> None:
         """Let a node learn that its own entries which are not committed never will be."""
@@ -195,7 +195,7 @@ class FakeCluster:
         while self.own[name] and self.own[name][0][0] not in self.log:
             entry, batch = self.own[name].pop(0)
             if batch is not None:
-                bench.service.runner.refused(batch, NotApplied(entry.index, entry.term))
+                bench.replica.runner.refused(batch, NotApplied(entry.index, entry.term))
 
     def give_up(self, name: str) -> None:
         """Let a node no longer wait for the fate of its own entries."""
@@ -203,7 +203,7 @@ class FakeCluster:
         while self.own[name]:
             entry, batch = self.own[name].pop(0)
             if batch is not None:
-                bench.service.runner.refused(batch, OutcomeUnknown(entry.index, entry.term, "the time is over"))
+                bench.replica.runner.refused(batch, OutcomeUnknown(entry.index, entry.term, "the time is over"))
 
     def end_rounds(self) -> None:
         """End the rounds of the leader that wait."""
@@ -231,7 +231,7 @@ class FakeCluster:
         """Whether nothing is under way."""
         benches = self.benches.values()
         return not any(self.own.values()) and not any(
-            bench.service.forwarder.calls_pending or bench.soon or bench.node.queued or bench.node.reads
+            bench.replica.forwarder.calls_pending or bench.soon or bench.node.queued or bench.node.reads
             for bench in benches
         )
 

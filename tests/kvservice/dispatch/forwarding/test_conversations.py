@@ -127,8 +127,8 @@ def converse(seed: int, steps: int, *, adds_origin_headers: bool) -> tuple[int, 
         refused += told_refused
         assert (caller.peer.pending, caller.peer.away, caller.peer.held) == (0, 0, False)
     for bench in cluster.benches.values():
-        assert bench.service.forwarder.calls_pending == 0
-        assert bench.service.forwarder.bytes_pending == 0
+        assert bench.replica.forwarder.calls_pending == 0
+        assert bench.replica.forwarder.bytes_pending == 0
     assert all(link.stream.callers == 0 for link in cluster.links if link.is_open)
     return sum(len(caller.asked) for caller in callers), unknown, refused
 

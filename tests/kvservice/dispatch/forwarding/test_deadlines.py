@@ -27,7 +27,7 @@ def test_what_waits_for_a_leader_ends_with_its_deadline_and_is_never_proposed() 
     cluster.settle()
     assert patient.taken() == [1]
     assert follower.machine.databases[0].get(b"k") == 1
-    assert hasty.pending == follower.service.forwarder.bytes_pending == 0
+    assert hasty.pending == follower.replica.forwarder.bytes_pending == 0
 
 
 def test_what_a_busy_link_has_not_taken_is_not_sent_once_its_caller_has_left() -> None:

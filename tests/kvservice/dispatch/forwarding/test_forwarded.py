@@ -61,7 +61,7 @@ def test_commands_about_the_node_are_not_run_for_another_one() -> None:
     assert replies[0] == "ERR 'config|set' is a matter of the node that is asked"
     assert replies[1] == 0
     assert all(isinstance(reply, str) and reply.startswith("ERR") for reply in replies[2:])
-    assert cluster.benches["n1"].service.config.maxmemory == 0
+    assert cluster.benches["n1"].replica.config.maxmemory == 0
 
 
 def test_what_scripts_do_is_told_by_the_leader_on_any_node() -> None:
@@ -69,7 +69,7 @@ def test_what_scripts_do_is_told_by_the_leader_on_any_node() -> None:
     n2 = cluster.benches["n2"]
     peer = n2.peer()
     source = b"#!lua name=l\nredis.register_function('f', function() return 1 end)"
-    n2.service.submit(peer, [[b"FUNCTION", b"LOAD", source]], None)
+    n2.connections.submit(peer, [[b"FUNCTION", b"LOAD", source]], None)
     cluster.settle()
     n2.send(peer, "FUNCTION STATS", "FUNCTION KILL")
     cluster.settle()
@@ -110,7 +110,7 @@ def test_a_read_that_a_leader_cannot_begin_is_sent_to_the_next_one() -> None:
     n1.node.is_leader, n1.node.leader_id, n1.node.term = False, "n3", 2
     n1.send(peer, "GET k")
     n1.turn()
-    assert n1.service.is_forwarding
+    assert n1.replica.router.is_forwarding
     cluster.settle()
     assert peer.taken() == [None]
 

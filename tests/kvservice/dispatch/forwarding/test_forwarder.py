@@ -62,7 +62,7 @@ def test_more_than_may_wait_is_refused_in_its_place(monkeypatch: pytest.MonkeyPa
     n2.turn()
     assert error_of(other) is Overloaded
     assert peer.taken() == [], "what it asked before is not answered"
-    assert n2.service.forwarder.bytes_pending < 6000
+    assert n2.replica.forwarder.bytes_pending < 6000
     cluster.settle()
     replies = peer.taken()
     assert replies[:4] == [OK] * 4
@@ -70,7 +70,7 @@ def test_more_than_may_wait_is_refused_in_its_place(monkeypatch: pytest.MonkeyPa
     n2.send(other, "GET k")
     cluster.settle()
     assert other.taken() == [b"3"]
-    assert n2.service.forwarder.bytes_pending == 0
+    assert n2.replica.forwarder.bytes_pending == 0
 
 
 def test_one_call_that_is_longer_than_all_that_may_wait_is_sent_alone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -154,7 +154,7 @@ def test_who_waits_too_long_for_a_leader_is_told_so_and_others_after_it() -> Non
     cluster.turn()
     assert error_of(late) is NoLeader
     assert cluster.log == []
-    assert bench.service.forwarder.calls_pending == 0
+    assert bench.replica.forwarder.calls_pending == 0
 
 
 def test_a_node_that_learns_of_a_leader_by_trying_sends_there() -> None:
@@ -179,7 +179,7 @@ def test_a_dial_that_fails_is_tried_again() -> None:
     for _ in range(5):
         link_from(cluster, "n2").cut()
         cluster.pass_time()
-    assert not n2.service.forwarder.is_linked
+    assert not n2.replica.forwarder.is_linked
     cluster.pass_time(0.5)
     cluster.settle()
     assert peer.taken() == [OK]
@@ -196,7 +196,7 @@ def test_an_answer_that_is_none_ends_the_link() -> None:
         link.send()
         call_id = raft_pb2.ForwardRequest.FromString(link.requests[0]).calls[0].call_id
         answer = raft_pb2.ForwardReply(call_id=call_id, replies=damage)
-        n2.service.forwarder.received(link, raft_pb2.ForwardResponse(replies=[answer]))
+        n2.replica.forwarder.received(link, raft_pb2.ForwardResponse(replies=[answer]))
         assert link.is_closed
         assert error_of(writer) is LeadershipLost
         cluster.pass_time()
@@ -208,6 +208,6 @@ def test_an_answer_to_a_call_that_is_not_there_is_dropped() -> None:
     n2 = cluster.benches["n2"]
     answer = raft_pb2.ForwardReply(call_id=99, replies=b"\x91\x01")
     link = link_from(cluster, "n2")
-    n2.service.forwarder.received(link, raft_pb2.ForwardResponse(replies=[answer]))
+    n2.replica.forwarder.received(link, raft_pb2.ForwardResponse(replies=[answer]))
     assert not link.is_closed
-    assert n2.service.forwarder.calls_pending == 0
+    assert n2.replica.forwarder.calls_pending == 0

@@ -213,7 +213,7 @@ def test_a_pause_of_the_leader_holds_its_own_clients_only() -> None:
 def test_a_node_that_drains_sends_nothing_on() -> None:
     cluster = cluster_led_by_n1()
     n2 = cluster.benches["n2"]
-    n2.service.drain()
+    n2.replica.drain()
     peer = n2.peer()
     n2.send(peer, "SET k 1")
     n2.turn()
@@ -275,7 +275,7 @@ def test_a_limit_that_a_follower_is_told_counts_everywhere_and_the_leader_alone_
 def test_only_the_leader_moves_time(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = cluster_led_by_n1()
     for bench in cluster.benches.values():
-        bench.service.move_time()
+        bench.replica.router.move_time()
     assert [len(bench.soon) for bench in cluster.benches.values()] == [1, 0, 0]
     cluster.turn()
     assert [len(bench.node.log) for bench in cluster.benches.values()] == [1, 0, 0]
@@ -300,7 +300,7 @@ def test_what_needs_no_state_is_answered_by_any_node_also_while_nobody_leads() -
         assert texts(peer.taken()) == ["PONG", "PONG", b"x"]
         bench.send(peer, "TIME")
         assert len(peer.taken()) == 1
-        assert bench.service.forwarder.calls_pending == 0
+        assert bench.replica.forwarder.calls_pending == 0
 
 
 def test_what_needs_no_state_stays_behind_what_its_caller_waits_for() -> None:

@@ -41,8 +41,8 @@ def run_on_leader(cluster, *lines):
 def install_snapshot(cluster: FakeCluster, name):
     """Let a follower skip the entries that it has not applied."""
     bench, leader = cluster.benches[name], cluster.benches[cluster.leader].machine
-    bench.service.runner.on_restore = lambda _snapshot: bench.machine.replace_by(loaded_from(leader))
-    bench.service.runner.restore(InstallSnapshot(cluster.term, leader.index, leader.term, Configuration(("n1",))))
+    bench.replica.runner.on_restore = lambda _snapshot: bench.machine.replace_by(loaded_from(leader))
+    bench.replica.runner.restore(InstallSnapshot(cluster.term, leader.index, leader.term, Configuration(("n1",))))
     cluster.applied[name] = len(cluster.log)
 
 
@@ -70,7 +70,7 @@ def test_a_second_watch_does_not_revive_a_watch_that_the_leader_forgot(cluster):
     peer = follower.peer()
     follower.send(peer, "WATCH a")
     cluster.settle()
-    cluster.benches["n1"].service.ask(0, [[UNWATCH_ALL, b"n2/", b""]], lambda _replies: None)
+    cluster.benches["n1"].replica.client.ask(0, [[UNWATCH_ALL, b"n2/", b""]], lambda _replies: None)
     assert run(cluster, "n1", "SET a other") == [OK]
     follower.send(peer, "WATCH b", "MULTI", "SET a mine", "EXEC")
     cluster.settle()
@@ -139,7 +139,7 @@ def test_a_client_that_still_waits_after_skipped_entries_is_served_later(cluster
 def test_a_call_gets_the_lock_that_it_was_given_in_skipped_entries(cluster):
     def ask(*command):
         replies = []
-        cluster.benches["n1"].service.ask(0, [command], replies.extend)
+        cluster.benches["n1"].replica.client.ask(0, [command], replies.extend)
         cluster.benches["n1"].turn()
         cluster.commit()
         return replies[0]
@@ -147,7 +147,7 @@ def test_a_call_gets_the_lock_that_it_was_given_in_skipped_entries(cluster):
     first, second = (b"%d" % ask(b"REDAN.LEASE.GRANT", b"60000") for _ in range(2))
     ask(b"REDAN.LOCK", b"door", first, b"")
     follower, tokens = cluster.benches["n2"], []
-    follower.service.wait_for_lock(follower.peer(), b"door", second).then(tokens.append)
+    follower.replica.lock_calls.wait(follower.peer(), b"door", second).then(tokens.append)
     link = link_from(cluster, "n2")
     link.send()
     link.arrive()
@@ -168,8 +168,10 @@ def test_a_follower_does_not_answer_ok_for_sets_that_the_leader_refused(cluster,
         assert follower.run(peer, "AUTH app any") == [OK]
         run_on_leader(cluster, "ACL SETUSER app resetkeys ~open")
     else:
-        leader.service.config = leader.config.model_copy(update={"key_bytes_max": len("open")})
-        leader.service._config_changed(frozenset())
+        leader.replica.config = leader.connections.config = leader.config.model_copy(
+            update={"key_bytes_max": len("open")}
+        )
+        leader.connections._config_changed(frozenset())
     follower.send(peer, "SET open 1", "SET secret 1")
     link = link_from(cluster, "n2")
     link.send()

@@ -108,7 +108,7 @@ def test_commands_of_others_in_the_same_entry_change_the_same_everywhere(cluster
 def test_the_reply_of_a_script_is_in_the_log(cluster: FakeCluster) -> None:
     n2 = cluster.benches["n2"]
     peer = n2.peer()
-    n2.service.submit(peer, [[b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"k"]], None)
+    n2.connections.submit(peer, [[b"EVAL", b"return redis.call('INCR', KEYS[1])", b"1", b"k"]], None)
     sent_and_cut(cluster, peer)
     cluster.elect("n3")
     cluster.settle()
@@ -121,7 +121,7 @@ def test_a_script_whose_reply_is_too_long_for_the_log_ends_as_unknown(
     monkeypatch.setattr("kvservice.dispatch.batch.ANSWER_BYTES_MAX", 10)
     n2 = cluster.benches["n2"]
     peer = n2.peer()
-    n2.service.submit(peer, [[b"EVAL", b"redis.call('INCR', 'k') return 'eleven bytes'", b"0"]], None)
+    n2.connections.submit(peer, [[b"EVAL", b"redis.call('INCR', 'k') return 'eleven bytes'", b"0"]], None)
     sent_and_cut(cluster, peer)
     cluster.elect("n3")
     cluster.settle()
@@ -143,8 +143,8 @@ def test_what_a_snapshot_may_have_skipped_ends_as_unknown(cluster: FakeCluster) 
     n2 = cluster.benches["n2"]
     peer = n2.peer()
     sent_and_cut(cluster, peer, "INCR k")
-    n2.service.runner.on_restore = lambda _snapshot: None
-    n2.service.runner.restore(InstallSnapshot(1, 1, 1, Configuration(("n1",))))
+    n2.replica.runner.on_restore = lambda _snapshot: None
+    n2.replica.runner.restore(InstallSnapshot(1, 1, 1, Configuration(("n1",))))
     n2.turn()
     assert error_of(peer) is LeadershipLost
 
@@ -210,7 +210,7 @@ def log_comes_first(cluster: FakeCluster, peer: Peer, *chunks: list[list[bytes]]
     """Let n2 apply the entries of what its caller sends, while the leader's answers are not on the wire yet."""
     link = link_from(cluster, "n2")
     for chunk in chunks:
-        cluster.benches["n2"].service.submit(peer, chunk, None)
+        cluster.benches["n2"].connections.submit(peer, chunk, None)
         cluster.turn()
         link.send()
         link.arrive()

@@ -29,7 +29,7 @@ def test_a_leader_of_another_term_runs_nothing_and_all_is_sent_again_in_order() 
     link.carry()
     assert peer.taken() == []
     assert cluster.benches["n1"].node.log == []
-    assert n2.service.forwarder.calls_returned == 2
+    assert n2.replica.forwarder.calls_returned == 2
     cluster.tell_all()
     cluster.settle()
     assert peer.taken() == [OK, 2]
@@ -47,8 +47,8 @@ def test_a_leader_that_stepped_down_in_its_term_runs_nothing_and_passes_nothing_
     link.carry()
     n1.turn()
     assert n1.node.log == []
-    assert n1.service.forwarder.calls_pending == 0
-    assert n2.service.forwarder.calls_returned == 2
+    assert n1.replica.forwarder.calls_pending == 0
+    assert n2.replica.forwarder.calls_returned == 2
     cluster.elect("n3")
     cluster.tell_all()
     cluster.settle()
@@ -66,9 +66,9 @@ def test_what_follows_a_refusal_on_the_same_stream_is_refused_too() -> None:
     n2.send(peer, "APPEND k b")
     link.send()
     assert len(link.requests) == 2
-    n1.service.drain()
+    n1.replica.drain()
     link.arrive()
-    n1.service.refusal = None
+    n1.replica.status.refusal = None
     link.arrive()
     n1.turn()
     assert n1.node.log == []
@@ -111,7 +111,7 @@ def test_a_hand_over_that_failed_lets_the_old_leader_go_on() -> None:
     n1.node.refuses = None
     cluster.settle()
     assert peer.taken() == [1, b"a"]
-    assert not n1.service.is_forwarding
+    assert not n1.replica.router.is_forwarding
 
 
 def test_a_leader_that_goes_silent_is_asked_no_more_and_its_last_writes_end_as_unknown() -> None:

@@ -57,17 +57,17 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
     leader, follower = Bench(), Bench()
     leader.node.reads_at_once = False
     async with (
-        PeerNode("n1", tmp_path / "1", forward=lambda stream: serve_forward(leader.service, stream)) as n1,
+        PeerNode("n1", tmp_path / "1", forward=lambda stream: serve_forward(leader.replica, stream)) as n1,
         PeerNode("n2", tmp_path / "2") as n2,
     ):
         n1.knows(n2)
         n2.knows(n1)
-        dial(follower.service.forwarder, n2.peers.open_forward)
+        dial(follower.replica.forwarder, n2.peers.open_forward)
         leader.lead("n1", 1, is_leader=True)
         follower.node.reads_at_once = False
         follower.lead("n1", 1)
         nodes = Pair(n1, n2, leader, follower)
-        await nodes.until(lambda: follower.service.forwarder.is_linked)
+        await nodes.until(lambda: follower.replica.forwarder.is_linked)
         yield nodes
         follower.lead(None, 2)
 
@@ -127,7 +127,7 @@ async def test_a_caller_of_a_node_that_is_gone_is_answered_no_more(tmp_path: Pat
         nodes.follower.send(peer, "SET k 1")
         await nodes.until(lambda: nodes.leader.node.log)
         nodes.follower.lead(None, 1)
-        nodes.follower.service.forwarder.outcome_timeout_s = 0.0
+        nodes.follower.replica.forwarder.outcome_timeout_s = 0.0
         nodes.follower.fire_timers()
         await nodes.until(lambda: peer.replies)
         nodes.is_committing = True
@@ -156,10 +156,10 @@ async def test_a_leader_that_cannot_be_reached_is_dialled_again(tmp_path: Path) 
             attempts += 1
             raise LinkBroken("nobody there")
 
-        dial(nodes.follower.service.forwarder, unreachable)  # type: ignore[arg-type]  # it never returns a stream
+        dial(nodes.follower.replica.forwarder, unreachable)  # type: ignore[arg-type]  # it never returns a stream
         nodes.follower.lead("n1", 2)
         await nodes.until(lambda: attempts >= 3)
-        dial(nodes.follower.service.forwarder, nodes.n2.peers.open_forward)
+        dial(nodes.follower.replica.forwarder, nodes.n2.peers.open_forward)
         nodes.leader.lead("n1", 2, is_leader=True)
         assert await nodes.ask(nodes.follower.peer(), "SET k 1") == [OK]
 
@@ -172,7 +172,7 @@ async def test_a_defect_in_handling_an_answer_ends_the_link_and_nobody_waits(
         reported: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _loop, context: reported.append(context))
         monkeypatch.setattr(
-            nodes.follower.service.forwarder, "received", lambda _link, _response: (_ for _ in ()).throw(KeyError())
+            nodes.follower.replica.forwarder, "received", lambda _link, _response: (_ for _ in ()).throw(KeyError())
         )
         nodes.follower.send(peer, "SET k 1")
         await nodes.until(lambda: peer.replies)

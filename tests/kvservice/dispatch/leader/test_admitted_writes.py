@@ -59,7 +59,7 @@ def test_a_pipeline_gets_oom_once_its_earlier_writes_fill_the_memory(kind):
     replies = texts(peer.taken())
     taken = replies.index(OOM)
     assert replies[taken:] == [OOM] * (len(lines) - taken)
-    assert bench.service.coming.size_bytes == 0
+    assert bench.replica.admitted_writes.size_bytes == 0
 
 
 @each_kind
@@ -130,7 +130,7 @@ def test_plain_writes_of_many_clients_are_counted_before_they_are_applied():
 
 def test_without_maxmemory_the_memory_of_the_process_is_the_limit():
     bench = Bench()
-    bench.service.coming.process_bytes = LIMIT
+    bench.replica.admitted_writes.process_bytes = LIMIT
     peer = bench.peer()
     bench.send(peer, *lines_of("setbit"), "SET small 1")
     assert settle(bench) < LIMIT
@@ -180,7 +180,7 @@ def test_writes_that_waited_for_a_leader_are_checked_by_it():
 def test_a_defect_in_admission_is_answered(has_waited):
     bench, defects = Bench(maxmemory=LIMIT), []
     bench.machine.on_defect = lambda spec, _error: defects.append(spec.name)
-    bench.service.make_room = lambda _commands, _bytes: 1 / 0
+    bench.replica.make_room = lambda _commands, _bytes: 1 / 0
     lines = "SET a 1", "GET a"
     replies = waiting_for_a_leader(bench, *lines) if has_waited else texts(bench.run(bench.peer(), *lines))
     assert replies == ["ERR internal error in 'set': ZeroDivisionError", None]
@@ -189,7 +189,7 @@ def test_a_defect_in_admission_is_answered(has_waited):
 
 def test_a_call_of_another_node_is_not_given_back_when_a_part_of_it_was_applied():
     bench = Bench()
-    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    stream = ForwardedStream(bench.replica, "n2", lambda: None)
     commands = resp("INCR a", f"SETRANGE k {MB} x", "EVAL return(1) 0")
     stream.received(ForwardRequest(term=1, calls=[ForwardCall(call_id=1, session_id=1, commands=commands)]))
     bench.turn()

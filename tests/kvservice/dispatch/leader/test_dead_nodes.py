@@ -21,14 +21,14 @@ from tests.kvservice.fake_node import Bench
 )
 def test_an_element_that_may_have_been_delivered_is_not_given_back(hard_state, left):
     bench = Bench()
-    service, node = bench.service, bench.node
-    service.watching.begin_life("n1", 1)
+    replica, node = bench.replica, bench.node
+    replica.begin_incarnation("n1", 1)
     bench.run(bench.peer(), "BLPOP jobs 0")
     # The next start finds a log that ends before the push.
     node.hard_state = hard_state
-    service.node = node
+    replica.node = node
     bench.run(bench.peer(), "RPUSH jobs job")
     node.raft = SimpleNamespace(log=RaftLog(node.last_index, 1, 0, runs=[(0, 0), (1, 1)]))
-    service.watching.begin_life("n1", 2)
-    service.blocked.tidy()
+    replica.begin_incarnation("n1", 2)
+    replica.blocked.tidy()
     assert bench.run(bench.peer(), "LRANGE jobs 0 -1", "DEL none")[0] == left

@@ -17,7 +17,7 @@ def table_of(bench: Bench) -> leases.LeaseTable:
 @pytest.fixture
 def bench() -> Bench:
     made = Bench()
-    made.service.runner.wall_clock_ms = lambda: made.node.now_ms
+    made.replica.runner.wall_clock_ms = lambda: made.node.now_ms
     return made
 
 

@@ -274,12 +274,12 @@ def test_nothing_is_evicted_or_refused_by_the_keys_that_a_snapshot_is_about_to_r
     bench.lead(None, 5)
     bench.send(peer, f"SET waits {VALUE}")
     # It loads the snapshot of a leader that is gone, and comes to lead before that is done.
-    bench.node.is_restoring, bench.service.refusal = True, Loading()
+    bench.node.is_restoring, bench.replica.status.refusal = True, Loading()
     bench.lead("n1", 6, is_leader=True)
     bench.limit.tick()
     bench.turn()
     assert (unlinked(bench), len(bench.node.queued)) == ([], 1)
-    bench.node.is_restoring, bench.service.refusal = False, None
+    bench.node.is_restoring, bench.replica.status.refusal = False, None
     bench.commit()
     assert peer.taken() == [OK]
     bench.run(peer, f"SET next {VALUE}")

@@ -53,7 +53,7 @@ def contents(bench: Bench) -> list[object]:
 def test_a_command_answers_in_a_script_as_outside(spec: CommandSpec) -> None:
     outside, inside = Bench(), Bench()
     for bench in (outside, inside):
-        bench.service.runner.wall_clock_ms = lambda: START_MS
+        bench.replica.runner.wall_clock_ms = lambda: START_MS
     there, here = outside.peer(), inside.peer()
     for store in Random(1).sample(stores(), STORES):
         answer(outside, there, store)

@@ -42,7 +42,7 @@ def redis() -> Iterator[Oracle]:
 def ask(bench: Bench, *words: bytes | str, peer: Peer | None = None) -> Reply:
     """Send one command, let everything happen, and return its reply, with errors as text."""
     peer = peer or bench.peer()
-    bench.service.submit(peer, [[word.encode() if isinstance(word, str) else word for word in words]], None)
+    bench.connections.submit(peer, [[word.encode() if isinstance(word, str) else word for word in words]], None)
     for _ in range(5):
         bench.turn()
         bench.end_round()
@@ -172,7 +172,7 @@ def test_function_stats_tells_what_runs(bench: Bench) -> None:
     ask(bench, "FUNCTION", "LOAD", TWO)
     peer = bench.peer()
     bench.send(peer, "FCALL get 1 k")
-    bench.service.router.scripts.take_turn()
+    bench.replica.router.scripts.take_turn()
     reply = ask(bench, "FUNCTION", "STATS")
     assert isinstance(reply, dict)
     assert reply[b"engines"] == {b"LUA": {b"libraries_count": 1, b"functions_count": 2}}
@@ -181,7 +181,7 @@ def test_function_stats_tells_what_runs(bench: Bench) -> None:
     assert (running[b"name"], running[b"command"]) == (b"get", [b"FCALL", b"get", b"1", b"k"])
     assert texts(peer.taken()) == [None]
     bench.send(peer, "FCALL get 1 k")
-    bench.service.router.scripts.take_turn()
+    bench.replica.router.scripts.take_turn()
     assert ask(bench, "function", "kill") == OK
     assert texts(peer.taken()) == ["ERR Script killed by user with FUNCTION KILL."]
     assert ask(bench, "FUNCTION", "KILL") == "NOTBUSY No scripts in execution right now."

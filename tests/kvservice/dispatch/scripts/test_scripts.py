@@ -49,7 +49,7 @@ class ScriptBench(Bench):
     def __init__(self, **settings: object) -> None:
         super().__init__(**settings)
         self.lua = FakeInterpreter(dict(BODIES))
-        self.service.router.scripts.runs.interpreter = self.lua
+        self.replica.router.scripts.runs.interpreter = self.lua
         for source in BODIES:
             self.run(self.peer(), f"SCRIPT LOAD {source.decode()}")
         self.every_entry = [*self.node.log]
@@ -214,7 +214,7 @@ def test_a_script_that_takes_long_makes_the_server_busy_and_ends_at_a_limit() ->
     bench.send(peer, "EVAL up 1 n")
     bench.turn()
     bench.send(another, "SET n 10")
-    runs = bench.service.router.scripts.runs
+    runs = bench.replica.router.scripts.runs
     runs.sent_ns -= 1500 * 10**6
     bench.fire_timers()
     bench.fire_timers()
@@ -238,7 +238,7 @@ def test_a_script_is_not_ended_for_the_time_that_those_before_it_took() -> None:
     for _ in range(2):
         bench.send(bench.peer(), "EVAL up 1 n")
     bench.turn()
-    bench.service.router.scripts.runs.sent_ns -= 2 * 3600 * 10**9
+    bench.replica.router.scripts.runs.sent_ns -= 2 * 3600 * 10**9
     bench.lua.ended_count = 1
     bench.fire_timers()
     bench.fire_timers()
@@ -306,7 +306,7 @@ def test_scripts_with_one_request_id_run_once_also_in_one_turn_and_on_a_replica(
     peers = [bench.peer() for _ in range(3)]
     for peer, request_id in zip(peers, (b"a", b"a", b"b"), strict=True):
         peer.is_trusted = True
-        bench.service.submit(peer, [wrapped(request_id, spec, script)], None)
+        bench.connections.submit(peer, [wrapped(request_id, spec, script)], None)
     bench.run(bench.peer(), "PING")
     assert [peer.taken() for peer in peers] == [[1], [1], [2]]
     twin = replica_of(bench)
@@ -319,11 +319,11 @@ def test_a_killed_script_with_a_request_id_runs_when_it_comes_again() -> None:
     peer = bench.peer()
     peer.is_trusted = True
     script = wrapped(b"a", bench.machine.table.by_name[b"EVAL"], [b"EVAL", b"up", b"1", b"n"])
-    bench.service.submit(peer, [script], None)
+    bench.connections.submit(peer, [script], None)
     bench.turn()
     bench.run(bench.peer(), "SCRIPT KILL")
     assert texts(peer.taken()) == ["ERR Script killed by user with SCRIPT KILL."]
-    bench.service.submit(peer, [script], None)
+    bench.connections.submit(peer, [script], None)
     bench.run(bench.peer(), "PING")
     assert peer.taken() == [1]
 
@@ -377,7 +377,7 @@ def test_a_pipeline_of_several_entries_goes_on_behind_a_failover(has_next_begun:
 @pytest.mark.parametrize("has_next_begun", [False, True])
 def test_a_forwarded_pipeline_that_is_partly_applied_is_not_given_back(has_next_begun: bool) -> None:
     bench = ScriptBench()
-    stream = ForwardedStream(bench.service, "n2", lambda: None)
+    stream = ForwardedStream(bench.replica, "n2", lambda: None)
     call = raft_pb2.ForwardCall(call_id=1, session_id=1, commands=resp(*["EVAL fill 1 n"] * 2))
     stream.received(raft_pb2.ForwardRequest(term=1, calls=[call], origin=b"n2/1"))
     run_one_entry(bench)

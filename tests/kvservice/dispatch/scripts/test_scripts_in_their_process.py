@@ -26,7 +26,7 @@ class ProcessBench(Bench):
 
     def __init__(self) -> None:
         super().__init__()
-        runs = self.service.router.scripts.runs
+        runs = self.replica.router.scripts.runs
         runs.interpreter = self.process = ScriptProcess(wrote=runs.take_writes)
 
 
@@ -34,14 +34,14 @@ async def together(bench: Bench, *commands: Args) -> list[Reply]:
     """Let each command come from a caller of its own, all in one turn, and return the replies."""
     peers = [bench.peer() for _ in commands]
     for peer, command in zip(peers, commands, strict=True):
-        bench.service.submit(peer, [command], None)
+        bench.connections.submit(peer, [command], None)
     async with asyncio.timeout(100):
         while not all(peer.replies for peer in peers):
             await asyncio.sleep(0.001)
             bench.turn()
             bench.commit()
             bench.end_round()
-            bench.service.router.schedule()
+            bench.replica.router.schedule()
     return [peer.replies[0] for peer in peers]
 
 
@@ -62,7 +62,7 @@ async def test_scripts_answer_and_log_the_same_as_if_the_node_ran_each_command(
 ) -> None:
     chance = random.Random(1)
     twin = Bench()
-    monkeypatch.setattr(twin.service.router.scripts.runs.host, "looks_at_each", lambda: True)
+    monkeypatch.setattr(twin.replica.router.scripts.runs.host, "looks_at_each", lambda: True)
     for _ in range(60):
         tasks = [any_task(chance) for _ in range(chance.randrange(1, 6))]
         commands = [[b"EVAL", task.source, b"2", *task.keys, *task.arguments] for task in tasks]

@@ -78,5 +78,5 @@ def test_below_the_new_level_the_oldest_script_goes_as_it_does_on_older_members(
     run(bench, f"EVAL {SOURCE} 0", *others(0, PASSING_MAX - 1), f"EVALSHA {DIGEST} 0")
     assert b"".join(bench.payloads()).count(SOURCE.encode()) == 1
     # Released leaders log a script twice if two calls of one batch bring it.
-    bench.service.ask(0, [keep_again], lambda _replies: None)
+    bench.replica.client.ask(0, [keep_again], lambda _replies: None)
     assert texts(run(bench, *others(1000, 1), f"EVALSHA {DIGEST} 0")) == [1000, NOSCRIPT]

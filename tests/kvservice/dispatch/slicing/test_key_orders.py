@@ -20,21 +20,21 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     """A node with very many keys that has time for one step in a slice."""
     monkeypatch.setattr(key_orders, "SLICE_NS", 0)
     made = Bench()
-    made.service.runner.wall_clock_ms = lambda: made.node.now_ms
+    made.replica.runner.wall_clock_ms = lambda: made.node.now_ms
     for number in range(COUNT):
         made.machine.databases[0].set(b"%05d" % number, b"v")
     return made
 
 
 def orders_of(bench: Bench) -> KeyOrders:
-    return bench.service.runner.long_reads.orders
+    return bench.replica.runner.long_reads.orders
 
 
 def ask(bench: Bench, *command: bytes) -> Peer:
     """Let a new caller ask for something, as nodes may."""
     peer = bench.peer()
     peer.is_trusted = True
-    bench.service.submit(peer, [[*command]], None)
+    bench.connections.submit(peer, [[*command]], None)
     bench.turn()
     bench.end_round()
     bench.commit()

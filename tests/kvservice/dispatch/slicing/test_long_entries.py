@@ -109,11 +109,11 @@ def test_a_command_that_pauses_does_what_redis_does(bench: Bench, redis: Oracle,
 @pytest.mark.parametrize("line", AHEAD + IN_THE_ENTRY + UNLIKE_REDIS, ids=short)
 def test_pauses_change_neither_the_reply_nor_the_state(bench: Bench, line: str) -> None:
     whole = pausing_bench()
-    whole.service.runner.long_entries.first_slice_ns = 1 << 60
+    whole.replica.runner.long_entries.first_slice_ns = 1 << 60
     paused_peer, whole_peer = bench.peer(), whole.peer()
     paused_peer.fd, paused_peer.protocol = 9, 3
     for node, peer in ((bench, paused_peer), (whole, whole_peer)):
-        node.service.runner.wall_clock_ms = lambda: START_MS
+        node.replica.runner.wall_clock_ms = lambda: START_MS
         node.send(peer, line)
     assert (finish(bench)[1] > 15, finish(whole)[1]) == (True, 0)
     assert encode_resp3(paused_peer.taken()) == encode_resp3(whole_peer.taken())
@@ -124,7 +124,7 @@ def test_pauses_change_neither_the_reply_nor_the_state(bench: Bench, line: str) 
 def test_restore_pauses_whatever_the_type(bench: Bench, key: str) -> None:
     peer = bench.peer()
     payload = model().run(b"DUMP", key.encode())
-    bench.service.submit(peer, [[b"RESTORE", b"to", b"5000", payload]], None)
+    bench.connections.submit(peer, [[b"RESTORE", b"to", b"5000", payload]], None)
     assert finish(bench)[1] > 3
     assert peer.taken() == [OK]
     assert len(bench.machine.databases[0].get(b"to")) == len(model().databases[0].get(key.encode()))
@@ -163,7 +163,7 @@ def test_nobody_sees_a_command_half_done_and_a_ping_is_answered(bench: Bench, li
     assert (reader.taken(), writer.taken(), prober.taken()) == ([], [], [PONG, OK])
     finish(bench)
     assert (reader.taken(), writer.taken()) == ([[None, None], PONG], [1])
-    assert not bench.service.holds.is_paused
+    assert not bench.replica.pauses.is_paused
 
 
 def test_a_walk_that_began_before_sees_the_keys_as_they_were(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,7 +182,7 @@ def test_a_digest_begins_behind_the_entry(bench: Bench) -> None:
     for _ in range(2):
         pending = Pending()
         pending.then(digests.append)
-        bench.service.digest(pending)
+        bench.replica.dataset_walks.digest(pending)
         finish(bench)
     assert digests == [digests[1]] * 2
 
@@ -191,13 +191,13 @@ def test_a_follower_sends_commands_on_and_holds_only_reads_of_its_own_keys(bench
     bench.lead("n2", 2)
     bench.node.reads_at_once = False
     entry = Entry(2, 1, EntryKind.COMMANDS, START_MS, resp("SUNIONSTORE set set set2"))
-    assert bench.service.runner.apply(entry, None)
+    assert bench.replica.runner.apply(entry, None)
     usual, stale = bench.peer(), bench.peer()
     stale.is_stale = True
     stale.look_at_state()
     bench.send(usual, "SET a b", "GET a")
     bench.send(stale, "SCARD set")
-    assert (bench.service.forwarder.calls_pending, stale.taken()) == (1, [])
+    assert (bench.replica.forwarder.calls_pending, stale.taken()) == (1, [])
     while bench.machine.is_paused:
         next_slices(bench)
     assert stale.taken() == [SIZE + 200]
@@ -220,7 +220,7 @@ def test_a_caller_that_went_on_at_another_leader_is_not_let_go_again_when_the_en
     bench.send(peer, "BLPOP queue 0", "PING")
     bench.lead("n2", 2)
     # As it is when the last of its earlier commands is answered.
-    bench.service.release(peer)
+    bench.connections.release(peer)
     while bench.machine.is_paused:
         next_slices(bench)
     assert (peer.held, [*peer.backlog]) == (True, [[[b"PING"]]])

@@ -113,7 +113,7 @@ def test_others_are_served_while_very_many_keys_are_read(bench: Bench, at_once: 
         (b"EXISTS", COUNT),
         (b"TOUCH", COUNT),
     ):
-        bench.service.submit(one, [[command, *names]], None)
+        bench.connections.submit(one, [[command, *names]], None)
         bench.turn()
         bench.end_round()
         assert one.taken() == []
@@ -131,12 +131,12 @@ def test_keys_of_a_long_read_count_as_used(monkeypatch: pytest.MonkeyPatch) -> N
     bench = Bench(maxmemory=1 << 30, maxmemory_policy="allkeys-lru")
     database = bench.machine.databases[0]
     used: list[bytes] = []
-    bench.service.runner.touch = lambda call: used.extend(call.specs[0].keys_of(call.commands[0]))
+    bench.replica.runner.touch = lambda call: used.extend(call.specs[0].keys_of(call.commands[0]))
     names = [b"key:%d" % number for number in range(COUNT)]
     for name in names:
         database.set(name, b"v")
     monkeypatch.setattr(long_reads, "SLICE_NS", 0)
-    bench.service.submit(bench.peer(), [[b"TOUCH", *names]], None)
+    bench.connections.submit(bench.peer(), [[b"TOUCH", *names]], None)
     finish(bench)
     assert used == names
 

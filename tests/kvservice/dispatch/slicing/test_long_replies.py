@@ -101,7 +101,7 @@ def test_an_error_in_a_piece_is_the_reply_and_is_counted(bench: Bench) -> None:
     finish(bench)
     [reply] = one.taken()
     assert isinstance(reply, ErrorReply)
-    counted = bench.stats.commands[bench.service.table.by_name[b"SORT_RO"]]
+    counted = bench.stats.commands[bench.replica.table.by_name[b"SORT_RO"]]
     assert (counted.calls, counted.failed) == (1, 1)
 
 

@@ -65,7 +65,7 @@ def test_others_go_on_and_the_result_is_that_of_the_entry(bench: Bench, line: st
     assert_a_follower_agrees(bench)
 
     usual = pausing_bench()
-    usual.service._speculator.holds = lambda *_: False
+    usual.replica.speculator.holds = lambda *_: False
     usual_peer, usual_listener = usual.peer(), usual.peer()
     at_once(usual, "CONFIG SET notify-keyspace-events KA")
     usual.send(usual_listener, "PSUBSCRIBE __keyspace@0__:[^o]*")
@@ -110,7 +110,7 @@ def test_what_changes_its_keys_makes_it_run_again(bench: Bench, change: str, mem
 
 def test_a_key_that_expires_before_the_entry_is_not_used(bench: Bench) -> None:
     peer = bench.peer()
-    bench.service.runner.wall_clock_ms = lambda: bench.node.now_ms
+    bench.replica.runner.wall_clock_ms = lambda: bench.node.now_ms
     assert at_once(bench, "PEXPIRE set2 50") == [1]
     bench.send(peer, UNION)
     bench.node.now_ms += 50
@@ -192,11 +192,11 @@ def test_a_node_that_leads_no_more_sends_the_command_on(bench: Bench) -> None:
     bench.send(peer, UNION)
     bench.lead("n2", 2)
     next_slices(bench)
-    assert (peer.held, bench.service.forwarder.calls_pending, bench.node.log) == (False, 1, [])
+    assert (peer.held, bench.replica.forwarder.calls_pending, bench.node.log) == (False, 1, [])
 
 
 def test_a_follower_sends_such_a_command_as_the_first_of_a_call(bench: Bench) -> None:
     bench.lead("n2", 2)
     bench.send(bench.peer(), "SET a b", UNION, "SET c d")
-    calls = [waiting.call for waiting in bench.service.forwarder.waiting.values()]
+    calls = [waiting.call for waiting in bench.replica.forwarder.waiting.values()]
     assert [[spec.name for spec in call.specs] for call in calls] == [["set"], ["sunionstore", "set"]]

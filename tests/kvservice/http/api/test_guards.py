@@ -134,33 +134,33 @@ def test_callers_behind_a_proxy_need_a_password_even_without_protected_mode(http
     assert command(http, "PING", auth=APP).is_success
 
 
-async def user_from(host, service, *headers):
-    return await guards.user_of(Request({"type": "http", "client": (host, 1), "headers": headers}), service)
+async def user_from(host, replica, *headers):
+    return await guards.user_of(Request({"type": "http", "client": (host, 1), "headers": headers}), replica)
 
 
-def service_with(refusal=None, **settings):
+def replica_with(refusal=None, **settings):
     rights = Rights(Config(**settings), TABLE, UserTable(), {}, str)
-    return SimpleNamespace(refusal=refusal, this_node=SimpleNamespace(rights=rights))
+    return SimpleNamespace(status=SimpleNamespace(refusal=refusal), this_node=SimpleNamespace(rights=rights))
 
 
 async def test_another_machine_is_served_only_with_a_password():
-    assert await user_from("::1", service_with()) == b"default"
+    assert await user_from("::1", replica_with()) == b"default"
     with pytest.raises(HttpError, match="need a password"):
-        await user_from("192.0.2.1", service_with())
-    assert await user_from("192.0.2.1", service_with(requirepass="pw"), (b"authorization", b"Bearer pw")) == b"default"
+        await user_from("192.0.2.1", replica_with())
+    assert await user_from("192.0.2.1", replica_with(requirepass="pw"), (b"authorization", b"Bearer pw")) == b"default"
 
 
 async def test_nobody_gets_in_before_the_users_are_loaded():
     with pytest.raises(Loading):
-        await user_from("::1", service_with(Loading()))
+        await user_from("::1", replica_with(Loading()))
 
 
 async def test_wrong_passwords_are_answered_later_and_later(monkeypatch):
     monkeypatch.setattr(guards, "asyncio", SimpleNamespace(sleep=(sleep := AsyncMock())))
-    service = service_with(requirepass="pw")
+    replica = replica_with(requirepass="pw")
     for _ in range(FAILURES_FREE + 2):
         with pytest.raises(WrongPassword):
-            await user_from("::1", service, (b"authorization", b"Bearer guessed"))
+            await user_from("::1", replica, (b"authorization", b"Bearer guessed"))
     *_, free, first, second = (call.args[0] for call in sleep.await_args_list)
     assert 0 == free < first < second
 

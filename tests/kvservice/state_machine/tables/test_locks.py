@@ -23,7 +23,7 @@ def owners() -> list[Owner]:
 
 def ask(owner: Owner, *args: bytes) -> list[Reply]:
     """Run one command whose arguments may be empty."""
-    owner.bench.service.submit(owner.peer, [[*args]], None)
+    owner.bench.connections.submit(owner.peer, [[*args]], None)
     owner.bench.turn()
     owner.bench.commit()
     return owner.peer.taken()

@@ -51,7 +51,7 @@ class Reader:
 
     def __init__(self) -> None:
         self.bench = Bench()
-        self.bench.service.runner.wall_clock_ms = lambda: self.bench.node.now_ms
+        self.bench.replica.runner.wall_clock_ms = lambda: self.bench.node.now_ms
         self.peer = self.bench.peer()
         self.peer.is_trusted = True
         self.table = self.bench.machine.tables.of(VersionTable)

@@ -22,7 +22,7 @@ from kvservice.cluster.cluster_meta import ClusterMeta
 from kvservice.cluster.containment import Containment
 from kvservice.cluster.opening import Opened, Opening, open_group
 from kvservice.cluster.repair_files import Record, RepairFiles
-from kvservice.dispatch.service import Service
+from kvservice.dispatch.replica import Replica
 from kvservice.errors import Loading, RedanError
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability.logs import Event, Log
@@ -55,13 +55,13 @@ class SnapshotTaker(Protocol):
         """Whether one is being written."""
 
 
-class Replica:
+class StateLoader:
     """Loads the state of one node, and replaces it when a snapshot arrives."""
 
     def __init__(
         self,
         opening: Opening,
-        service: Service,
+        replica: Replica,
         *,
         spawn: Callable[[Coroutine[None, None, None]], None],
         on_failed: Callable[[StorageError], None],
@@ -71,7 +71,7 @@ class Replica:
         # spawn: runs a coroutine in the background. on_failed: called when a disk error has stopped the node.
         # other_refusal: any reason to refuse clients although the state is loaded.
         self._opening = opening
-        self._service = service
+        self._replica = replica
         self._spawn = spawn
         self._on_failed = on_failed
         self._other_refusal = other_refusal
@@ -96,15 +96,15 @@ class Replica:
 
         ``start_log`` makes the log take appends; ``until_durable`` returns when what was just appended is durable.
         """
-        service = self._service
+        replica = self._replica
         self._last_run = await self._opening.scheduler.in_thread(self.repair_files.open)
-        machines = [service.machine]
+        machines = [replica.machine]
         opened, machine = await open_group(
             self._opening, lambda: machines.pop() if machines else self.new_machine(), cluster_meta
         )
-        if machine is not service.machine:
-            service.machine.replace_by(machine)
-        service.stats.keys_loaded = sum(database.key_count for database in service.machine.databases)
+        if machine is not replica.machine:
+            replica.machine.replace_by(machine)
+        replica.stats.keys_loaded = sum(database.key_count for database in replica.machine.databases)
         self._cluster_meta = opened.cluster_meta
         start_log(opened)
         if opened.cluster_meta.is_quarantined:
@@ -118,15 +118,15 @@ class Replica:
 
     def attach(self, node: Node, snapshots: SnapshotTaker) -> None:
         """Connect the Raft node that was built from the result of ``open``. Call before the node starts."""
-        service = self._service
-        self._node = service.node = node
+        replica = self._replica
+        self._node = replica.node = node
         self._snapshots = snapshots
-        snapshots.last_index = service.machine.index
-        service.runner.wall_clock_ms = node.log_time.now_ms
-        service.runner.on_configuration.append(self._configuration_changed)
-        service.runner.on_restore = self._restore
+        snapshots.last_index = replica.machine.index
+        replica.runner.wall_clock_ms = node.log_time.now_ms
+        replica.runner.on_configuration.append(self._configuration_changed)
+        replica.runner.on_restore = self._restore
         self.containment = Containment(
-            service,
+            replica,
             node,
             self.repair_files,
             self._last_run,
@@ -142,20 +142,20 @@ class Replica:
     def new_machine(self) -> Machine:
         """Return an empty machine to load a snapshot into."""
         machine = Machine(TABLE, self._opening.config.databases, random.Random)
-        machine.on_defect = self._service.machine.on_defect
-        machine.overflow.bound_bytes = self._service.machine.overflow.bound_bytes
+        machine.on_defect = self._replica.machine.on_defect
+        machine.overflow.bound_bytes = self._replica.machine.overflow.bound_bytes
         return machine
 
     @property
     def refusal(self) -> RedanError | None:
         """The error that clients get instead of service, once the log is read; normally None."""
         is_loading = self._node is not None and self._node.is_restoring
-        return self._service.divergence.refusal or (self._loading if is_loading else self._other_refusal())
+        return self._replica.divergence.refusal or (self._loading if is_loading else self._other_refusal())
 
     # -- cluster metadata ----------------------------------------------------------------------------------------------
 
     def _configuration_changed(self, configuration: Configuration) -> None:
-        self._service.divergence.keep(configuration.members)
+        self._replica.divergence.keep(configuration.members)
         if self._cluster_meta.latest != configuration:
             self._cluster_meta = self._cluster_meta._replace(latest=configuration)
             self._spawn(self._write_charter())
@@ -188,13 +188,13 @@ class Replica:
         Their commands are not forwarded: the node may become leader while it loads, and would then check memory and
         value sizes against the old keys. DEBUG DIGEST would report the old keys too.
         """
-        service, node, opening = self._service, self._node, self._opening
+        replica, node, opening = self._replica, self._node, self._opening
         assert node is not None
-        if service.refusal is None:
-            service.refusal = self._loading
+        if replica.status.refusal is None:
+            replica.status.refusal = self._loading
         path = snapshot_path(opening.directory.snapshots, snapshot.last_index, snapshot.last_term)
         self._snapshots.is_suspended = True
-        await recovery.free_keys(service.machine, opening.scheduler)
+        await recovery.free_keys(replica.machine, opening.scheduler)
         fresh = self.new_machine()
         try:
             await recovery.load_file(path, opening.disk, fresh, opening.scheduler)
@@ -202,12 +202,12 @@ class Replica:
             node.stop()
             self._on_failed(error)
             return
-        service.machine.replace_by(fresh)
-        service.divergence.state_replaced()
+        replica.machine.replace_by(fresh)
+        replica.divergence.state_replaced()
         self._snapshots.is_suspended = False
         self._snapshots.last_index = max(self._snapshots.last_index, snapshot.last_index)
-        if service.refusal is self._loading:
-            service.refusal = service.divergence.refusal or self._other_refusal()
+        if replica.status.refusal is self._loading:
+            replica.status.refusal = replica.divergence.refusal or self._other_refusal()
         node.restored()
 
     # -- repairs (cluster/repair) --------------------------------------------------------------------------------------
@@ -224,14 +224,14 @@ class Replica:
     def is_settled(self) -> bool:
         """Whether no snapshot is being written, and every entry that was applied can be read from the disk."""
         assert self._node is not None
-        return not self._snapshots.in_progress and self._node.raft.log.durable >= self._service.machine.index
+        return not self._snapshots.in_progress and self._node.raft.log.durable >= self._replica.machine.index
 
     async def replace_by_repair(self, snapshot: InstallSnapshot) -> Path:
         """Replace the paused state with another node's, replayed up to the same index. Raises StorageError.
 
         Returns the directory with the old snapshots.
         """
-        machine, node, opening = self._service.machine, self._node, self._opening
+        machine, node, opening = self._replica.machine, self._node, self._opening
         assert node is not None
         path = snapshot_path(opening.directory.snapshots, snapshot.last_index, snapshot.last_term)
         self._crash_point("repair-received")
@@ -256,7 +256,7 @@ class Replica:
         twin.machine.configuration = machine.configuration
         machine.replace_by(twin.machine)
         machine.digests.mark(machine.index)
-        self._service.divergence.state_replaced()
+        self._replica.divergence.state_replaced()
         return kept
 
     async def _read(self, first_index: int, last_index: int) -> list[Entry] | StorageError:

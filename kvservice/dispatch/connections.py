@@ -1,0 +1,326 @@
+"""Takes the commands of all sessions (RESP, gRPC, HTTP, other nodes), admits them and keeps each session's order.
+
+``submit`` is where every command enters. After admission, a data command goes to the replica (dispatch/replica). A node
+command such as CONFIG or CLIENT runs here, once none of its session's earlier commands is pending. A command that
+cannot start yet is *held*: it waits in the session's backlog, with all that follows it, until ``release``.
+
+This half of the package also owns the state that belongs to connections: MULTI queues, WATCH names, subscribers,
+monitors and client-side caching.
+
+Guarantees: replies leave through ``Session.deliver`` in the order of the commands; no task, future or lock per command.
+Leaves to the caller: parsing and encoding (gateway, grpc, http), and calling ``disconnected``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import chain
+from time import perf_counter_ns
+
+from kvservice.dispatch.admission import ANSWERED, CARRIED_BYTES_MAX, QUEUED_BYTES_MAX
+from kvservice.dispatch.admitter import Admitter
+from kvservice.dispatch.batch import COMMAND_BYTES, Call, CommandBatch
+from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.pubsub import PubSub
+from kvservice.dispatch.clients.tracking import Tracking
+from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, NO_GROWTH, Growth
+from kvservice.dispatch.node_commands import NodeCommands
+from kvservice.dispatch.replica import Replica
+from kvservice.protocol.encoding import decode_commands, encode_commands
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandSpec, are_alike
+from replication.feature_level import OLDEST_LEVEL
+
+
+class Connections:
+    """The sessions of one node, in front of its replica."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.config = replica.config
+        self.table = replica.table
+        self.stats = replica.stats
+        self.this_node = this_node = replica.this_node
+        self.next_session_id = replica.ids.next_session_id
+        self.on_submit: Callable[[], None] | None = None
+        """Called before commands are taken. process/housekeeping sets it while it sleeps, to be woken by traffic."""
+
+        machine, status, timers = replica.machine, replica.status, replica.timers
+        self.watches = ClientWatches(machine, status, replica.ids, timers, replica.client, this_node)
+        self.pubsub = PubSub(machine, status, replica.ids, timers, replica.client)
+        self.monitors = Monitors(replica.table, timers.soon)
+        self.tracking = Tracking(replica.runner, this_node.sessions, timers.soon)
+        self._admitter = Admitter(replica, self.watches, self.monitors)
+        self.transactions = self._admitter.transactions
+        self.admit_as_leader = self._admitter.admit_as_leader
+        self.node_commands = NodeCommands(replica, self.watches, self.pubsub, self.monitors, self.tracking)
+
+        # What ``submit`` reads for every request, one attribute away.
+        self._machine, self._status, self._router, self._runner = machine, status, replica.router, replica.runner
+        self._pauses, self._admitted_writes = replica.pauses, replica.admitted_writes
+        self._monitoring = self.monitors.sessions
+        self._by_name = replica.table.by_name
+        self._enqueue, self._reserve = replica.router.enqueue, replica.reserve
+        self._is_stale = replica.runner.is_stale
+
+        self._config_changed(frozenset())
+        this_node.on_config_changed.append(self._config_changed)
+        this_node.count_tracked = self.tracking.counts
+        replica.attach(self)
+
+    def _config_changed(self, _fields: frozenset[str]) -> None:
+        self._key_bytes_max = self.config.key_bytes_max
+        self._short_bytes = min(self._key_bytes_max, CARRIED_BYTES_MAX)
+        """A request of at most this size cannot contain a key or a command that is too long."""
+
+    def disconnected(self, session: Session) -> None:
+        """Drop the transaction, the waits and the subscriptions of a session that has ended."""
+        self.transactions.end(session)
+        self.replica.blocked.disconnected(session)
+        self.replica.lock_calls.disconnected(session)
+        self.node_commands.end_feeds(session)
+
+    # -- the fast path ------------------------------------------------------------------------------------------------
+
+    def submit(self, session: Session, commands: list[Args], raw: bytes | None, alike: bool = False) -> None:
+        """Take the next commands of a session; hot.
+
+        Neither ``commands`` nor any command is empty. ``raw`` is their RESP, if the caller has it in one piece.
+        ``alike`` says that they are known to have the same name and number of arguments.
+
+        This is the fast path: it admits a pipeline of one simple data command as a whole. It never refuses anything.
+        Whatever might be refused goes to ``_submit_mixed``, so that errors and their order come from one place.
+        """
+        if self.on_submit is not None:
+            self.on_submit()
+        if session.held:
+            # An earlier command is waiting, and these must not overtake it.
+            session.backlog.append(commands)
+            return
+        arrived_ns = perf_counter_ns()
+        args = commands[0]
+        spec = self._by_name.get(args[0])
+        status = self._status
+        if (
+            # The command is unknown, needs checks of its own, or has the wrong number of arguments.
+            spec is None
+            or not spec.takes_fast_path
+            or not spec.arity_min <= len(args) <= spec.fast_path_args_max
+            # The node refuses, holds or shows commands, or not every member knows this one yet.
+            or status.refusal is not None
+            or self._pauses.is_paused
+            or self._monitoring
+            or (spec.level != OLDEST_LEVEL and spec.level > self._machine.level)
+            # The session is unauthenticated, limited by ACL rules, inside MULTI, subscribed, or tracking keys.
+            or not session.takes_fast_path
+            # Only the first command was checked, which says nothing about different ones behind it.
+            or (not alike and len(commands) > 1 and not are_alike(commands))
+        ):
+            # Scripts and a pipelined MULTI … EXEC are common enough to have fast paths of their own.
+            if spec is not None and spec.is_script and self._submit_scripts(session, spec, commands, raw, arrived_ns):
+                return
+            if len(commands) < 3 or not self.transactions.submit_whole(session, commands, raw, arrived_ns):
+                self._submit_mixed(session, commands, arrived_ns)
+            return
+        if raw is None and spec.is_write:
+            # The log stores writes as RESP.
+            raw = encode_commands(commands)
+        if (raw is None or len(raw) > self._short_bytes) and self._may_be_too_long(commands):
+            self._submit_mixed(session, commands, arrived_ns)
+        elif spec.is_write:
+            assert raw is not None
+            if session.pending and not self._router.may_write(session):
+                # The session's pending calls are in a ReadIndex round, or from before a change of leader.
+                self._hold(session, commands)
+            elif (
+                # The disk is behind, or memory is short: the writes may have to be refused or to wait.
+                status.node.bytes_pending > QUEUED_BYTES_MAX
+                or (status.maxmemory and spec.deny_oom and not self._reserve(len(raw) + len(commands) * COMMAND_BYTES))
+                # Its growth depends on the sizes of keys, which writes that are not applied yet may change.
+                or (spec.sizes_after is not None and self._admitted_writes.size_bytes)
+            ):
+                self._submit_mixed(session, commands, arrived_ns)
+            else:
+                call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
+                self._enqueue(call, raw)
+        elif session.pending or not (
+            status.node.reads_at_once or (self._is_stale and session.is_stale is None) or not spec.needs_leader
+        ):
+            # The reads must stay behind the session's pending calls, or leadership must be confirmed first.
+            call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
+            if not self._router.read(call, raw or b""):
+                self._hold(session, commands)
+        else:
+            # The applied state may be read now: a single voter, a valid leader lease, stale reads, or no keys at all.
+            replies = self._runner.read_alike(session, spec, commands, arrived_ns)
+            if len(replies) == len(commands):
+                session.deliver(replies)
+            else:
+                # One of the reads needs a log entry first, as for a key that has expired by the clock only.
+                call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
+                self.replica.finish_reads(call, replies)
+
+    def _may_be_too_long(self, commands: list[Args]) -> bool:
+        """Return whether a key or a command might exceed its limit. The commands have equally many arguments."""
+        longest = max(map(len, chain.from_iterable(commands)))
+        return longest > self._key_bytes_max or longest * len(commands[0]) > CARRIED_BYTES_MAX
+
+    def _submit_scripts(
+        self, session: Session, spec: CommandSpec, commands: list[Args], raw: bytes | None, arrived_ns: int
+    ) -> bool:
+        """Enqueue a pipeline of one script command if admission cannot refuse any of it; return whether it was. Hot."""
+        if (
+            session.pending
+            or not session.takes_fast_path
+            or self._status.refusal is not None
+            or self._pauses.is_paused
+            or self._monitoring
+            or spec.level > self._machine.level
+            or (len(commands) > 1 and not are_alike(commands))
+            or not spec.arity_min <= len(commands[0]) <= spec.fast_path_args_max
+            or (len(raw) if raw is not None else sum(map(len, chain.from_iterable(commands)))) > self._short_bytes
+            or self._status.node.bytes_pending > QUEUED_BYTES_MAX
+        ):
+            return False
+        session.last_command = spec.name
+        self._router.enqueue_scripts(Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec))
+        return True
+
+    # -- for the compiled fronts --------------------------------------------------------------------------------------
+
+    @property
+    def checks_each_command(self) -> bool:
+        """Whether commands must be taken one by one, because each may be refused, held, timed or shown by MONITOR."""
+        return (
+            self._status.refusal is not None
+            or self._pauses.is_paused
+            or self._runner.is_timing_each
+            or bool(self._monitoring)
+        )
+
+    def may_use_fast_path(self) -> tuple[bool, bool, bool]:
+        """Return what the compiled front may do now: read at once, batch reads for a round, and batch writes."""
+        if self.checks_each_command:
+            return False, False, False
+        node = self._status.node
+        is_local = not self._router.is_forwarding and node.is_leader
+        at_once = self._is_stale or node.reads_at_once
+        return at_once, is_local and not at_once, is_local and node.bytes_pending <= QUEUED_BYTES_MAX
+
+    def submit_command_batch(self, batch: CommandBatch) -> None:
+        """Take the fast-path writes that the compiled front has collected from many sessions; hot."""
+        if not self._status.maxmemory or self._reserve(len(batch.payload) + batch.writes * COMMAND_BYTES):
+            self._router.enqueue_command_batch(batch)
+            return
+        # Memory is short, so each session's writes are admitted separately.
+        for session, text in batch.unfold():
+            session.pending -= 1
+            self.submit(session, list(decode_commands(text)), None)
+
+    # -- the general path ---------------------------------------------------------------------------------------------
+
+    def _submit_mixed(self, session: Session, commands: list[Args], arrived_ns: int) -> None:
+        """Admit commands one by one. Consecutive data commands, refused ones included, are dispatched as one call."""
+        if not self._router.may_write(session):
+            # Any of the commands may be a write, which could overtake the session's pending calls.
+            self._hold(session, commands)
+            return
+        dispatch = self.replica.dispatch
+        specs: list[CommandSpec] = []
+        collected: list[Args] = []
+        for position, args in enumerate(commands):
+            # Retried calls are sorted by arrival time, so no two calls of a session may have the same.
+            arrived_ns += 1
+            transaction, watch = session.transaction, session.watch
+            spec, args = self._admitter.admit(session, args)
+            growth = self._admitter.growth_of(session.db, spec, args)
+            # A forwarded call is not split for lack of memory: if this node lost its leadership between the parts,
+            # the forwarding node would send all of them again.
+            may_split = position == 0 or session.kind != "remote"
+            waits_for_room = may_split and self._admitted_writes.makes_wait(session, spec, growth)
+            if waits_for_room or self._begins_call(session, spec, args, growth if may_split else NO_GROWTH):
+                # The commands before this one go ahead, whether it has to wait or not.
+                dispatch(session, specs, collected, arrived_ns)
+                specs, collected = [], []
+                if waits_for_room or self._is_held_back(session, spec, args, growth if may_split else NO_GROWTH):
+                    # The command will be admitted again. If it is EXEC, admission has taken these from the session.
+                    session.transaction, session.watch = transaction, watch
+                    self._hold(session, commands[position:])
+                    return
+            spec, args = self._admitter.reserve(spec, args, growth)
+            if self._monitoring:
+                self.monitors.note(session, commands[position], args[0] if spec is ANSWERED else None, transaction)
+            if session.tracking is not None:
+                self.tracking.remember(session, spec, args)
+            may_block = spec.blocking is not None and session.kind == "normal" and spec.blocking.may_wait(args)
+            if spec.is_data and not may_block and not spec.may_be_long(args):
+                specs.append(spec)
+                collected.append(args)
+                continue
+            # A node command, a blocking command or a long read is answered outside the router's order. So it runs
+            # alone, and only after everything before it has been answered.
+            dispatch(session, specs, collected, arrived_ns)
+            specs, collected = [], []
+            if session.pending:
+                self._hold(session, commands[position:])
+                return
+            session.last_command = spec.name
+            if spec.is_data and not may_block:
+                if self._read_alone(session, spec, args, arrived_ns):
+                    continue
+                # The long read goes on in later turns. The runner releases the session when it has answered.
+                session.held = True
+            elif self.node_commands.serve(session, spec, args, arrived_ns):
+                continue
+            # The reply comes later, or the command has closed the session.
+            if rest := commands[position + 1 :]:
+                session.backlog.appendleft(rest)
+            return
+        dispatch(session, specs, collected, arrived_ns + 1)
+
+    def _read_alone(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> bool:
+        """Dispatch a read that may take long; return whether it has been answered already."""
+        self.replica.dispatch(session, [spec], [args], arrived_ns)
+        return not session.pending
+
+    def _begins_call(self, session: Session, spec: CommandSpec, args: Args, growth: Growth) -> bool:
+        """Return whether a command might have to wait, here or on the leader, and so must be the first of its call."""
+        return (
+            self._must_wait(session, spec)
+            or growth.added_bytes >= LARGE_BYTES
+            or growth.copies > 0
+            or (spec.is_write and self.replica.speculator.may_take(spec, args))
+        )
+
+    def _must_wait(self, session: Session, spec: CommandSpec) -> bool:
+        """Return whether a script waits for its session's earlier replies, or any command for the end of a pause."""
+        if spec.is_script and session.pending:
+            return True
+        is_paused = self._pauses.is_paused and spec is not ANSWERED and self._pauses.holds(session, spec)
+        if is_paused:
+            self._pauses.add(session)
+        return is_paused
+
+    def _is_held_back(self, session: Session, spec: CommandSpec, args: Args, growth: Growth) -> bool:
+        """Return whether the first command of a call must be held. Whatever it waits for will release the session."""
+        if self._must_wait(session, spec) or not self._router.may_write(session):
+            return True
+        if growth.copies > 1 and session.pending:
+            # A transaction is judged by the sizes of the keys that it copies, which the pending writes may change.
+            return True
+        return self.replica.speculator.holds(session, spec, args)
+
+    def _hold(self, session: Session, commands: list[Args]) -> None:
+        session.held = True
+        session.backlog.appendleft(commands)
+
+    def release(self, session: Session) -> None:
+        """Submit the backlog of a held session, until a command holds the session again."""
+        session.held = False
+        self._pauses.forget(session)
+        self._admitted_writes.forget(session)
+        self.tracking.answered(session)
+        backlog = session.backlog
+        while backlog and not session.held and not session.is_closed:
+            self.submit(session, backlog.popleft(), None)

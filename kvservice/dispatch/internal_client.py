@@ -1,0 +1,56 @@
+"""Lets code inside the node send data commands: node commands, blocked clients, and the duties of the leader.
+
+Guarantees: these commands take the same path as a client's: admission, then the log, a ReadIndex round or the leader.
+They may include the internal ``REDAN.*`` commands (``CommandTable.add_internal``).
+Leaves to the caller: interpreting the replies, and retrying.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvservice.dispatch.status import UniqueIds
+from kvservice.protocol.collecting_session import CollectingSession
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args
+
+OnReplies = Callable[[list[Reply]], None]
+
+
+class InternalSession(CollectingSession[OnReplies]):
+    """The session of one request of the node itself."""
+
+    def __init__(self, session_id: int, db: int) -> None:
+        super().__init__(session_id, "", "", 0.0)
+        self.db = db
+        self.is_trusted = True
+
+    def complete(self, submission: OnReplies, replies: list[Reply]) -> None:
+        """Pass the replies to the request's callback."""
+        submission(replies)
+
+    def close(self, after_replies: bool = True) -> None:
+        """Drop the replies that are still to come."""
+        self.is_closed = True
+
+
+class InternalClient:
+    """Sends each request in a session of its own, so that no request waits for another."""
+
+    def __init__(self, ids: UniqueIds, submit: Callable[[Session, list[Args]], None]) -> None:
+        self._ids = ids
+        self._submit = submit
+
+    def ask(self, db: int, commands: list[Args], answered: OnReplies, session: InternalSession | None = None) -> None:
+        """Submit one or more commands, and call ``answered`` once with all their replies.
+
+        A caller that needs to set a user or a deadline passes a ``session`` from ``new_session``.
+        """
+        session = session or InternalSession(self._ids.next_session_id(), db)
+        session.waiting.append((len(commands), answered))
+        self._submit(session, commands)
+
+    def new_session(self, db: int) -> InternalSession:
+        """Return a session for one request."""
+        return InternalSession(self._ids.next_session_id(), db)

@@ -1,0 +1,144 @@
+"""Runs node commands, which are about this node or the connection (node/commands), and starts blocking commands.
+
+``NodeCommands`` is also what the handlers get as ``call.service``: it implements ``ServicePort`` of node/ports.
+
+Guarantees: while a command's reply is outstanding, the later commands of its session are held.
+Leaves to the caller: admission, and running a command only when nothing of its session is pending.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from time import perf_counter_ns
+from typing import cast
+
+from kvservice.dispatch.clients.monitors import Monitors
+from kvservice.dispatch.clients.multi import MixedTransaction
+from kvservice.dispatch.clients.pubsub import PubSub
+from kvservice.dispatch.clients.tracking import Tracking
+from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, ReplicaWait
+from kvservice.dispatch.clients.watch import ClientWatches
+from kvservice.dispatch.replica import Replica
+from kvservice.dispatch.scripts.host import ScriptHost
+from kvservice.errors import RedanError, Unblocked
+from kvservice.node.ports import ServerCall, ServicePort
+from kvservice.node.this_node import ThisNode
+from kvservice.protocol.reply import ErrorReply, Pending, Reply
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.defects import InternalError
+
+
+class NodeCall:
+    """The context of one node command, or of all those in one transaction; see ``ServerCall``."""
+
+    __slots__ = ("ends_session", "node", "service", "session")
+
+    def __init__(self, service: ServicePort, node: ThisNode, session: Session) -> None:
+        self.service = service
+        self.node = node
+        self.session = session
+        self.ends_session = False
+
+
+class NodeCommands:
+    """Runs the node commands of all sessions, and gives their handlers what they need of dispatch."""
+
+    def __init__(
+        self, replica: Replica, watches: ClientWatches, pubsub: PubSub, monitors: Monitors, tracking: Tracking
+    ) -> None:
+        self._replica = replica
+        self._watches = watches
+        self._pubsub = pubsub
+        self._monitors = monitors
+        self.scripts = ScriptHost(replica, monitors, partial(NodeCall, self, replica.this_node))
+        # The members of ServicePort that another object implements as they are.
+        self.ask = replica.client.ask
+        self.pause, self.unpause = replica.pauses.pause, replica.pauses.unpause
+        self.digest = replica.dataset_walks.digest
+        self.wait_for_lock = replica.lock_calls.wait
+        self.subscribe, self.unsubscribe = pubsub.subscribe, pubsub.unsubscribe
+        self.monitor = monitors.add
+        self.track = tracking.track
+        self.kill_script, self.function_stats = self.scripts.kill, self.scripts.function_stats
+
+    def serve(self, session: Session, spec: CommandSpec, args: Args, arrived_ns: int) -> bool:
+        """Run a node command or start a blocking command; return False if the session is now held or closed."""
+        replica = self._replica
+        call = NodeCall(self, replica.this_node, session)
+        reply = replica.blocked.wait(session, spec, args) if spec.is_data else self.run(call, spec, args, arrived_ns)
+        if isinstance(reply, Pending):
+            session.held = True
+            session.awaited = reply
+            reply.then(lambda late: self._resolved(call, late))
+            return False
+        return self._answer(call, reply)
+
+    def run(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:
+        """Run a node command and count it. An exception becomes an error reply."""
+        started_ns = perf_counter_ns()
+        stats = self._replica.stats
+        reply: Reply | Pending
+        try:
+            reply = cast("Reply | Pending", spec.run(call, args))
+        except RedanError as error:
+            stats.failed(spec, error)
+            reply = ErrorReply(error)
+        except Exception as error:
+            self._replica.machine.on_defect(spec, error)
+            reply = ErrorReply(InternalError(f"internal error in '{spec.name}': {type(error).__name__}"))
+        ended_ns = perf_counter_ns()
+        stats.executed(spec, 1, ended_ns - started_ns)
+        stats.answered(spec, 1, (ended_ns - arrived_ns) // 1000)
+        return reply
+
+    def _answer(self, call: ServerCall, reply: Reply) -> bool:
+        call.session.deliver([reply])
+        if call.ends_session:
+            call.session.close(after_replies=True)
+            return False
+        return True
+
+    def _resolved(self, call: ServerCall, reply: Reply) -> None:
+        session = call.session
+        session.awaited = None
+        if not session.is_closed and self._answer(call, reply):
+            # Not at once: the reply may come from an entry that is still being applied.
+            self._replica.timers.soon(lambda: self._replica.connections.release(session))
+
+    # -- the rest of ServicePort --------------------------------------------------------------------------------------
+
+    def after(self, seconds: float, act: Callable[[], None]) -> None:
+        """Call ``act`` on the event loop after a delay."""
+        self._replica.timers.after(seconds, act)
+
+    def unblock(self, session: Session, *, by_error: bool) -> Reply | Pending:
+        """End a client's wait as if it had timed out, or with an error. The reply is 1 if it was waiting, else 0."""
+        if self._replica.blocked.waits(session):
+            return self._replica.blocked.unblock(session, by_error=by_error)
+        awaited = session.awaited
+        if awaited is None or awaited.give_up is None:
+            return 0
+        if by_error:
+            awaited.resolve(ErrorReply(Unblocked()))
+        else:
+            awaited.give_up()
+        return 1
+
+    def wait_for_copies(
+        self, session: Session, args: Args, timeout_ms: int, answer: Answer, is_enough: IsEnough
+    ) -> Pending:
+        """Wait until other members have the session's writes, for WAIT and WAITAOF."""
+        return ReplicaWait(self._replica, session, args, timeout_ms, answer, is_enough).pending
+
+    def run_transaction(self, call: ServerCall) -> Pending:
+        """Run a queued transaction that contains node commands."""
+        return MixedTransaction(call, self._watches, self._replica.client, self.run).begin()
+
+    def end_feeds(self, session: Session) -> None:
+        """Stop all pushes to a session: Pub/Sub messages, MONITOR lines and invalidations."""
+        self._pubsub.unsubscribe_all(session)
+        self._monitors.remove(session)
+        if session.tracking is not None:
+            self.track(session, None)

@@ -1,0 +1,250 @@
+"""This node's replica of the data: the state machine, the Raft node, and everything that moves commands between them.
+
+The router puts admitted commands into a log entry, into a ReadIndex round, or forwards them to the leader. The runner
+executes them on the state machine and delivers the replies. Blocked clients, lock calls and the duties of the leader
+follow the state machine and send commands of their own.
+
+The replica does not import the other half of this package, dispatch/connections. It reaches it only through
+``ConnectionsPort``.
+
+Guarantees: one write path; no task, future or lock per command.
+Leaves to the caller: admission and the order of a session's commands (dispatch/connections); opening the log and
+setting ``node`` (cluster/state_loader).
+Reference: Raft thesis, section 6.4 (linearizable reads; a single voter needs no round).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from time import monotonic, perf_counter_ns
+from typing import Protocol
+
+from kvservice.dispatch.batch import Call
+from kvservice.dispatch.clients.blocked import BlockedClients
+from kvservice.dispatch.clients.lock_calls import LockCalls
+from kvservice.dispatch.divergence import Divergence
+from kvservice.dispatch.forwarding.forwarder import Forwarder
+from kvservice.dispatch.forwarding.outcomes import SentCalls
+from kvservice.dispatch.internal_client import InternalClient
+from kvservice.dispatch.leader.admitted_writes import AdmittedWrites
+from kvservice.dispatch.leader.expired_keys import ActiveExpiry
+from kvservice.dispatch.leader.expired_leases import LeaseExpiry
+from kvservice.dispatch.pauses import Pauses
+from kvservice.dispatch.router import Router
+from kvservice.dispatch.runner import Runner
+from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
+from kvservice.dispatch.slicing.speculator import Speculator
+from kvservice.dispatch.status import ReplicaStatus, Timers, UniqueIds
+from kvservice.errors import ShuttingDown
+from kvservice.node.starting import StartingNode
+from kvservice.node.this_node import ThisNode
+from kvservice.observability.stats import Stats
+from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.reply import Reply
+from kvservice.protocol.session import Session
+from kvservice.protocol.table import Args, CommandSpec, CommandTable
+from kvservice.settings.config import Config
+from kvservice.state_machine.machine import Machine
+from replication.node import Node
+
+
+class ConnectionsPort(Protocol):
+    """What the replica needs of dispatch/connections."""
+
+    def submit(self, session: Session, commands: list[Args], raw: bytes | None) -> None:
+        """Admit commands of the node itself, or commands that another node has forwarded."""
+
+    def release(self, session: Session) -> None:
+        """Resume a session whose commands were held back."""
+
+    def admit_as_leader(self, call: Call) -> Call:
+        """Apply the leader's checks to a call that was admitted while another node was the leader."""
+
+
+class Replica:
+    """Builds the parts of the replica, and runs or proposes commands that have been admitted."""
+
+    def __init__(
+        self,
+        config: Config,
+        table: CommandTable,
+        machine: Machine,
+        stats: Stats,
+        call_soon: Callable[[Callable[[], None]], object],
+        call_later: Callable[[float, Callable[[], None]], object],
+        now: Callable[[], float] = monotonic,
+    ) -> None:
+        self.config = config
+        self.table = table
+        self.machine = machine
+        self.stats = stats
+        self.connections: ConnectionsPort
+        self.status = status = ReplicaStatus()
+        self.ids = ids = UniqueIds(config.name)
+        self.timers = timers = Timers(call_soon, call_later, now, lambda: self.runner.wall_clock_ms())
+        self.client = client = InternalClient(ids, self._submit)
+        self.divergence = Divergence(machine.digests)
+        self.pauses = Pauses(self._release, self._runs_here, call_later)
+        self.admitted_writes = AdmittedWrites(config, machine, status, timers, self._release)
+        self.make_room: Callable[[Sequence[Args], int], bool] = lambda _commands, _bytes: True
+        """Evicts keys before some writes, given as commands or as a size; False if they must be refused as OOM.
+
+        dispatch/leader/maxmemory replaces it once the state is loaded.
+        """
+
+        self.runner = runner = Runner(machine, stats, self._release, call_later)
+        runner.is_stale = config.read_mode == "stale"
+        runner.long_entries.on_paused, runner.long_entries.on_ended = self._entry_paused, self._entry_ended
+        self.forwarder = Forwarder(runner.answer_forwarded, self._take_over_locally, now, call_soon, call_later)
+        self.forwarder.origin = ids.incarnation
+        self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.admitted_writes.ended)
+        status.on_leader_change.add(SentCalls(runner, self.forwarder).look_at_level)
+        self.speculator = Speculator(
+            machine, call_later, lambda: router.is_forwarding, lambda: status.refusal is not None, self._release
+        )
+        self.dataset_walks = DatasetWalks(machine, call_later)
+
+        self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
+        self.this_node.on_config_changed.append(self._config_changed)
+        rights = self.this_node.rights
+        self.blocked = BlockedClients(runner, status, ids, timers, client, rights, router.move_time)
+        self.lock_calls = LockCalls(runner, status, ids, timers, client)
+        self.active_expiry = ActiveExpiry(machine, status, timers, client)
+        LeaseExpiry(machine, status, timers, client)
+        self._config_changed(frozenset())
+
+    # -- starting and stopping ----------------------------------------------------------------------------------------
+
+    def attach(self, connections: ConnectionsPort) -> None:
+        """Accept the connections that this replica serves. They are built second, because they need the replica."""
+        self.connections = connections
+
+    def begin_incarnation(self, node_name: str, number: int) -> None:
+        """Set the node's name and the number of this run of its process, which differs at every start."""
+        self.ids.begin_incarnation(node_name, number)
+        self.forwarder.origin = self.ids.incarnation
+
+    @property
+    def node(self) -> Node | StartingNode:
+        """The Raft node, or a placeholder until the log is open."""
+        return self.status.node
+
+    @node.setter
+    def node(self, node: Node | StartingNode) -> None:
+        status = self.status
+        status.node = self.router.node = self.this_node.consensus = node
+        status.last_index_at_start, status.hard_state_at_start = node.last_index, node.hard_state
+
+    def drain(self) -> None:
+        """Refuse data commands from now on. Commands in flight finish; blocked and paused clients get an error."""
+        # Both send commands, so they must come before the refusal.
+        self.blocked.end_all()
+        self.lock_calls.end_all()
+        self.status.refusal = ShuttingDown()
+        self.pauses.unpause()
+
+    # -- running and proposing ----------------------------------------------------------------------------------------
+
+    def dispatch(
+        self, session: Session, specs: list[CommandSpec], commands: list[Args], arrived_ns: int, payload: bytes = b""
+    ) -> None:
+        """Run or propose admitted data commands as one call. Refused commands stand among them as ``ANSWERED``.
+
+        ``payload`` is the RESP of the writes, if the caller has it.
+        """
+        if not commands:
+            return
+        session.last_command = specs[-1].name
+        call = Call(session, session.db, specs, commands, arrived_ns, specs[0] if len(specs) == 1 else None)
+        if payload:
+            self.router.enqueue(call, payload)
+        elif (call.spec is None and call.has_scripts) or (call.spec is not None and call.spec.is_script):
+            self.router.enqueue_scripts(call)
+        elif call.has_writes:
+            self.router.enqueue(call, encode_commands(call.writes()))
+        elif session.pending or not (self._reads_at_once(session) or call.runs_anywhere):
+            # The reads must stay behind the session's earlier calls, or leadership must be confirmed first.
+            self.router.read(call)
+        else:
+            # A long read answers in a later turn, and so must count as pending before it begins.
+            session.pending += 1
+            if not self.runner.begin_long(call):
+                session.pending -= 1
+                self.finish_reads(call, self.runner.read_call(call))
+
+    def finish_reads(self, call: Call, replies: list[Reply]) -> None:
+        """Deliver the replies that reads have got. Reads without one run again after an entry has advanced time."""
+        answered = len(replies)
+        if answered:
+            call.session.deliver(replies)
+        if answered < len(call.commands):
+            rest = call._replace(specs=call.specs[answered:], commands=call.commands[answered:])
+            self.router.enqueue(rest, b"")
+
+    def reserve(self, size_bytes: int) -> bool:
+        """Reserve memory for fast-path writes that are enqueued next; False if each must be checked alone. Hot."""
+        if self.admitted_writes.is_full or not self.make_room((), size_bytes):
+            return False
+        self.admitted_writes.reserve(self.router.open_batch(), size_bytes)
+        return True
+
+    def propose(self, session: Session, commands: list[Args]) -> None:
+        """Add writes of the node itself to the open batch without admission, ahead of all that is submitted later.
+
+        They are answered as not applied if this node is not the leader.
+        """
+        specs = [self.table.spec_for(args) for args in commands]
+        call = Call(session, session.db, specs, commands, perf_counter_ns(), None)
+        self.router.enqueue(call, encode_commands(commands))
+
+    def _reads_at_once(self, session: Session) -> bool:
+        """Return whether a session may read this node's applied state without a ReadIndex round."""
+        is_stale = self.runner.is_stale if session.is_stale is None else session.is_stale
+        return self.status.node.reads_at_once or is_stale
+
+    def _runs_here(self, session: Session, spec: CommandSpec) -> bool:
+        """Return whether a command would run on this node's keys, as opposed to being forwarded."""
+        return not self.router.is_forwarding or (not spec.is_write and self._reads_at_once(session))
+
+    # -- callbacks of the parts ---------------------------------------------------------------------------------------
+
+    def _submit(self, session: Session, commands: list[Args]) -> None:
+        self.connections.submit(session, commands, None)
+
+    def _release(self, session: Session) -> None:
+        self.connections.release(session)
+
+    def _take_over_locally(self, call: Call) -> None:
+        """Run a call that was waiting in the forwarder when this node became the leader."""
+        call.session.pending -= 1
+        self.router.take_over(self.connections.admit_as_leader(call))
+
+    def _config_changed(self, _fields: frozenset[str]) -> None:
+        config = self.config
+        self._update_maxmemory()
+        self.forwarder.leader_wait_s = config.leader_wait_ms / 1000
+        self.forwarder.outcome_timeout_s = config.outcome_timeout_ms / 1000
+        self.router.scripts.busy_ms, self.router.scripts.limit_ms = config.busy_reply_threshold, config.script_time_max
+        self.machine.overflow.bound_bytes = self.admitted_writes.overflow_bytes
+        self.machine.replies.bytes_max = config.output_buffer_bytes_max
+        self.runner.watch(config.slowlog_log_slower_than, config.latency_monitor_threshold)
+
+    def _leader_changed(self) -> None:
+        self._update_maxmemory()
+        self.admitted_writes.clear()
+        for listener in [*self.status.on_leader_change]:
+            listener()
+
+    def _update_maxmemory(self) -> None:
+        self.status.maxmemory = 0 if self.router.is_forwarding else self.config.maxmemory
+
+    def _entry_paused(self) -> None:
+        """Hold commands while a long entry is half applied, and send the replies that it has produced so far."""
+        self.pauses.begin_entry()
+        self.runner.on_answered()
+
+    def _entry_ended(self) -> None:
+        """Resume the held sessions, but only after catching up: other nodes may have answered from later entries."""
+        self.status.node.applied()
+        if not self.machine.is_paused:
+            self.pauses.end_entry()

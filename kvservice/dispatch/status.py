@@ -1,0 +1,70 @@
+"""The small objects that all parts of a replica share: its status, its clocks and timers, and its source of ids.
+
+Each part gets those that it needs in its constructor, so that none has to import the replica (dispatch/replica).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from kvservice.errors import Loading, RedanError
+from kvservice.node.starting import StartingNode
+from kvservice.state_machine.tables.watched_keys import SEPARATOR
+from replication.node import Node
+
+
+class ReplicaStatus:
+    """Whether the replica serves commands, and its role in the Raft group."""
+
+    __slots__ = ("hard_state_at_start", "last_index_at_start", "maxmemory", "node", "on_leader_change", "refusal")
+
+    def __init__(self) -> None:
+        self.node: Node | StartingNode = StartingNode()
+        """The Raft node, or a placeholder until the log is open."""
+        self.last_index_at_start, self.hard_state_at_start = self.node.last_index, self.node.hard_state
+        """What the Raft node found on disk."""
+        self.refusal: RedanError | None = Loading()
+        """The error that data commands get now, as while the node loads or shuts down; None while it serves."""
+        self.maxmemory = 0
+        """The memory limit that this node enforces. 0 if there is none, or if another node is the leader."""
+        self.on_leader_change: set[Callable[[], None]] = set()
+        """Called when the leader changes, and when this node, as leader, becomes unable or able again to propose."""
+
+
+class Timers(NamedTuple):
+    """The event loop and the clocks. The simulator and the tests supply their own."""
+
+    soon: Callable[[Callable[[], None]], object]
+    """Schedules a call for the next turn of the event loop."""
+    after: Callable[[float, Callable[[], None]], object]
+    """Schedules a call after a delay in seconds."""
+    now: Callable[[], float]
+    """Returns monotonic time in seconds."""
+    wall_clock_ms: Callable[[], int]
+    """Returns the current time on the scale of the log's timestamps (replication/log_time)."""
+
+
+class UniqueIds:
+    """Session ids, and the names under which the replicated state knows this node's watches, waits and lock calls."""
+
+    def __init__(self, node_name: str) -> None:
+        self._last_session_id = self._last_name = 0
+        self.begin_incarnation(node_name, 0)
+
+    def begin_incarnation(self, node_name: str, number: int) -> None:
+        """Set the node's name and the number of this run of its process, which differs at every start."""
+        self.node = node_name.encode() + SEPARATOR
+        """The prefix of all names that this node has ever issued."""
+        self.incarnation = b"%b%d%b" % (self.node, number, SEPARATOR)
+        """The prefix of the names that this run of the process issues."""
+
+    def new_name(self) -> bytes:
+        """Return a name that no node of the cluster has used before."""
+        self._last_name += 1
+        return self.incarnation + b"%d" % self._last_name
+
+    def next_session_id(self) -> int:
+        """Return a session id that is greater than all earlier ones."""
+        self._last_session_id += 1
+        return self._last_session_id

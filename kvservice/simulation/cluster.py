@@ -1,0 +1,143 @@
+"""The machines of a simulated cluster, and what an operator does with them: adding, removing and transferring.
+
+Guarantees: ``may_lose_bytes`` and ``may_change_members`` allow only what Raft is meant to survive.
+Leaves to the caller: when anything happens (simulation/faults, simulation/world).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+
+from kvservice.simulation.conditions import Conditions
+from kvservice.simulation.environment import SECOND_US, Environment
+from kvservice.simulation.host import Host
+from kvservice.simulation.process import NodeHost, Process
+from replication.core.membership import Change, ChangeKind, Configuration
+from replication.core.raft import Role
+from replication.errors import ReplicationError
+
+
+class Cluster(Environment[NodeHost]):
+    """The machines of one run, and their membership."""
+
+    def __init__(self, seed: int, conditions: Conditions) -> None:
+        super().__init__(seed, conditions)
+        self._configuration_index = -1
+        self._is_changing = False
+
+    def add_host(self) -> NodeHost:
+        """Add a machine that was never used."""
+        name = f"n{len(self.hosts) + 1}"
+        host = self.hosts[name] = Host(name, self, Random(self.random.random()), Process)
+        self.rules.disks[name] = host.durable
+        return host
+
+    def leader(self) -> NodeHost | None:
+        """Return a running node that considers itself the leader, of the highest term."""
+        leaders = [
+            (host.process.node.term, host.name)
+            for host in self.hosts.values()
+            if host.process is not None and host.process.is_up and host.process.node.raft.role is Role.LEADER
+        ]
+        return self.hosts[max(leaders)[1]] if leaders else None
+
+    def configuration_applied(self, name: str, index: int, configuration: Configuration) -> None:
+        """Learn the members that a node has applied at an index."""
+        if index > self._configuration_index:
+            self._configuration_index = index
+            self.configuration = configuration
+            self.trace("%s applies the members %s", name, configuration)
+            for known in self.hosts.values():
+                if known.name in configuration.members:
+                    known.was_member = True
+                elif known.was_member:
+                    self.clock.after(self.random.randrange(5 * SECOND_US), self._retire, known.name)
+
+    def _retire(self, name: str) -> None:
+        """Take a removed member away once a majority of the others knows that it is removed, as an operator has to."""
+        if name in self.configuration.members or self.hosts[name].is_retired:
+            return
+        voters = self.configuration.voters
+        if sum(map(self._has_members, voters)) * 2 > len(voters):
+            self.trace("%s is taken away", name)
+            self.hosts[name].retire()
+        else:
+            self.clock.after(SECOND_US, self._retire, name)
+
+    def _has_members(self, name: str, if_down: bool = False) -> bool:
+        """Tell whether a node has applied the newest configuration."""
+        process = self.hosts[name].process
+        if process is None or not process.is_up:
+            return if_down
+        return process.node.applied_index >= self._configuration_index
+
+    # ---- what faults need
+
+    def clear_up(self) -> None:
+        """End a storm."""
+        self.network.weather = self.weather
+
+    def _doubtful(self) -> int:
+        """Return how many members have lost bytes that they had, and are not whole again."""
+        return sum(
+            host.is_damaged or host.durable.is_doubtful or (host.process is not None and host.process.is_quarantined)
+            for host in self.members()
+        )
+
+    def may_lose_bytes(self) -> NodeHost | None:
+        """Return a voter that may lose durable bytes: fewer than half are in doubt then, and nobody comes or goes.
+
+        The others have to know who the members are: those that do not would ask it for its vote for ever.
+        """
+        configuration = self.configuration
+        if configuration.is_joint or self._is_changing:
+            return None
+        if len(configuration.voters) - self._doubtful() - 1 <= len(configuration.voters) // 2:
+            return None
+        host = self.hosts[self.random.choice(configuration.voters)]
+        if not all(self._has_members(name, if_down=True) for name in configuration.voters if name != host.name):
+            return None
+        return host if host.has_log and not host.is_damaged else None
+
+    def may_change_members(self) -> bool:
+        """Tell whether members may change: not while another change runs, or one of them is in doubt."""
+        return not self._is_changing and not self.configuration.is_joint and not self._doubtful()
+
+    def new_member(self) -> str:
+        """Return the name of a machine that was never a member, or may become one again."""
+        for host in self.hosts.values():
+            if not host.was_member and not host.is_retired:
+                return host.name
+        return self.add_host().name
+
+    def change(self, leader: NodeHost, changes: Sequence[Change]) -> None:
+        """Ask the leader to change the members."""
+        process = leader.process
+        assert process is not None
+        self._is_changing = True
+        self.trace("%s is asked for %s", leader.name, changes)
+        for change in changes:
+            if change.kind is ChangeKind.ADD_LEARNER:
+                self.hosts[change.name].start()
+        leader.enter(process, process.node.change, changes, self._changed)
+        # The leader may fall before it tells how it went.
+        self.clock.after(20 * SECOND_US, self._changed, None)
+
+    def _changed(self, error: Exception | None) -> None:
+        self._is_changing = False
+        if error is not None:
+            self.trace("the change of members failed: %s", error)
+
+    def transfer(self, leader: NodeHost, to: str) -> None:
+        """Ask the leader to hand over."""
+        process = leader.process
+        assert process is not None
+
+        def ask() -> None:
+            try:
+                process.node.transfer(to)
+            except (ValueError, ReplicationError) as error:
+                self.trace("%s does not hand over: %s", leader.name, error)
+
+        leader.enter(process, ask)

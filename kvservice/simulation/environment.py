@@ -1,0 +1,125 @@
+"""What the machines of one simulated run share: the clock, the network, the rules, the trace, and the run's parameters.
+
+Guarantees: all parameters are derived from the seed and the conditions.
+Leaves to subclasses: creating the machines (simulation/cluster), clients and faults (simulation/world).
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections import Counter, deque
+from random import Random
+from typing import Final, Generic, TypeVar
+
+from kvservice.simulation.clock import VirtualClock
+from kvservice.simulation.conditions import ANY, Conditions
+from kvservice.simulation.extras import evicts
+from kvservice.simulation.ledger import Ledger
+from kvservice.simulation.mixers import MAXMEMORY
+from kvservice.simulation.network import Network, Weather
+from kvservice.simulation.rules import Rules
+from kvservice.simulation.workloads import WORKLOADS, types_by_seed
+from replication.core.membership import Configuration
+from replication.core.raft import Settings
+from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
+from replication.node import KEPT_BYTES
+
+H = TypeVar("H")
+"""The type of the machines, which are defined in terms of this module."""
+
+SECOND_US: Final = 1_000_000
+TRACED: Final = 300
+TICKS: Final = (
+    (10_000, Settings()),
+    *[(50_000, Settings(heartbeat_ticks=2, election_ticks_min=8, election_ticks_max=12))] * 4,
+)
+"""Length of a tick in us, and how many make a heartbeat and an election: the times are the same, ticks cost most."""
+LARGE_BYTES: Final = (16 << 10, 16 << 10, 200, 0)
+"""From when on a follower acknowledges before it applies: never, as entries are small here; at several; always."""
+DRIFT: Final = 0.01
+LEASE_DRIFT: Final = 0.05
+"""By how much ticks may be fast or slow. With leases, two machines differ by nearly 1/9, and a lease stands 1/7."""
+UPGRADES_EVERY: Final = 5
+"""Of so many seeds one begins with an earlier version, each earlier feature level in turn."""
+
+
+def _first_level_of(seed: int) -> int:
+    earlier = range(OLDEST_LEVEL, NEWEST_LEVEL)
+    turn, place = divmod(seed, UPGRADES_EVERY)
+    return earlier[turn % len(earlier)] if place == 1 else NEWEST_LEVEL
+
+
+class Environment(ABC, Generic[H]):
+    """The surroundings of the simulated machines."""
+
+    def __init__(self, seed: int, conditions: Conditions) -> None:
+        self.seed = seed
+        self.random = random = Random(seed)
+        self.clock = VirtualClock()
+        self.rules = Rules()
+        types = types_by_seed(seed) if conditions == ANY else conditions.types
+        self.ledger = Ledger(Random(random.random()), [WORKLOADS[name] for name in types])
+        self.counts: Counter[str] = Counter()
+        self.hosts: dict[str, H] = {}
+        self.acting: H
+        """The machine whose process ran last."""
+        self.first_level = conditions.first_level or _first_level_of(seed)
+        self.founding = self.configuration = Configuration(())
+        """The newest that any node has applied."""
+        self._events: deque[tuple[int, str, tuple[object, ...]]] = deque(maxlen=TRACED)
+        self.tick_us, ticks = TICKS[0] if conditions.lease else random.choice(TICKS)
+        self.outcome_timeout_ms = 50 * ticks.election_ticks_max
+        """In ticks of 10 ms, which the driver counts: five seconds."""
+        self.settings = self._settings(ticks, conditions)
+        self.patient, self.entry_pause_us = conditions.patient, conditions.entry_pause_us
+        self.drift = LEASE_DRIFT if self.settings.read_lease else DRIFT
+        self.snapshot_every_entries = random.choice((60, 200, 200, 1_000))
+        self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]
+        self.kept_bytes = KEPT_BYTES if seed % 3 == 2 else 0
+        """Logs are short here: with the shipped number, a node that was only away would never need a snapshot."""
+        self.maxmemory = MAXMEMORY if evicts(conditions, seed) else 0
+        self.weather = random.choice(
+            (Weather(), Weather(), Weather(500, 20_000), Weather(300, 3_000, 0.01, 0.01, 0.05))
+        )
+        self.network = Network(self.clock, Random(random.random()), self.weather)
+
+    def _settings(self, ticks: Settings, conditions: Conditions) -> Settings:
+        random = self.random
+        # With the shipped ticks only, so that a lease is as long as theirs.
+        may_lease = self.tick_us == TICKS[0][0] and conditions.check_quorum is not False
+        leases = may_lease and (random.random() < 0.4 if conditions.lease is None else conditions.lease)
+        return ticks._replace(
+            pre_vote=random.random() < 0.9,
+            check_quorum=leases
+            or (random.random() < 0.9 if conditions.check_quorum is None else conditions.check_quorum),
+            append_bytes_max=random.choice((1 << 20, 300, 1)),
+            inflight_messages_max=random.choice((256, 4)),
+            coalesce_bytes=random.choice((64 << 10, 64 << 10, 300, 0)),
+            memory_bytes_max=random.choice((32 << 20, 2_000)),
+            read_lease=leases,
+        )
+
+    def trace(self, text: str, *details: object) -> None:
+        """Note an event."""
+        self._events.append((self.clock.now_us, text, details))
+
+    def events(self) -> list[str]:
+        """Return the newest events as text."""
+        return [f"{now_us / SECOND_US:12.6f}  {text % details}" for now_us, text, details in self._events]
+
+    def count(self, what: str) -> None:
+        """Count an event."""
+        self.counts[what] += 1
+
+    @property
+    def founders(self) -> tuple[str, ...]:
+        """Names of the first members."""
+        return self.founding.voters
+
+    def members(self) -> list[H]:
+        """Return the machines that belong to the cluster, by the newest configuration."""
+        return [self.hosts[name] for name in self.configuration.members]
+
+    @abstractmethod
+    def configuration_applied(self, name: str, index: int, configuration: Configuration) -> None:
+        """Note the configuration that a node has applied at an index."""
