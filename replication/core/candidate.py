@@ -26,23 +26,20 @@ Reference: Raft thesis, sections 3.4, 3.10 (transfer) and 9.6 (pre-vote).
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from replication.core.follower import become_follower
 from replication.core.leader import become_leader
-from replication.core.messages import AppendEntries, Heartbeat, InstallSnapshot, RequestVote, TimeoutNow, VoteReply
+from replication.core.messages import RequestVote, TimeoutNow, VoteReply
 from replication.core.quorum import VoteResult, vote_result
 from replication.core.settings import Role
-from replication.core.state import HURRIED_ELECTIONS_MAX
-
-if TYPE_CHECKING:
-    from replication.core.raft import Raft
+from replication.core.state import HURRIED_ELECTIONS_MAX, RaftState
 
 CONTAINED_TIMEOUTS: Final = 6
 """In minimum election timeouts, so 2.4 s by default. Any other node that can win has won by then."""
 
 
-def tick(raft: Raft) -> None:
+def tick(raft: RaftState) -> None:
     """Advance the election timer by one tick, and campaign if it expires."""
     raft.election_elapsed += 1
     if raft.election_elapsed < raft.election_timeout:
@@ -61,7 +58,7 @@ def tick(raft: Raft) -> None:
         become_follower(raft, raft.term, None)
 
 
-def may_campaign(raft: Raft) -> bool:
+def may_campaign(raft: RaftState) -> bool:
     """Return whether this node may ask for votes."""
     return (
         raft.role is not Role.LEADER
@@ -74,12 +71,12 @@ def may_campaign(raft: Raft) -> bool:
     )
 
 
-def _is_last_resort(raft: Raft) -> bool:
+def _is_last_resort(raft: RaftState) -> bool:
     """Return whether this contained node seems to be the only one that can be elected."""
     return raft.is_sole_voter or raft.leaderless_ticks >= CONTAINED_TIMEOUTS * raft.settings.election_ticks_min
 
 
-def campaign(raft: Raft, is_transfer: bool = False) -> None:
+def campaign(raft: RaftState, is_transfer: bool = False) -> None:
     """Start an election. A leadership transfer skips the pre-vote."""
     assert may_campaign(raft)
     raft.leader = None
@@ -91,7 +88,7 @@ def campaign(raft: Raft, is_transfer: bool = False) -> None:
         become_candidate(raft)
 
 
-def become_pre_candidate(raft: Raft) -> None:
+def become_pre_candidate(raft: RaftState) -> None:
     """Ask the voters whether they would vote for this node in the next term."""
     raft.role = Role.CANDIDATE
     raft.is_pre_vote = True
@@ -104,7 +101,7 @@ def become_pre_candidate(raft: Raft) -> None:
     judge(raft)
 
 
-def become_candidate(raft: Raft) -> None:
+def become_candidate(raft: RaftState) -> None:
     """Ask for votes in the next term.
 
     The requests are sent only once the term and this node's own vote are durable. A node that forgot the term could
@@ -121,19 +118,19 @@ def become_candidate(raft: Raft) -> None:
         raft.send_after(peer, request)
 
 
-def voting_peers(raft: Raft) -> list[str]:
+def voting_peers(raft: RaftState) -> list[str]:
     """Return the other voters."""
     return [peer for peer in raft.peers if raft.configuration.is_voter(peer)]
 
 
-def became_durable(raft: Raft) -> None:
+def became_durable(raft: RaftState) -> None:
     """Count this node's own vote, now that it is durable."""
     if not raft.is_pre_vote:
         raft.votes[raft.name] = True
         judge(raft)
 
 
-def vote_reply(raft: Raft, sender: str, message: VoteReply) -> None:
+def vote_reply(raft: RaftState, sender: str, message: VoteReply) -> None:
     """Count a voter's first answer, and adopt the commit index that a rejection carries."""
     log = raft.log
     # The same index and term mean the same log up to there. If that commits a membership change, this node is counting
@@ -149,7 +146,7 @@ def vote_reply(raft: Raft, sender: str, message: VoteReply) -> None:
         judge(raft)
 
 
-def judge(raft: Raft) -> None:
+def judge(raft: RaftState) -> None:
     """End the election if it is decided. Otherwise use the answers so far to set how long to wait for the rest."""
     configuration = raft.configuration
     result = vote_result(configuration.voters, raft.votes, configuration.outgoing)
@@ -170,7 +167,7 @@ def judge(raft: Raft) -> None:
             raft.restart_election_timer()  # D
 
 
-def have_all_answered(raft: Raft) -> bool:
+def have_all_answered(raft: RaftState) -> bool:
     """Return whether at most one vote, presumably the lost leader's, is missing in each half of the configuration."""
     configuration = raft.configuration
     return all(
@@ -179,13 +176,7 @@ def have_all_answered(raft: Raft) -> bool:
     )
 
 
-def yield_to_leader(raft: Raft, sender: str, message: AppendEntries | Heartbeat | InstallSnapshot) -> None:
-    """Give up the election: this term already has a leader."""
-    become_follower(raft, raft.term, sender)
-    raft.step(sender, message)
-
-
-def timeout_now(raft: Raft, sender: str, message: TimeoutNow) -> None:
+def timeout_now(raft: RaftState, sender: str, message: TimeoutNow) -> None:
     """Campaign at the leader's request, if necessary after a pending membership change is applied."""
     if may_campaign(raft):
         campaign(raft, is_transfer=True)

@@ -17,8 +17,6 @@ Reference: Raft thesis, sections 3.5, 3.6.1 and 5.3.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from replication.core.messages import (
     AppendEntries,
     AppendReply,
@@ -29,13 +27,10 @@ from replication.core.messages import (
     VoteReply,
 )
 from replication.core.settings import Role
-from replication.core.state import FORGOTTEN_TICKS, HURRIED_ELECTIONS_MAX
-
-if TYPE_CHECKING:
-    from replication.core.raft import Raft
+from replication.core.state import FORGOTTEN_TICKS, HURRIED_ELECTIONS_MAX, RaftState
 
 
-def become_follower(raft: Raft, term: int, leader: str | None) -> None:
+def become_follower(raft: RaftState, term: int, leader: str | None) -> None:
     """Follow ``leader`` in ``term``, or wait for one."""
     assert term >= raft.term
     is_later = term > raft.term
@@ -60,7 +55,7 @@ def become_follower(raft: Raft, term: int, leader: str | None) -> None:
         follow(raft, leader)
 
 
-def follow(raft: Raft, leader: str) -> None:
+def follow(raft: RaftState, leader: str) -> None:
     """Record a message from this term's leader, and reset the election timer."""
     raft.election_elapsed = raft.busy_ticks = raft.leaderless_ticks = 0
     raft.is_campaign_due = False
@@ -72,7 +67,7 @@ def follow(raft: Raft, leader: str) -> None:
         raft.restart_election_timer()
 
 
-def leader_lost(raft: Raft) -> None:
+def leader_lost(raft: RaftState) -> None:
     """Forget a leader that is known to be gone, and campaign after a short random delay."""
     raft.leader = None
     raft.hurried_elections = HURRIED_ELECTIONS_MAX
@@ -80,13 +75,13 @@ def leader_lost(raft: Raft) -> None:
     raft.election_timeout = 1 + raft.chance(FORGOTTEN_TICKS)
 
 
-def hear_commit(raft: Raft, commit_index: int) -> None:
+def hear_commit(raft: RaftState, commit_index: int) -> None:
     """Record the leader's commit index, only to report this node's lag. This commits nothing."""
     if raft.leader_committed is None or commit_index > raft.leader_committed:
         raft.leader_committed = commit_index
 
 
-def append_entries(raft: Raft, sender: str, message: AppendEntries) -> None:
+def append_entries(raft: RaftState, sender: str, message: AppendEntries) -> None:
     """Append the entries if the previous entry matches. Otherwise reject them with a hint."""
     follow(raft, sender)
     log = raft.log
@@ -123,7 +118,7 @@ def append_entries(raft: Raft, sender: str, message: AppendEntries) -> None:
     acknowledge(raft, sender, last_index, read_round)
 
 
-def heartbeat(raft: Raft, sender: str, message: Heartbeat) -> None:
+def heartbeat(raft: RaftState, sender: str, message: Heartbeat) -> None:
     """Answer a heartbeat, and advance the commit index."""
     follow(raft, sender)
     # A leader that does not send leader_commit leaves it 0, and then commit_index is the best estimate.
@@ -136,7 +131,7 @@ def heartbeat(raft: Raft, sender: str, message: Heartbeat) -> None:
     raft.send(sender, HeartbeatReply(raft.term, message.read_round))
 
 
-def install_snapshot(raft: Raft, sender: str, message: InstallSnapshot) -> None:
+def install_snapshot(raft: RaftState, sender: str, message: InstallSnapshot) -> None:
     """Restart the log after a received, durable snapshot, if the snapshot is ahead of the commit index."""
     follow(raft, sender)
     log = raft.log
@@ -155,7 +150,7 @@ def install_snapshot(raft: Raft, sender: str, message: InstallSnapshot) -> None:
     acknowledge(raft, sender, log.committed, 0)
 
 
-def acknowledge(raft: Raft, leader: str, index: int, read_round: int) -> None:
+def acknowledge(raft: RaftState, leader: str, index: int, read_round: int) -> None:
     """Queue an acknowledgement that the log matches the leader's up to ``index``. It is sent once durable."""
     raft.matched_index = max(raft.matched_index, index)
     raft.acknowledged_round = max(raft.acknowledged_round, read_round)
@@ -163,7 +158,7 @@ def acknowledge(raft: Raft, leader: str, index: int, read_round: int) -> None:
     maybe_end_quarantine(raft)
 
 
-def send_acknowledgement(raft: Raft) -> None:
+def send_acknowledgement(raft: RaftState) -> None:
     """Acknowledge all appends since the last Ready in one reply."""
     assert raft.acknowledged_leader is not None
     reply = AppendReply(raft.term, True, raft.matched_index, 0, 0, raft.acknowledged_round)
@@ -172,14 +167,14 @@ def send_acknowledgement(raft: Raft) -> None:
     raft.acknowledged_round = 0
 
 
-def refuse_as_lost(raft: Raft, leader: str, previous_index: int, read_round: int) -> None:
+def refuse_as_lost(raft: RaftState, leader: str, previous_index: int, read_round: int) -> None:
     """Tell the leader that this node may have lost entries that it acknowledged."""
     log = raft.log
     reply = AppendReply(raft.term, False, previous_index, log.last_index, log.last_term, read_round, lost=True)
     raft.send(leader, reply)
 
 
-def request_vote(raft: Raft, sender: str, message: RequestVote) -> None:
+def request_vote(raft: RaftState, sender: str, message: RequestVote) -> None:
     """Handle a vote request in any role: one vote per term, for an up-to-date log (thesis, sections 3.4 and 3.6.1).
 
     A pre-vote promises nothing, so any number of them is granted immediately. A real vote is sent once it is durable. A
@@ -207,14 +202,14 @@ def request_vote(raft: Raft, sender: str, message: RequestVote) -> None:
         refuse_vote(raft, sender, message)
 
 
-def is_leader_missed(raft: Raft) -> bool:
+def is_leader_missed(raft: RaftState) -> bool:
     """Return whether this follower may campaign and its leader has been silent for the minimum election timeout."""
     is_silent = raft.election_elapsed >= raft.settings.election_ticks_min
     may_stand = raft.configuration.is_voter(raft.name) and not raft.is_quarantined and not raft.is_removed
     return raft.role is Role.FOLLOWER and raft.leader is not None and is_silent and may_stand
 
 
-def refuse_vote(raft: Raft, candidate: str, message: RequestVote) -> None:
+def refuse_vote(raft: RaftState, candidate: str, message: RequestVote) -> None:
     """Reject a vote request, and include the commit index.
 
     A node that is no longer a voter does not campaign, yet may be the only one that knows its removal is committed.
@@ -224,7 +219,7 @@ def refuse_vote(raft: Raft, candidate: str, message: RequestVote) -> None:
     raft.send(candidate, VoteReply(raft.term, False, message.pre_vote, committed, raft.log.term_of(committed) or 0))
 
 
-def maybe_end_quarantine(raft: Raft) -> None:
+def maybe_end_quarantine(raft: RaftState) -> None:
     """End the quarantine if the log has caught up (case C)."""
     if not raft.is_quarantined or raft.lost_commit_index is None or raft.leader is None:
         return

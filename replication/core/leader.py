@@ -36,14 +36,14 @@ from replication.core.sending import (
 from replication.core.settings import Role
 
 if TYPE_CHECKING:
-    from replication.core.raft import Raft
+    from replication.core.state import RaftState
 
 PROBE = ProgressState.PROBE
 REPLICATE = ProgressState.REPLICATE
 SNAPSHOT = ProgressState.SNAPSHOT
 
 
-def become_leader(raft: Raft) -> None:
+def become_leader(raft: RaftState) -> None:
     """Lead the term that was won, beginning with a no-op."""
     log = raft.log
     raft.role = Role.LEADER
@@ -63,14 +63,14 @@ def become_leader(raft: Raft) -> None:
     append(raft, EntryKind.NOOP, b"")
 
 
-def append(raft: Raft, kind: EntryKind, payload: bytes) -> int:
+def append(raft: RaftState, kind: EntryKind, payload: bytes) -> int:
     """Append an entry of the leader's own, stamped with ``Raft.stamp_ms``; return its index."""
     entry = Entry(raft.term, raft.log.last_index + 1, kind, raft.stamp_ms, payload)
     raft.log.append(entry)
     return entry.index
 
 
-def add_progress(raft: Raft, *, is_heard: bool) -> None:
+def add_progress(raft: RaftState, *, is_heard: bool) -> None:
     """Track the progress of exactly the configured peers. ``is_heard``: count new peers as recently active."""
     settings = raft.settings
     configuration = raft.configuration
@@ -91,7 +91,7 @@ def add_progress(raft: Raft, *, is_heard: bool) -> None:
 # -- time --------------------------------------------------------------------------------------------------------------
 
 
-def tick(raft: Raft) -> None:
+def tick(raft: RaftState) -> None:
     """Advance by one tick: transfer timeout, CheckQuorum, heartbeats, and entries held back for batching."""
     raft.ticks += 1
     raft.election_elapsed += 1
@@ -113,7 +113,7 @@ def tick(raft: Raft) -> None:
     send_appends(raft, 0)
 
 
-def ticks_until_due(raft: Raft) -> int:
+def ticks_until_due(raft: RaftState) -> int:
     """Return the ticks until one has an effect: 1 if work is pending, else up to the next heartbeat or quorum check."""
     settings = raft.settings
     if raft.reads.joined or raft.configuration.outgoing or has_more_to_send(raft):
@@ -122,14 +122,14 @@ def ticks_until_due(raft: Raft) -> int:
     return max(1, min(until_heartbeat, settings.election_ticks_min - raft.election_elapsed))
 
 
-def count_ticks(raft: Raft, count: int) -> None:
+def count_ticks(raft: RaftState, count: int) -> None:
     """Count ticks that have no other effect."""
     raft.ticks += count
     raft.heartbeat_elapsed += count
     raft.reads.tick()
 
 
-def has_active_majority(raft: Raft) -> bool:
+def has_active_majority(raft: RaftState) -> bool:
     """Return whether a majority has responded since the last call, and reset the activity flags."""
     active = {raft.name}
     for peer, progress in raft.progress.items():
@@ -143,7 +143,7 @@ def has_active_majority(raft: Raft) -> bool:
 # -- answers of peers --------------------------------------------------------------------------------------------------
 
 
-def append_reply(raft: Raft, sender: str, message: AppendReply) -> None:
+def append_reply(raft: RaftState, sender: str, message: AppendReply) -> None:
     """Update the peer's progress from its reply, and commit what a majority holds."""
     progress = raft.progress.get(sender)
     if progress is None:
@@ -161,7 +161,7 @@ def append_reply(raft: Raft, sender: str, message: AppendReply) -> None:
         refused(raft, progress, message)
 
 
-def acknowledged(raft: Raft, peer: str, progress: Progress, message: AppendReply) -> None:
+def acknowledged(raft: RaftState, peer: str, progress: Progress, message: AppendReply) -> None:
     """Handle a successful append reply."""
     _, _, index, _, _, read_round, _ = message
     is_news = progress.acknowledged(index)
@@ -185,7 +185,7 @@ def acknowledged(raft: Raft, peer: str, progress: Progress, message: AppendReply
     answered_round(raft, progress, read_round)
 
 
-def refused(raft: Raft, progress: Progress, message: AppendReply) -> None:
+def refused(raft: RaftState, progress: Progress, message: AppendReply) -> None:
     """Move ``next`` back to where the logs may match, skipping whole terms (thesis, section 3.5)."""
     # Even a rejection shows that the peer follows this leader, which is all that a read needs.
     answered_round(raft, progress, message.read_round)
@@ -200,7 +200,7 @@ def refused(raft: Raft, progress: Progress, message: AppendReply) -> None:
         progress.become_probe()
 
 
-def heartbeat_reply(raft: Raft, sender: str, message: HeartbeatReply) -> None:
+def heartbeat_reply(raft: RaftState, sender: str, message: HeartbeatReply) -> None:
     """Mark the peer as active, and let one more append through."""
     progress = raft.progress.get(sender)
     if progress is None:
@@ -215,7 +215,7 @@ def heartbeat_reply(raft: Raft, sender: str, message: HeartbeatReply) -> None:
     answered_round(raft, progress, message.read_round)
 
 
-def answered_round(raft: Raft, progress: Progress, read_round: int) -> None:
+def answered_round(raft: RaftState, progress: Progress, read_round: int) -> None:
     """Record the ReadIndex round that a peer has answered, and confirm reads if that makes a majority."""
     if read_round <= progress.read_round or read_round > raft.reads.round:
         return
@@ -224,7 +224,7 @@ def answered_round(raft: Raft, progress: Progress, read_round: int) -> None:
         confirm_reads(raft)
 
 
-def confirm_reads(raft: Raft) -> None:
+def confirm_reads(raft: RaftState) -> None:
     """Release the reads whose round a majority has answered."""
     rounds = {peer: progress.read_round for peer, progress in raft.progress.items()}
     rounds[raft.name] = raft.reads.round
@@ -232,7 +232,7 @@ def confirm_reads(raft: Raft) -> None:
     raft.reads_ready += raft.reads.confirm(answered)
 
 
-def peer_lost_entries(raft: Raft, peer: str, progress: Progress, message: AppendReply) -> None:
+def peer_lost_entries(raft: RaftState, peer: str, progress: Progress, message: AppendReply) -> None:
     """Reset the peer's progress, and send it no entries until a no-op appended now is committed without it.
 
     A report with a round before ``lost_round`` is a late reply about a loss that this leader has already handled.
@@ -246,7 +246,7 @@ def peer_lost_entries(raft: Raft, peer: str, progress: Progress, message: Append
 # -- commitment --------------------------------------------------------------------------------------------------------
 
 
-def maybe_commit(raft: Raft) -> None:
+def maybe_commit(raft: RaftState) -> None:
     """Commit what a majority holds, but only once that includes an entry of this term (thesis, 3.6.2)."""
     log = raft.log
     if raft.is_sole_voter:
@@ -261,7 +261,7 @@ def maybe_commit(raft: Raft) -> None:
             resume_lost_peers(raft)
 
 
-def resume_lost_peers(raft: Raft) -> None:
+def resume_lost_peers(raft: RaftState) -> None:
     """Resume replication to peers whose no-op (``peer_lost_entries``) is committed.
 
     The first append starts at the end of the log. The peer rejects it, but learns that its loss is known before
@@ -280,14 +280,14 @@ def resume_lost_peers(raft: Raft) -> None:
 # -- handing over ------------------------------------------------------------------------------------------------------
 
 
-def maybe_hand_over(raft: Raft) -> None:
+def maybe_hand_over(raft: RaftState) -> None:
     """Send TimeoutNow to the transfer target, once it holds the whole log."""
     assert raft.transferee is not None
     if raft.progress[raft.transferee].match == raft.log.last_index:
         raft.send(raft.transferee, TimeoutNow(raft.term))
 
 
-def step_down(raft: Raft) -> None:
+def step_down(raft: RaftState) -> None:
     """Step down, and ask the most up-to-date voter to campaign, in case it still receives this node's messages."""
     voters = [peer for peer in raft.progress if raft.configuration.is_voter(peer)]
     successor = max(voters, key=lambda peer: raft.progress[peer].match)
@@ -295,7 +295,7 @@ def step_down(raft: Raft) -> None:
     become_follower(raft, raft.term, None)
 
 
-def maybe_leave_joint(raft: Raft) -> None:
+def maybe_leave_joint(raft: RaftState) -> None:
     """Propose to leave a joint configuration with ``auto_leave``, once it is applied."""
     configuration = raft.configuration
     if not configuration.outgoing or not configuration.auto_leave or raft.transferee is not None:
@@ -305,7 +305,7 @@ def maybe_leave_joint(raft: Raft) -> None:
         raft.pending_configuration_index = append(raft, EntryKind.CONFIGURATION, payload)
 
 
-def configuration_applied(raft: Raft) -> None:
+def configuration_applied(raft: RaftState) -> None:
     """Adopt a new configuration: track its members, use its quorum, and step down if this node is no longer a voter.
 
     Removed members get a last heartbeat, so those that have the entry learn that it is committed.

@@ -66,6 +66,13 @@ __all__ = ["Raft", "Role", "Settings"]
 
 Handler = Callable[["Raft", str, Any], None]
 
+
+def yield_to_leader(raft: Raft, sender: str, message: AppendEntries | Heartbeat | InstallSnapshot) -> None:
+    """Give up the election: this term already has a leader."""
+    follower.become_follower(raft, raft.term, sender)
+    raft.step(sender, message)
+
+
 HANDLERS: Final[dict[Role, dict[type, Handler]]] = {
     Role.FOLLOWER: {
         AppendEntries: follower.append_entries,
@@ -75,9 +82,9 @@ HANDLERS: Final[dict[Role, dict[type, Handler]]] = {
         TimeoutNow: candidate.timeout_now,
     },
     Role.CANDIDATE: {
-        AppendEntries: candidate.yield_to_leader,
-        Heartbeat: candidate.yield_to_leader,
-        InstallSnapshot: candidate.yield_to_leader,
+        AppendEntries: yield_to_leader,
+        Heartbeat: yield_to_leader,
+        InstallSnapshot: yield_to_leader,
         RequestVote: follower.request_vote,
         VoteReply: candidate.vote_reply,
     },
@@ -406,11 +413,8 @@ class Raft(RaftState):
     # -- membership ---------------------------------------------------------------------------------------------------
 
     def use_configuration(self, configuration: Configuration) -> None:
-        """Let ``configuration`` take effect."""
-        self.configuration = configuration
-        self.peers = tuple(member for member in configuration.members if member != self.name)
-        self.is_sole_voter = configuration.voters == (self.name,) and not configuration.outgoing
-        self.log.retain_bytes = self.settings.memory_bytes_max if self.peers else 0
+        """Let ``configuration`` take effect, including on a leader's replication state."""
+        super().use_configuration(configuration)
         if self.role is LEADER:
             leader.configuration_applied(self)
 

@@ -21,14 +21,14 @@ from replication.core.progress import Progress, ProgressState
 from replication.core.quorum import is_granted
 
 if TYPE_CHECKING:
-    from replication.core.raft import Raft
+    from replication.core.state import RaftState
 
 PROBE = ProgressState.PROBE
 NO_ENTRIES: list[Entry] = []
 """Shared by all empty appends, which is safe because lists in messages are never modified."""
 
 
-def compose(raft: Raft) -> None:
+def compose(raft: RaftState) -> None:
     """Send every peer what it may get now, and start the round that waiting reads join."""
     reads = raft.reads
     # Until its own no-op is committed, a leader's commit index may be behind that of its predecessor.
@@ -45,7 +45,7 @@ def compose(raft: Raft) -> None:
         ask_for_round(raft, reached)
 
 
-def ask_for_round(raft: Raft, reached: set[str]) -> None:
+def ask_for_round(raft: RaftState, reached: set[str]) -> None:
     """Send heartbeats for reads that wait, unless the appends of this Ready have ``reached`` a majority."""
     reads = raft.reads
     configuration = raft.configuration
@@ -59,7 +59,7 @@ def ask_for_round(raft: Raft, reached: set[str]) -> None:
             send_heartbeat(raft, peer, raft.progress[peer])
 
 
-def peers_to_ask(raft: Raft, reached: set[str]) -> list[str]:
+def peers_to_ask(raft: RaftState, reached: set[str]) -> list[str]:
     """Return enough voters to complete a majority, most recent responders first; all of them after a lost round."""
     configuration = raft.configuration
     progress = raft.progress
@@ -75,7 +75,7 @@ def peers_to_ask(raft: Raft, reached: set[str]) -> list[str]:
     return voters
 
 
-def send_heartbeats(raft: Raft) -> None:
+def send_heartbeats(raft: RaftState) -> None:
     """Send a heartbeat to every peer, and arm the check for lost appends (``Progress.is_nudge_due``)."""
     reads = raft.reads
     if raft.settings.read_lease:
@@ -86,7 +86,7 @@ def send_heartbeats(raft: Raft) -> None:
         send_heartbeat(raft, peer, progress)
 
 
-def send_commit_index(raft: Raft) -> None:
+def send_commit_index(raft: RaftState) -> None:
     """Send the commit index to peers that have not received it in an append."""
     committed = raft.log.committed
     for peer, progress in raft.progress.items():
@@ -94,7 +94,7 @@ def send_commit_index(raft: Raft) -> None:
             send_heartbeat(raft, peer, progress)
 
 
-def send_heartbeat(raft: Raft, peer: str, progress: Progress) -> None:
+def send_heartbeat(raft: RaftState, peer: str, progress: Progress) -> None:
     """Send a heartbeat whose ``commit_index`` is at most the peer's match index.
 
     The leader's full commit index goes in a separate field, so that a peer that gets no appends knows its lag.
@@ -105,7 +105,7 @@ def send_heartbeat(raft: Raft, peer: str, progress: Progress) -> None:
     raft.send(peer, Heartbeat(raft.term, commit_index, raft.reads.round, committed))
 
 
-def send_appends(raft: Raft, coalesce_bytes: int) -> set[str]:
+def send_appends(raft: RaftState, coalesce_bytes: int) -> set[str]:
     """Send every peer the entries that fit its window; return the peers that got an append.
 
     For a peer with an append in flight, new entries are held back until they reach ``coalesce_bytes``.
@@ -126,7 +126,7 @@ def send_appends(raft: Raft, coalesce_bytes: int) -> set[str]:
     return reached
 
 
-def has_more_to_send(raft: Raft) -> bool:
+def has_more_to_send(raft: RaftState) -> bool:
     """Return whether the next tick may have something to send: a commit index, or entries that were held back."""
     committed, last_index = raft.log.committed, raft.log.last_index
     for progress in raft.progress.values():
@@ -137,7 +137,7 @@ def has_more_to_send(raft: Raft) -> bool:
     return False
 
 
-def send_to(raft: Raft, peer: str, progress: Progress) -> bool:
+def send_to(raft: RaftState, peer: str, progress: Progress) -> bool:
     """Send appends until the window is full or the log ends; return whether there was one."""
     log = raft.log
     sent = False
@@ -165,7 +165,7 @@ def send_to(raft: Raft, peer: str, progress: Progress) -> bool:
 
 
 def send_append(
-    raft: Raft, peer: str, progress: Progress, previous_term: int, entries: list[Entry], entries_bytes: int
+    raft: RaftState, peer: str, progress: Progress, previous_term: int, entries: list[Entry], entries_bytes: int
 ) -> None:
     """Send ``entries``, which begin with the one that the peer needs next, or none."""
     previous_index = progress.next - 1
@@ -181,14 +181,14 @@ def send_append(
     progress.sent(previous_index + len(entries), entries_bytes)
 
 
-def nudge(raft: Raft, peer: str, progress: Progress) -> None:
+def nudge(raft: RaftState, peer: str, progress: Progress) -> None:
     """Send an append without entries, whose answer tells what the peer lacks."""
     previous_term = raft.log.term_of(progress.next - 1)
     if previous_term is not None:
         send_append(raft, peer, progress, previous_term, NO_ENTRIES, 0)
 
 
-def send_snapshot(raft: Raft, peer: str, progress: Progress) -> None:
+def send_snapshot(raft: RaftState, peer: str, progress: Progress) -> None:
     """Ask the driver to send its newest snapshot, unless the peer is unresponsive.
 
     A contained node sends none, because the peer would adopt a state that is known to have diverged.
@@ -200,7 +200,7 @@ def send_snapshot(raft: Raft, peer: str, progress: Progress) -> None:
     progress.become_snapshot(log.base_index)
 
 
-def fetched(raft: Raft, peer: str, from_index: int, entries: list[Entry]) -> None:
+def fetched(raft: RaftState, peer: str, from_index: int, entries: list[Entry]) -> None:
     """Send entries that were read from disk, if they are still what the peer needs and what this log holds."""
     progress = raft.progress.get(peer)
     if progress is None or not progress.is_fetching:

@@ -187,6 +187,13 @@ class RaftState:
         """Send ``message`` once all state so far is durable."""
         self.messages_after.append((peer, message))
 
+    def use_configuration(self, configuration: Configuration) -> None:
+        """Let ``configuration`` take effect."""
+        self.configuration = configuration
+        self.peers = tuple(member for member in configuration.members if member != self.name)
+        self.is_sole_voter = configuration.voters == (self.name,) and not configuration.outgoing
+        self.log.retain_bytes = self.settings.memory_bytes_max if self.peers else 0
+
     def enter_term(self, term: int, vote: str) -> None:
         """Begin ``term``, and forget what was known about the previous leader."""
         assert term > self.term
