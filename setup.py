@@ -67,7 +67,7 @@ def extensions() -> list[Extension]:
 
 def description() -> str:
     """Return README.md for the package's page, which has nothing that a link to another file could lead to."""
-    return re.sub(r"\[([^]]+)]\((?!https?:)[^)]+\)", r"\1", Path("README.md").read_text(encoding="utf-8"))
+    return re.sub(r"!?\[([^]]+)]\((?!https?:)[^)]+\)", r"\1", Path("README.md").read_text(encoding="utf-8"))
 
 
 class KeepClientApart(build_py):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from docs import generate_grpc, generate_watch
+from docs import generate_grpc, generate_monitoring, generate_settings
 from docs.generate_commands import PAGE, page
 from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
@@ -26,7 +26,7 @@ DOCUMENTS = sorted(
     if not path.name.startswith(".")
 )
 RUN = ROOT / "docs" / "run.md"
-WATCH = ROOT / "docs" / "watch.md"
+MONITORING = ROOT / "docs" / "monitoring.md"
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\[[^\]]*\]\(([^)\s]+)\)")
 SPAN = re.compile(r"`([^`\n]+)`")
@@ -108,34 +108,77 @@ def test_python_files_that_are_named_exist(path: Path) -> None:
     assert {span for span in named if not any(file.endswith("/" + span) for file in files)} == set()
 
 
-def test_the_page_for_watching_has_every_metric_and_no_other() -> None:
-    sources = [(ROOT / "kvservice" / name).read_text(encoding="utf-8") for name in generate_watch.METRICS]
+def test_the_monitoring_page_has_every_metric_and_no_other() -> None:
+    sources = [(ROOT / "kvservice" / name).read_text(encoding="utf-8") for name in generate_monitoring.METRICS]
     made = set(re.findall(r'"(redan_[a-z_]+)"', "\n".join(sources)))
     made |= {name.removesuffix("_total") for name, _help in metrics()}
-    told = {name.removesuffix("_total") for name in first_cells(section_of(WATCH, "Metrics"))}
+    told = {name.removesuffix("_total") for name in first_cells(section_of(MONITORING, "Metrics"))}
     assert told == made
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=name_of)
 def test_metrics_that_documents_name_exist(path: Path) -> None:
-    table = first_cells(section_of(WATCH, "Metrics"))
+    table = first_cells(section_of(MONITORING, "Metrics"))
     assert set(re.findall(r"`(redan_[a-z_]+)", prose_of(path))) - {"redan_client"} <= table
 
 
 def test_the_tables_of_metrics_and_events_are_what_the_code_says() -> None:
-    written = WATCH.read_text(encoding="utf-8")
-    assert generate_watch.filled(written) == written, "run: python docs/generate_watch.py"
+    written = MONITORING.read_text(encoding="utf-8")
+    assert generate_monitoring.filled(written) == written, "run: python docs/generate_monitoring.py"
 
 
 def test_metrics_are_read_from_the_calls_that_make_them() -> None:
     source = 'a = CounterMetricFamily("redan_a", "A.")\nyield Gauge("redan_b", "B.", 2)\nGauge("other", "C.", 3)'
-    assert list(generate_watch.metrics_of(source)) == [("redan_a_total", "A."), ("redan_b", "B.")]
+    assert list(generate_monitoring.metrics_of(source)) == [("redan_a_total", "A."), ("redan_b", "B.")]
 
 
 def test_every_event_that_is_logged_has_its_level() -> None:
-    levels = generate_watch.levels_by_event()
+    levels = generate_monitoring.levels_by_event()
     assert levels[Event.DISK_FAILED] == ["error"]
-    assert [event for event, found in levels.items() if found == [generate_watch.ANY_LEVEL]] == [Event.LIBRARY_MESSAGE]
+    assert [event for event, found in levels.items() if found == [generate_monitoring.ANY_LEVEL]] == [
+        Event.LIBRARY_MESSAGE
+    ]
+
+
+def test_the_settings_reference_is_current() -> None:
+    assert generate_settings.PAGE.read_text(encoding="utf-8") == generate_settings.page(), (
+        "run: python docs/generate_settings.py"
+    )
+
+
+@pytest.mark.parametrize(
+    ("field", "name"),
+    [
+        ("maxmemory", "maxmemory"),
+        ("value_bytes_max", "proto-max-bulk-len"),
+        ("pubsub_buffer_seconds", "client-output-buffer-limit"),
+        ("output_buffer_bytes_max", ""),
+        ("script_time_max", ""),
+        ("fsync", ""),
+    ],
+)
+def test_the_settings_reference_names_only_what_config_set_can_change(field: str, name: str) -> None:
+    assert generate_settings.config_set_name(SETTINGS[field]) == name
+
+
+def test_every_internal_write_is_explained() -> None:
+    listed = re.findall(r"`(REDAN\.[A-Z0-9.]+)(<NAME>)?", (ROOT / "docs" / "log.md").read_text(encoding="utf-8"))
+    prefixes = tuple(name for name, placeholder in listed if placeholder)
+    writes = {spec.name.upper() for spec in TABLE.internal_specs if spec.is_write}
+    assert writes
+    assert {name for name in writes if not name.startswith(prefixes)} <= {name for name, _ in listed}
+
+
+def test_the_index_links_every_page() -> None:
+    linked = set(LINK.findall(prose_of(ROOT / "docs" / "README.md")))
+    assert {path.name for path in ROOT.glob("docs/*.md")} - linked == {"README.md"}
+
+
+def test_the_rates_in_the_readme_were_measured() -> None:
+    rate = re.compile(r"\d+(?:,\d{3})+")
+    shown = set(rate.findall(section_of(ROOT / "README.md", "Performance")))
+    assert shown
+    assert shown <= set(rate.findall((ROOT / "docs" / "performance.md").read_text(encoding="utf-8")))
 
 
 def test_settings_that_are_explained_exist() -> None:

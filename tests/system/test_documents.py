@@ -95,6 +95,15 @@ def test_the_readme_takes_a_key_through_http_a_backup_and_an_rdb_file(tmp_path: 
         assert client.get("city") == b"Riga"
 
 
+@needs("redis-cli")
+def test_the_examples_of_scripts_print_what_the_page_shows(tmp_path: Path) -> None:
+    conversation = CONVERSATION.findall((ROOT / "docs" / "scripts.md").read_text(encoding="utf-8"))
+    assert conversation
+    with NodeProcess(tmp_path) as node:
+        for command, shown in conversation:
+            assert typed(f"redis-cli --no-raw -p {node.addresses['resp'][1]} {command}", tmp_path) == shown
+
+
 def blocks_of_security() -> list[str]:
     """Return the command that makes a user, the file of users, and the commands of TLS."""
     blocks = (ROOT / "docs" / "security.md").read_text(encoding="utf-8").replace("\\\n", "").split("```")[1::2]

@@ -1,7 +1,7 @@
-"""Writes the tables of docs/watch.md: alarms, alerts, metrics and log events, as their sources explain them.
+"""Writes the tables of docs/monitoring.md: alarms, alerts, metrics and log events.
 
-Guarantees: the tables depend on the source alone, so that a test can tell whether the committed page is fresh.
-Leaves to the caller: running it after a metric or an event has changed: ``python docs/generate_watch.py``.
+Guarantees: the tables depend only on the source, so a test can check that the committed page is current.
+Leaves to the caller: running it after a metric or an event has changed: ``python docs/generate_monitoring.py``.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from kvservice.health.alarms import KINDS
 from kvservice.node.info_fields import metrics
 from kvservice.observability.logs import LEVELS, Event
 
-PAGE: Final = Path(__file__).resolve().parent / "watch.md"
+PAGE: Final = Path(__file__).resolve().parent / "monitoring.md"
 SOURCE: Final = PAGE.parents[1] / "kvservice"
 ALERTS: Final = PAGE.parents[1] / "helm" / "redan" / "files" / "alerts.yaml"
 METRICS: Final = ("node/metrics.py", "grpc/metrics.py", "health/metrics.py")
 COUNTER: Final = "CounterMetricFamily"
-"""What makes a counter; Prometheus sees its name with _total."""
+"""The class that creates a counter. Prometheus appends _total to a counter's name."""
 ANY_LEVEL: Final = "any"
 
 
 def filled(page: str) -> str:
-    """Return the page with its tables made anew; each stands between two marks that name it."""
+    """Return the page with regenerated tables. Each table is between two HTML comments that name it."""
     tables = {"alarms": alarm_table(), "alerts": alert_table(), "metrics": metric_table(), "events": event_table()}
     for name, table in tables.items():
         mark = re.compile(rf"(<!-- {name}: .*? -->\n).*?(<!-- end of {name} -->)", re.DOTALL)
@@ -43,13 +43,13 @@ def alarm_table() -> str:
         f"| [`{name}`](trouble.md#{kind.section}) | {kind.delay_s} s | {kind.meaning} |\n"
         for name, kind in KINDS.items()
     ]
-    return "| alarm | after | means |\n|---|---|---|\n" + "".join(rows)
+    return "| alarm | after | meaning |\n|---|---|---|\n" + "".join(rows)
 
 
 def alert_table() -> str:
     """Return every rule for Prometheus."""
     [group] = yaml.safe_load(ALERTS.read_text(encoding="utf-8"))["groups"]
-    table = "| alert | after | severity | says |\n|---|---|---|---|\n"
+    table = "| alert | after | severity | summary |\n|---|---|---|---|\n"
     for rule in group["rules"]:
         link = f"[{rule['alert']}](trouble.md{rule['annotations']['runbook']})"
         summary = re.sub(r"{{ \$labels\.(\w+) }}", r"*\1*", rule["annotations"]["summary"])
@@ -61,11 +61,11 @@ def metric_table() -> str:
     """Return every metric with its help."""
     made = (row for name in METRICS for row in metrics_of((SOURCE / name).read_text(encoding="utf-8")))
     rows = sorted({*made, *metrics()})
-    return "| metric | means |\n|---|---|\n" + "".join(f"| `{name}` | {text} |\n" for name, text in rows)
+    return "| metric | meaning |\n|---|---|\n" + "".join(f"| `{name}` | {text} |\n" for name, text in rows)
 
 
 def metrics_of(source: str) -> Iterator[tuple[str, str]]:
-    """Yield name and help of the metrics that a module makes: the first two arguments of a call."""
+    """Yield the name and help text of each metric in a module, from the first two arguments of its constructor."""
     for node in ast.walk(ast.parse(source)):
         match node:
             case ast.Call(func=ast.Name(maker), args=[ast.Constant(str(name)), ast.Constant(str(text)), *_]) if (
@@ -75,16 +75,16 @@ def metrics_of(source: str) -> Iterator[tuple[str, str]]:
 
 
 def event_table() -> str:
-    """Return every event with its levels and its meaning, those that need somebody first."""
+    """Return every event with its levels and its meaning, most severe first."""
     levels = levels_by_event()
     order = [*reversed(LEVELS), ANY_LEVEL]
     events = sorted(Event, key=lambda event: order.index(levels[event][0]))
     rows = [f"| `{event}` | {', '.join(levels[event])} | {event.meaning} |\n" for event in events]
-    return "| event | level | means |\n|---|---|---|\n" + "".join(rows)
+    return "| event | level | meaning |\n|---|---|---|\n" + "".join(rows)
 
 
 def levels_by_event() -> dict[Event, list[str]]:
-    """Return the levels at which each event is logged, the gravest first."""
+    """Return the levels at which each event is logged, most severe first."""
     source = "\n".join(path.read_text(encoding="utf-8") for path in sorted(SOURCE.rglob("*.py")))
     called = re.findall(r"\.(debug|info|warning|error)\(\s*Event\.([A-Z_]+)", source)
     listed = re.findall(r"\(Event\.([A-Z_]+), log\.(debug|info|warning|error)\)", source)
