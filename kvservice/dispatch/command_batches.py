@@ -115,8 +115,8 @@ class CommandBatchRunner:
 
 def _may_be_gathered(spec: CommandSpec) -> bool:
     """Tell whether a command is short, says its keys by position, and needs no look before it runs."""
-    if spec.name == "xreadgroup":
-        # Without BLOCK, for which the front looks, it is as short as others. XREAD may answer more than fits there.
+    if spec.always_batched:
+        # XREADGROUP: without BLOCK, which the front checks, it is short. The reply of XREAD may be too large.
         return True
     keys = spec.keys
     is_keyed = keys.first == 1 and keys.last in (1, -1) and spec.find_keys is None
