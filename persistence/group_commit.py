@@ -27,7 +27,7 @@ from persistence.log_writer import LogWriter
 from persistence.segment_preparer import SegmentPreparer
 from persistence.write_slot import write_slot_for
 
-LOOP_LOOK_SECONDS: Final = 0.5
+LOOP_CHECK_SECONDS: Final = 0.5
 """How often a closing log checks whether the event loop that it waits for has stopped."""
 
 
@@ -254,7 +254,7 @@ class GroupCommit:
             return
         with suppress(RuntimeError):  # it was closed just now
             self._loop.call_soon_threadsafe(self._leave)
-        while not self._has_left.wait(LOOP_LOOK_SECONDS):
+        while not self._has_left.wait(LOOP_CHECK_SECONDS):
             if not self._loop.is_running():
                 self._leave()
 

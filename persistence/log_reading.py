@@ -18,7 +18,14 @@ from persistence.disk import Disk
 from persistence.errors import Damaged, DataDirIncompatible, DiskFailed
 from persistence.frame_index import FrameIndex, FramePlace
 from persistence.record import CONTROL_KIND_MIN, KIND_CONTINUED, KIND_ENTRY, KIND_SEAL, WalRecord, decode_records
-from persistence.recovery import chain_frames, check_link, checked_segments, is_unborn, open_segment, records_of
+from persistence.recovery import (
+    chain_frames,
+    check_link,
+    checked_segments,
+    has_torn_first_header,
+    open_segment,
+    records_of,
+)
 from persistence.segment import (
     HEADER_BYTES,
     FrameReader,
@@ -123,7 +130,7 @@ def read_log(directory: Path, disk: Disk) -> Iterator[LogRecord]:
 def _all_segments(directory: Path, disk: Disk) -> list[SegmentFile]:
     """List the segments, including the prepared one if a crash interrupted the switch to it (case F)."""
     segments, prepared = checked_segments(directory, disk)
-    if not segments or is_unborn(disk, segments):
+    if not segments or has_torn_first_header(disk, segments):
         return []
     last = segments[-1]
     handle, header = open_segment(disk, last, None)
@@ -150,7 +157,7 @@ def _all_segments(directory: Path, disk: Disk) -> list[SegmentFile]:
 def verify_log(directory: Path, disk: Disk) -> list[SegmentFinding]:
     """Check every byte of every segment, continuing after damage; return one finding each. Raises `DiskFailed`."""
     segments, _ = list_segments(directory, disk)
-    if is_unborn(disk, segments):
+    if has_torn_first_header(disk, segments):
         return [SegmentFinding(segments[0].path, "torn", 0, 0, 0, 0, 0, None)]
     findings: list[SegmentFinding] = []
     previous_crc: int | None = None

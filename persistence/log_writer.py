@@ -45,7 +45,7 @@ from persistence.record import (
     frame_key,
     padded,
 )
-from persistence.recovery import TornTail, is_unborn, read_end, repair_tail, rewrite_tail
+from persistence.recovery import TornTail, has_torn_first_header, read_end, repair_tail, rewrite_tail
 from persistence.segment import (
     HEADER_BYTES,
     SegmentFile,
@@ -164,7 +164,7 @@ class LogWriter:
             raise Damaged(str(directory), 0, "the log is missing: there is no segment, though entries were written")
         if not segments:
             case, torn = "N", None
-        elif is_unborn(disk, segments):
+        elif has_torn_first_header(disk, segments):
             case, torn = "H", TornTail(segments[0].path, 0, 0)
         else:
             case, torn = writer._continue()

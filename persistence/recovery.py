@@ -273,7 +273,7 @@ def _read_closed(disk: Disk, segment: SegmentFile, salt: bytes | None) -> tuple[
         disk.close(handle)
 
 
-def is_unborn(disk: Disk, segments: list[SegmentFile]) -> bool:
+def has_torn_first_header(disk: Disk, segments: list[SegmentFile]) -> bool:
     """Return whether the only segment is the first one and ends inside its header (H)."""
     if len(segments) != 1 or segments[0].sequence != 1:
         return False

@@ -25,7 +25,7 @@ AHEAD_MS: Final = 1000
 DOUBT_MS: Final = 10_000
 SLOWER: Final = 100
 """While the wall clock is behind, log time loses one part in this many (rule 2)."""
-LOOK_MS: Final = 100
+COMPARE_MS: Final = 100
 """The wall clock is trusted without reading the monotonic clock for this long after both were compared."""
 
 Clock = Callable[[], int]
@@ -37,64 +37,64 @@ class LogTime:
     __slots__ = (
         "_ahead_since_ms",
         "_base",
-        "_looked",
-        "_looked_ms",
+        "_compared",
+        "_compared_ms",
+        "_monotonic_ms",
         "_offset_ms",
-        "_steady_ms",
         "_wall_ms",
         "last_ms",
     )
 
     def __init__(self, wall_clock_ms: Clock, steady_clock_ms: Clock, last_ms: int = 0) -> None:
         self._wall_ms = wall_clock_ms
-        self._steady_ms = steady_clock_ms
+        self._monotonic_ms = steady_clock_ms
         self.last_ms = last_ms
         """The latest known timestamp."""
-        steady_ms = steady_clock_ms()
-        self._base = last_ms, steady_ms
+        monotonic_ms = steady_clock_ms()
+        self._base = last_ms, monotonic_ms
         """A pair of log time and monotonic time from around the last timestamp; the starting point of rule 2."""
-        self._offset_ms = wall_clock_ms() - steady_ms
+        self._offset_ms = wall_clock_ms() - monotonic_ms
         """The accepted wall clock minus the monotonic clock."""
         self._ahead_since_ms: int | None = None
         """The monotonic time at which the wall clock jumped ahead."""
-        self._looked = self._base
+        self._compared = self._base
         """Wall and monotonic time at the last comparison in which log time followed the wall clock."""
-        self._looked_ms = -LOOK_MS
+        self._compared_ms = -COMPARE_MS
 
     def now_ms(self) -> int:
         """Return the log's time. Hot."""
         wall_ms = self._wall_ms()
-        if 0 <= wall_ms - self._looked_ms < LOOK_MS and wall_ms >= self.last_ms:
+        if 0 <= wall_ms - self._compared_ms < COMPARE_MS and wall_ms >= self.last_ms:
             return wall_ms
-        return self._look(wall_ms)
+        return self._compare_clocks(wall_ms)
 
-    def _look(self, wall_ms: int) -> int:
-        steady_ms = self._steady_ms()
-        believed_ms = self._believed(wall_ms, steady_ms)
-        slow_ms = max(self.last_ms, self._slow(steady_ms))
-        if believed_ms != wall_ms or wall_ms < slow_ms:
-            self._looked_ms = -LOOK_MS
-            return max(believed_ms, slow_ms)
-        self._looked = wall_ms, steady_ms
-        self._looked_ms = wall_ms
+    def _compare_clocks(self, wall_ms: int) -> int:
+        monotonic_ms = self._monotonic_ms()
+        accepted_ms = self._accepted(wall_ms, monotonic_ms)
+        slow_ms = max(self.last_ms, self._slow(monotonic_ms))
+        if accepted_ms != wall_ms or wall_ms < slow_ms:
+            self._compared_ms = -COMPARE_MS
+            return max(accepted_ms, slow_ms)
+        self._compared = wall_ms, monotonic_ms
+        self._compared_ms = wall_ms
         return wall_ms
 
-    def _believed(self, wall_ms: int, steady_ms: int) -> int:
+    def _accepted(self, wall_ms: int, monotonic_ms: int) -> int:
         """Return the wall clock, or its extrapolation if it has recently jumped ahead (rule 3)."""
-        offset_ms = wall_ms - steady_ms
+        offset_ms = wall_ms - monotonic_ms
         if offset_ms - self._offset_ms > AHEAD_MS:
             if self._ahead_since_ms is None:
-                self._ahead_since_ms = steady_ms
-            if steady_ms - self._ahead_since_ms < DOUBT_MS:
-                return steady_ms + self._offset_ms
+                self._ahead_since_ms = monotonic_ms
+            if monotonic_ms - self._ahead_since_ms < DOUBT_MS:
+                return monotonic_ms + self._offset_ms
         self._ahead_since_ms = None
         self._offset_ms = offset_ms
         return wall_ms
 
-    def _slow(self, steady_ms: int) -> int:
+    def _slow(self, monotonic_ms: int) -> int:
         """Return log time according to rule 2."""
         base_ms, at_ms = self._base
-        passed_ms = steady_ms - at_ms
+        passed_ms = monotonic_ms - at_ms
         return base_ms + passed_ms - passed_ms // SLOWER
 
     def seen(self, stamp_ms: int) -> None:
@@ -102,9 +102,9 @@ class LogTime:
         if stamp_ms <= self.last_ms:
             return
         self.last_ms = stamp_ms
-        if 0 <= stamp_ms - self._looked_ms < LOOK_MS:
-            self._base = self._looked
+        if 0 <= stamp_ms - self._compared_ms < COMPARE_MS:
+            self._base = self._compared
             return
-        steady_ms = self._steady_ms()
-        if stamp_ms > self._slow(steady_ms):
-            self._base = stamp_ms, steady_ms
+        monotonic_ms = self._monotonic_ms()
+        if stamp_ms > self._slow(monotonic_ms):
+            self._base = stamp_ms, monotonic_ms

@@ -166,7 +166,7 @@ class Node:
 
     def start(self) -> None:
         """Announce the configuration. A sole voter campaigns at once, since it needs only its own disk."""
-        self._tell_configuration(self.raft.configuration)
+        self._announce_configuration(self.raft.configuration)
         self._campaign_if_alone()
         self._advance()
 
@@ -713,10 +713,10 @@ class Node:
         configuration = decode(entry.payload)
         self._is_change_applied = True
         self.machine.apply(entry, None)
-        self._tell_configuration(configuration)
+        self._announce_configuration(configuration)
         self._changes.applied(batch, is_joint=configuration.is_joint)
 
-    def _tell_configuration(self, configuration: Configuration) -> None:
+    def _announce_configuration(self, configuration: Configuration) -> None:
         self._let_reads_at_once()
         self.machine.configuration_changed(configuration)
         self.transport.peers_changed(configuration)
@@ -808,6 +808,6 @@ class Node:
         if newer is not None:
             self._restore(newer)
             return
-        self._tell_configuration(snapshot.configuration)
+        self._announce_configuration(snapshot.configuration)
         self._changes.applied(None, is_joint=snapshot.configuration.is_joint)
         self._advance()

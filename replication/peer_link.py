@@ -113,7 +113,7 @@ class PeerLink:
         self._request = b""
         self._wake = asyncio.Event()
         """Set while there may be something to write, or the stream has ended."""
-        self._hurry = asyncio.Event()
+        self._redial = asyncio.Event()
         self._is_draining = False
         self._messages_sent = self._bytes_sent = self._requests_sent = 0
         self._dropped = self._connects = self._losses = 0
@@ -226,23 +226,23 @@ class PeerLink:
             self._on_failed(self, self._connects > connects)
             if monotonic() - opened_at >= STEADY_SECONDS:
                 delay = self._options.retry_seconds_min
-            self._hurry.clear()
+            self._redial.clear()
             try:
                 async with asyncio.timeout(delay * (0.5 + random() / 2)):
-                    await self._hurry.wait()
+                    await self._redial.wait()
                 delay = self._options.retry_seconds_min
             except TimeoutError:
                 delay = min(2 * delay, self._options.retry_seconds_max)
 
-    def hurry(self) -> None:
+    def redial_now(self) -> None:
         """Skip the back-off, because the peer has just shown that it is up."""
-        self._hurry.set()
+        self._redial.set()
 
     def drain(self) -> None:
         """Let `run` end once the queue is sent or the stream has failed."""
         self._is_draining = True
         self._wake.set()
-        self._hurry.set()
+        self._redial.set()
 
     async def _attempt(self) -> None:
         """Open the stream and write until it ends. Raise LinkBroken, with the reason, in every case but a drain."""

@@ -157,7 +157,7 @@ class Peers:
         link = self._links.get(peer)
         if link is not None:
             link.said = introduction.peer_address
-            link.hurry()
+            link.redial_now()
         elif introduction.peer_address and not introduction.in_return and len(self._links) < 2 * MEMBERS_MAX:
             self._dial(peer, introduction.peer_address, in_return=True)
 

@@ -206,7 +206,7 @@ class SnapshotReceiver:
             self._receiving.cancel()
         if partial is not None and partial.header.transfer_id == header.transfer_id:
             # The previous stream may still be writing a chunk. Wait for it, so that `written` is final.
-            await self._in_thread(_be_a_turn)
+            await self._in_thread(_barrier)
             partial.header = header
             return partial
         if partial is not None:
@@ -271,7 +271,7 @@ class SnapshotReceiver:
         return await asyncio.get_running_loop().run_in_executor(self._thread, call, *args)
 
 
-def _be_a_turn() -> None:
+def _barrier() -> None:
     """Do nothing. Awaiting this in the thread waits for all work queued before it."""
 
 

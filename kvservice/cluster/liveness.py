@@ -33,29 +33,29 @@ class PeerLiveness:
         # has_stream: whether a stream from or to a member is open.
         self._has_stream = has_stream
         self._now_s = now_s
-        self._told: dict[str, _Told] = {}
+        self._last_digests: dict[str, _Told] = {}
         """Bound: members."""
 
     def greeted(self, peer: str) -> None:
         """Record a new stream from a peer. The peer may have restarted with less data, so forget its index."""
-        self._told.pop(peer, None)
+        self._last_digests.pop(peer, None)
 
     def told(self, peer: str, covered_index: int) -> None:
         """Record a member's digest of its state at ``covered_index``; 0 if it has no digest yet."""
-        self._told[peer] = _Told(covered_index, self._now_s())
+        self._last_digests[peer] = _Told(covered_index, self._now_s())
 
     def keep(self, members: Collection[str]) -> None:
         """Forget nodes that are no longer members."""
-        for peer in [peer for peer in self._told if peer not in members]:
-            del self._told[peer]
+        for peer in [peer for peer in self._last_digests if peer not in members]:
+            del self._last_digests[peer]
 
     def hears(self, peer: str) -> bool:
         """Return whether a member is up. Before its first digest, an open stream in either direction is enough."""
-        told = self._told.get(peer)
+        told = self._last_digests.get(peer)
         is_silent = told is not None and self._now_s() - told.at_s >= SILENT_SECONDS
         return not is_silent and self._has_stream(peer)
 
     def index_of(self, peer: str) -> int:
         """Return a lower bound of a member's applied index; 0 if unknown."""
-        told = self._told.get(peer)
+        told = self._last_digests.get(peer)
         return 0 if told is None else told.covered_index

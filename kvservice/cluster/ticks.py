@@ -52,7 +52,7 @@ class Ticks:
         self._counted_to = 0.0
         """The moment up to which ticks are counted."""
         self._due = 0.0
-        self._untold = 0
+        self._unreported = 0
         """Ticks that the node has counted but that were not yet reported to ``passed``."""
         self._events = 0
         """How often it was woken since the last tick that it counted."""
@@ -91,8 +91,8 @@ class Ticks:
         node.on_event = None
         self._events = 0
         self._count(node)
-        untold, self._untold = self._untold, 0
-        self._wanted = self._passed(untold)
+        unreported, self._unreported = self._unreported, 0
+        self._wanted = self._passed(unreported)
         self._leader = node.raft.leader
         self._sleep()
 
@@ -104,8 +104,8 @@ class Ticks:
         raft = node.raft
         if raft.role is not LEADER:
             ticks -= LISTENING_TICKS
-        if ticks > self._wanted - self._untold:
-            ticks = self._wanted - self._untold
+        if ticks > self._wanted - self._unreported:
+            ticks = self._wanted - self._unreported
         if ticks <= 1 or raft.leader != self._leader:
             self._wait(1)
             return
@@ -129,7 +129,7 @@ class Ticks:
         """Let the node count the ticks that went by; return how many."""
         count = self._gone_by(node)
         if count:
-            self._untold += count
+            self._unreported += count
             node.pass_ticks(count)
         return count
 
