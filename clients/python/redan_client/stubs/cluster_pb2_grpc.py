@@ -26,15 +26,15 @@ if _version_not_supported:
 
 
 class ClusterServiceStub:
-    """Tells about the cluster as one node sees it, and changes who belongs to it.
+    """Reports the state of the cluster as one node sees it, and changes its membership.
 
-    Status, ListMembers and TakeSnapshot are answered by any node about itself. The other calls are the leader's: any other
-    node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
-    (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
-    was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+    Any node serves Status, ListMembers and TakeSnapshot for itself. The other calls must go to the leader. Other nodes
+    reject them with FAILED_PRECONDITION and the reason NOT_LEADER, and the ErrorInfo metadata gives the leader's name
+    (`leader`) and address (`leader_grpc_address`) if they are known. A call that fails with UNAVAILABLE was not carried
+    out. ABORTED means that the outcome is unknown, so check ListMembers before you retry.
 
-    A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
-    has no TLS port.
+    A client that connects with TLS gets the members' TLS addresses in the same fields. They are empty for a member
+    without a TLS port.
     """
 
     def __init__(self, channel):
@@ -81,20 +81,20 @@ class ClusterServiceStub:
 
 
 class ClusterServiceServicer:
-    """Tells about the cluster as one node sees it, and changes who belongs to it.
+    """Reports the state of the cluster as one node sees it, and changes its membership.
 
-    Status, ListMembers and TakeSnapshot are answered by any node about itself. The other calls are the leader's: any other
-    node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
-    (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
-    was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+    Any node serves Status, ListMembers and TakeSnapshot for itself. The other calls must go to the leader. Other nodes
+    reject them with FAILED_PRECONDITION and the reason NOT_LEADER, and the ErrorInfo metadata gives the leader's name
+    (`leader`) and address (`leader_grpc_address`) if they are known. A call that fails with UNAVAILABLE was not carried
+    out. ABORTED means that the outcome is unknown, so check ListMembers before you retry.
 
-    A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
-    has no TLS port.
+    A client that connects with TLS gets the members' TLS addresses in the same fields. They are empty for a member
+    without a TLS port.
     """
 
     def Status(self, request, context):
-        """Describes the node that answers, the members that it knows, and, on the leader, how far each peer is. Never waits
-        for the log: it also answers while there is no leader.
+        """Describes this node and the members it knows. On the leader, it also reports the replication progress of each peer.
+        It never waits for the log, so it works without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -108,40 +108,40 @@ class ClusterServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AddMember(self, request, context):
-        """Adds a node as a learner: it gets the log and has no vote. Answered when the change is committed. Adding a member
-        that is there already, with the same address, changes nothing; with another address, it changes the address.
-        Refused with FAILED_PRECONDITION: an address that another member has; and a new one for a member that answers at
-        its present one, unless it says itself that it is there.
+        """Adds a node as a learner, which replicates the log but does not vote. Returns when the change is committed. Adding
+        an existing member with the same address changes nothing, and adding it with a different address changes its
+        address. Fails with FAILED_PRECONDITION if another member has that address, or if the member is running at its
+        current address and does not itself advertise the new one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def PromoteMember(self, request, context):
-        """Gives a learner a vote, once it has caught up. Answered when the change is committed; refused with
-        FAILED_PRECONDITION if it has not caught up in time.
+        """Makes a learner a voter once it has caught up. Returns when the change is committed. Fails with FAILED_PRECONDITION
+        if the learner does not catch up in time.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RemoveMember(self, request, context):
-        """Removes a member. Answered when the change is committed. Refused if the rest could not form a majority of nodes that
-        answer, unless forced. A leader may be asked to remove itself: it hands over first.
+        """Removes a member, and returns when the change is committed. Unless forced, fails if the remaining reachable nodes
+        would not form a majority. A leader that is asked to remove itself transfers leadership first.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TransferLeadership(self, request, context):
-        """Makes another voter the leader. Answered when it leads.
+        """Transfers leadership to another voter, and returns when that voter is the leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def TakeSnapshot(self, request, context):
-        """Writes a snapshot on the node that is asked. Answered when it is on disk.
+        """Takes a snapshot on this node, and returns when it is on disk.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -194,15 +194,15 @@ def add_ClusterServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class ClusterService:
-    """Tells about the cluster as one node sees it, and changes who belongs to it.
+    """Reports the state of the cluster as one node sees it, and changes its membership.
 
-    Status, ListMembers and TakeSnapshot are answered by any node about itself. The other calls are the leader's: any other
-    node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
-    (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
-    was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+    Any node serves Status, ListMembers and TakeSnapshot for itself. The other calls must go to the leader. Other nodes
+    reject them with FAILED_PRECONDITION and the reason NOT_LEADER, and the ErrorInfo metadata gives the leader's name
+    (`leader`) and address (`leader_grpc_address`) if they are known. A call that fails with UNAVAILABLE was not carried
+    out. ABORTED means that the outcome is unknown, so check ListMembers before you retry.
 
-    A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
-    has no TLS port.
+    A client that connects with TLS gets the members' TLS addresses in the same fields. They are empty for a member
+    without a TLS port.
     """
 
     @staticmethod

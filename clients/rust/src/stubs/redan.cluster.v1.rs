@@ -5,10 +5,10 @@ pub struct StatusRequest {}
 /// The state of a node and of its cluster, as that node sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
-    /// Identity of the cluster, made when it was first started.
+    /// Id of the cluster, generated when it was first started.
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// Name of the node that answered.
+    /// Name of the responding node.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
     /// Version of the program.
@@ -17,7 +17,7 @@ pub struct StatusResponse {
     /// Time since the node started.
     #[prost(message, optional, tag = "4")]
     pub uptime: ::core::option::Option<::prost_types::Duration>,
-    /// What the node does in the consensus.
+    /// The node's Raft role.
     #[prost(enumeration = "Role", tag = "5")]
     pub role: i32,
     /// Raft term.
@@ -38,13 +38,13 @@ pub struct StatusResponse {
     /// The members, as of the last configuration that this node has applied.
     #[prost(message, repeated, tag = "11")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// How far each other member is; only on the leader.
+    /// The replication progress of each other member; set only on the leader.
     #[prost(message, repeated, tag = "12")]
     pub peers: ::prost::alloc::vec::Vec<Peer>,
-    /// Why clients should not be sent to this node; empty when they should.
+    /// The reasons why this node is not ready for clients; empty if it is ready.
     #[prost(string, repeated, tag = "13")]
     pub not_ready: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether the disk of this node lost what it had acknowledged: it has no vote until it has caught up.
+    /// Whether this node's disk lost acknowledged data. If so, the node does not vote until it has caught up.
     #[prost(bool, tag = "14")]
     pub quarantined: bool,
     /// Index of the last entry that the newest snapshot of this node holds; 0 without one.
@@ -53,7 +53,7 @@ pub struct StatusResponse {
     /// Bytes that the log takes on the disk of this node.
     #[prost(uint64, tag = "16")]
     pub log_bytes: u64,
-    /// The node that answered, and how far it was.
+    /// The responding node and its log position.
     #[prost(message, optional, tag = "17")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
     /// The health of the whole cluster, as this node judges it. The console shows the same.
@@ -69,23 +69,23 @@ pub struct Verdict {
     /// The state in a few words, such as "Serving without n3".
     #[prost(string, tag = "2")]
     pub headline: ::prost::alloc::string::String,
-    /// How many nodes may still fail, in words.
+    /// How many more node failures the cluster can tolerate, as a sentence.
     #[prost(string, tag = "3")]
     pub spare: ::prost::alloc::string::String,
-    /// Whether anything is slow, in words.
+    /// Whether commands are slow, as a sentence.
     #[prost(string, tag = "4")]
     pub speed: ::prost::alloc::string::String,
     /// Voters that may fail before the majority is lost; negative when it is lost.
     #[prost(int32, tag = "5")]
     pub may_fail: i32,
-    /// What an operator should act on, the gravest first.
+    /// The current alarms, most severe first.
     #[prost(message, repeated, tag = "6")]
     pub alarms: ::prost::alloc::vec::Vec<Alarm>,
 }
 /// Something that an operator should act on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Alarm {
-    /// What kind it is; docs/watch.md lists them.
+    /// The kind of alarm; docs/monitoring.md lists them.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The member that it is about; empty if it is about the cluster.
@@ -103,7 +103,7 @@ pub struct Alarm {
     /// Shell commands to copy.
     #[prost(string, repeated, tag = "6")]
     pub commands: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Since when the node that answers knows of it, in seconds since 1970.
+    /// When this node first noticed the problem, in seconds since 1970.
     #[prost(int64, tag = "7")]
     pub since_seconds: i64,
 }
@@ -119,17 +119,17 @@ pub struct Member {
     /// Where other nodes reach it, as host:port.
     #[prost(string, tag = "3")]
     pub peer_address: ::prost::alloc::string::String,
-    /// Where Redis clients reach it; empty while the node that answers has not met it.
+    /// Its address for Redis clients; empty until the responding node has had contact with it.
     #[prost(string, tag = "4")]
     pub resp_address: ::prost::alloc::string::String,
-    /// Where gRPC clients reach it; empty while the node that answers has not met it.
+    /// Its address for gRPC clients; empty until the responding node has had contact with it.
     #[prost(string, tag = "5")]
     pub grpc_address: ::prost::alloc::string::String,
-    /// Whether it leads, as far as the node that answers knows.
+    /// Whether it is the leader, as far as the responding node knows.
     #[prost(bool, tag = "6")]
     pub leader: bool,
 }
-/// How far another member is, as its leader sees it.
+/// The replication progress of another member, as the leader sees it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Peer {
     /// Its name.
@@ -141,10 +141,10 @@ pub struct Peer {
     /// How many entries of the leader's log it lacks.
     #[prost(uint64, tag = "3")]
     pub lag_entries: u64,
-    /// How the leader feeds it.
+    /// How the leader is replicating to it.
     #[prost(enumeration = "PeerState", tag = "4")]
     pub state: i32,
-    /// Whether it was heard from within the last election timeout or the one before.
+    /// Whether the leader received a message from it during the current or the previous election timeout.
     #[prost(bool, tag = "5")]
     pub active: bool,
     /// Whether its state is the same as the leader's, at the last entry for which both were compared.
@@ -154,10 +154,10 @@ pub struct Peer {
     #[prost(uint64, tag = "7")]
     pub digest_index: u64,
 }
-/// Asks who belongs to the cluster.
+/// Asks for the members of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListMembersRequest {}
-/// Who belongs to the cluster.
+/// The members of the cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListMembersResponse {
     /// The members, voters first.
@@ -166,7 +166,7 @@ pub struct ListMembersResponse {
     /// Index of the log entry of this configuration; 0 if it is the first one.
     #[prost(uint64, tag = "2")]
     pub configuration_index: u64,
-    /// The node that answered, and how far it was.
+    /// The responding node and its log position.
     #[prost(message, optional, tag = "3")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
@@ -186,7 +186,7 @@ pub struct AddMemberResponse {
     /// The members now.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// The node that answered, and how far it was.
+    /// The responding node and its log position.
     #[prost(message, optional, tag = "2")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
@@ -206,7 +206,7 @@ pub struct PromoteMemberResponse {
     /// The members now.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// The node that answered, and how far it was.
+    /// The responding node and its log position.
     #[prost(message, optional, tag = "2")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
@@ -216,7 +216,7 @@ pub struct RemoveMemberRequest {
     /// Its name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Whether to remove it even if the members that answer now would be no majority of the rest.
+    /// Whether to remove it even if the reachable members would not form a majority of the remaining ones.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
@@ -226,18 +226,18 @@ pub struct RemoveMemberResponse {
     /// The members now.
     #[prost(message, repeated, tag = "1")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// The node that answered, and how far it was.
+    /// The responding node and its log position.
     #[prost(message, optional, tag = "2")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
-/// Asks for another leader.
+/// Asks to transfer leadership.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipRequest {
-    /// Name of the voter that is to lead; empty means the one that is furthest.
+    /// Name of the voter that should become the leader; empty for the most up-to-date one.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
 }
-/// Another node leads.
+/// Leadership was transferred.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferLeadershipResponse {
     /// Its name.
@@ -246,7 +246,7 @@ pub struct TransferLeadershipResponse {
     /// Its term.
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// The node that answered, and how far it was.
+    /// The responding node and its log position.
     #[prost(message, optional, tag = "3")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
@@ -262,11 +262,11 @@ pub struct TakeSnapshotResponse {
     /// Its size on disk.
     #[prost(uint64, tag = "2")]
     pub bytes: u64,
-    /// The node that answered, and how far it was.
+    /// The responding node and its log position.
     #[prost(message, optional, tag = "3")]
     pub header: ::core::option::Option<super::kv::ResponseHeader>,
 }
-/// What a node does in the consensus.
+/// A node's Raft role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Role {
@@ -307,15 +307,15 @@ impl Role {
         }
     }
 }
-/// How the leader feeds another member.
+/// How the leader is replicating to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum PeerState {
     /// Not known.
     Unspecified = 0,
-    /// Looks for where the logs agree, one message at a time.
+    /// The leader is searching for the last entry on which the two logs agree, one message at a time.
     Probe = 1,
-    /// Sends entries as they come.
+    /// The leader is streaming new entries.
     Replicate = 2,
     /// Sends a snapshot, because the log does not reach back far enough.
     Snapshot = 3,
@@ -344,15 +344,15 @@ impl PeerState {
         }
     }
 }
-/// What comparing the states of two nodes gave.
+/// The result of comparing the state digests of two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum DigestState {
     /// Not compared yet.
     Unspecified = 0,
-    /// The same.
+    /// The states are equal.
     Equal = 1,
-    /// Not the same: one of the two is wrong. See docs/trouble.md.
+    /// The states differ, so one of them is wrong. See docs/trouble.md.
     Diverged = 2,
 }
 impl DigestState {
@@ -389,15 +389,15 @@ pub mod cluster_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Tells about the cluster as one node sees it, and changes who belongs to it.
+    /// Reports the state of the cluster as one node sees it, and changes its membership.
     ///
-    /// Status, ListMembers and TakeSnapshot are answered by any node about itself. The other calls are the leader's: any other
-    /// node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
-    /// (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
-    /// was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+    /// Any node serves Status, ListMembers and TakeSnapshot for itself. The other calls must go to the leader. Other nodes
+    /// reject them with FAILED_PRECONDITION and the reason NOT_LEADER, and the ErrorInfo metadata gives the leader's name
+    /// (`leader`) and address (`leader_grpc_address`) if they are known. A call that fails with UNAVAILABLE was not carried
+    /// out. ABORTED means that the outcome is unknown, so check ListMembers before you retry.
     ///
-    /// A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
-    /// has no TLS port.
+    /// A client that connects with TLS gets the members' TLS addresses in the same fields. They are empty for a member
+    /// without a TLS port.
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -478,8 +478,8 @@ pub mod cluster_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Describes the node that answers, the members that it knows, and, on the leader, how far each peer is. Never waits
-        /// for the log: it also answers while there is no leader.
+        /// Describes this node and the members it knows. On the leader, it also reports the replication progress of each peer.
+        /// It never waits for the log, so it works without a leader.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -528,10 +528,10 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Adds a node as a learner: it gets the log and has no vote. Answered when the change is committed. Adding a member
-        /// that is there already, with the same address, changes nothing; with another address, it changes the address.
-        /// Refused with FAILED_PRECONDITION: an address that another member has; and a new one for a member that answers at
-        /// its present one, unless it says itself that it is there.
+        /// Adds a node as a learner, which replicates the log but does not vote. Returns when the change is committed. Adding
+        /// an existing member with the same address changes nothing, and adding it with a different address changes its
+        /// address. Fails with FAILED_PRECONDITION if another member has that address, or if the member is running at its
+        /// current address and does not itself advertise the new one.
         pub async fn add_member(
             &mut self,
             request: impl tonic::IntoRequest<super::AddMemberRequest>,
@@ -556,8 +556,8 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("redan.cluster.v1.ClusterService", "AddMember"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives a learner a vote, once it has caught up. Answered when the change is committed; refused with
-        /// FAILED_PRECONDITION if it has not caught up in time.
+        /// Makes a learner a voter once it has caught up. Returns when the change is committed. Fails with FAILED_PRECONDITION
+        /// if the learner does not catch up in time.
         pub async fn promote_member(
             &mut self,
             request: impl tonic::IntoRequest<super::PromoteMemberRequest>,
@@ -584,8 +584,8 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Removes a member. Answered when the change is committed. Refused if the rest could not form a majority of nodes that
-        /// answer, unless forced. A leader may be asked to remove itself: it hands over first.
+        /// Removes a member, and returns when the change is committed. Unless forced, fails if the remaining reachable nodes
+        /// would not form a majority. A leader that is asked to remove itself transfers leadership first.
         pub async fn remove_member(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveMemberRequest>,
@@ -612,7 +612,7 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Makes another voter the leader. Answered when it leads.
+        /// Transfers leadership to another voter, and returns when that voter is the leader.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
@@ -642,7 +642,7 @@ pub mod cluster_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Writes a snapshot on the node that is asked. Answered when it is on disk.
+        /// Takes a snapshot on this node, and returns when it is on disk.
         pub async fn take_snapshot(
             &mut self,
             request: impl tonic::IntoRequest<super::TakeSnapshotRequest>,
@@ -686,8 +686,8 @@ pub mod cluster_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServiceServer.
     #[async_trait]
     pub trait ClusterService: std::marker::Send + std::marker::Sync + 'static {
-        /// Describes the node that answers, the members that it knows, and, on the leader, how far each peer is. Never waits
-        /// for the log: it also answers while there is no leader.
+        /// Describes this node and the members it knows. On the leader, it also reports the replication progress of each peer.
+        /// It never waits for the log, so it works without a leader.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
@@ -704,10 +704,10 @@ pub mod cluster_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Adds a node as a learner: it gets the log and has no vote. Answered when the change is committed. Adding a member
-        /// that is there already, with the same address, changes nothing; with another address, it changes the address.
-        /// Refused with FAILED_PRECONDITION: an address that another member has; and a new one for a member that answers at
-        /// its present one, unless it says itself that it is there.
+        /// Adds a node as a learner, which replicates the log but does not vote. Returns when the change is committed. Adding
+        /// an existing member with the same address changes nothing, and adding it with a different address changes its
+        /// address. Fails with FAILED_PRECONDITION if another member has that address, or if the member is running at its
+        /// current address and does not itself advertise the new one.
         async fn add_member(
             &self,
             request: tonic::Request<super::AddMemberRequest>,
@@ -717,8 +717,8 @@ pub mod cluster_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Gives a learner a vote, once it has caught up. Answered when the change is committed; refused with
-        /// FAILED_PRECONDITION if it has not caught up in time.
+        /// Makes a learner a voter once it has caught up. Returns when the change is committed. Fails with FAILED_PRECONDITION
+        /// if the learner does not catch up in time.
         async fn promote_member(
             &self,
             request: tonic::Request<super::PromoteMemberRequest>,
@@ -728,8 +728,8 @@ pub mod cluster_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Removes a member. Answered when the change is committed. Refused if the rest could not form a majority of nodes that
-        /// answer, unless forced. A leader may be asked to remove itself: it hands over first.
+        /// Removes a member, and returns when the change is committed. Unless forced, fails if the remaining reachable nodes
+        /// would not form a majority. A leader that is asked to remove itself transfers leadership first.
         async fn remove_member(
             &self,
             request: tonic::Request<super::RemoveMemberRequest>,
@@ -739,7 +739,7 @@ pub mod cluster_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Makes another voter the leader. Answered when it leads.
+        /// Transfers leadership to another voter, and returns when that voter is the leader.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
@@ -749,7 +749,7 @@ pub mod cluster_service_server {
         > {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
-        /// Writes a snapshot on the node that is asked. Answered when it is on disk.
+        /// Takes a snapshot on this node, and returns when it is on disk.
         async fn take_snapshot(
             &self,
             request: tonic::Request<super::TakeSnapshotRequest>,
@@ -760,15 +760,15 @@ pub mod cluster_service_server {
             Err(tonic::Status::unimplemented("Not yet implemented"))
         }
     }
-    /// Tells about the cluster as one node sees it, and changes who belongs to it.
+    /// Reports the state of the cluster as one node sees it, and changes its membership.
     ///
-    /// Status, ListMembers and TakeSnapshot are answered by any node about itself. The other calls are the leader's: any other
-    /// node refuses them with FAILED_PRECONDITION and reason NOT_LEADER, and the metadata of its ErrorInfo name the leader
-    /// (`leader`) and where to ask it (`leader_grpc_address`), as far as they are known. A call that ends with UNAVAILABLE
-    /// was not carried out; ABORTED says that its outcome is unknown: look at ListMembers before you repeat it.
+    /// Any node serves Status, ListMembers and TakeSnapshot for itself. The other calls must go to the leader. Other nodes
+    /// reject them with FAILED_PRECONDITION and the reason NOT_LEADER, and the ErrorInfo metadata gives the leader's name
+    /// (`leader`) and address (`leader_grpc_address`) if they are known. A call that fails with UNAVAILABLE was not carried
+    /// out. ABORTED means that the outcome is unknown, so check ListMembers before you retry.
     ///
-    /// A caller that came by TLS is told the TLS addresses of members, in the same fields. They are empty for a member that
-    /// has no TLS port.
+    /// A client that connects with TLS gets the members' TLS addresses in the same fields. They are empty for a member
+    /// without a TLS port.
     #[derive(Debug)]
     pub struct ClusterServiceServer<T> {
         inner: Arc<T>,

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class BackupServiceStub:
-    """Gives out the snapshots and the committed log of the node that answers, for `redan backup`. They hold all keys and
-    all users, so every call needs a user with all commands, keys and channels: `+@all ~* &*`.
+    """Serves this node's snapshots and committed log to `redan backup`. They contain all keys and all users, so every call
+    needs a user with all permissions: `+@all ~* &*`.
     """
 
     def __init__(self, channel):
@@ -59,12 +59,12 @@ class BackupServiceStub:
 
 
 class BackupServiceServicer:
-    """Gives out the snapshots and the committed log of the node that answers, for `redan backup`. They hold all keys and
-    all users, so every call needs a user with all commands, keys and channels: `+@all ~* &*`.
+    """Serves this node's snapshots and committed log to `redan backup`. They contain all keys and all users, so every call
+    needs a user with all permissions: `+@all ~* &*`.
     """
 
     def BeginBackup(self, request, context):
-        """Writes an entry that changes nothing, and answers when this node has applied it. The node then has every write
+        """Commits an entry that changes nothing, and returns when this node has applied it. The node then has every write
         that was acknowledged before the call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -72,23 +72,23 @@ class BackupServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadSnapshot(self, request, context):
-        """Takes a snapshot and sends its file, or sends the rest of an earlier one. Reason NOT_KEPT says that this node does
-        not have the earlier one.
+        """Takes a snapshot and streams its file, or resumes streaming an earlier one. The reason NOT_KEPT means that this
+        node does not have the earlier snapshot.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ReadLog(self, request, context):
-        """Sends the committed entries that this node has at the time of the call. Reason NOT_KEPT says that it cannot read
-        the next one.
+        """Streams the committed entries that this node has at the time of the call. The reason NOT_KEPT means that it cannot
+        read the next entry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RecordBackup(self, request, context):
-        """Tells the cluster of a finished backup, for the console and the alarm on backup age. It may be repeated.
+        """Records a finished backup, for the console and the alarm on backup age. It is safe to retry.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -126,8 +126,8 @@ def add_BackupServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class BackupService:
-    """Gives out the snapshots and the committed log of the node that answers, for `redan backup`. They hold all keys and
-    all users, so every call needs a user with all commands, keys and channels: `+@all ~* &*`.
+    """Serves this node's snapshots and committed log to `redan backup`. They contain all keys and all users, so every call
+    needs a user with all permissions: `+@all ~* &*`.
     """
 
     @staticmethod

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class KVServiceStub:
-    """Reads and writes keys. Keys and values are bytes; every request names a database (0 if left out).
+    """Reads and writes keys. Keys and values are bytes. Each request selects a database, 0 by default.
     """
 
     def __init__(self, channel):
@@ -303,7 +303,7 @@ class KVServiceStub:
 
 
 class KVServiceServicer:
-    """Reads and writes keys. Keys and values are bytes; every request names a database (0 if left out).
+    """Reads and writes keys. Keys and values are bytes. Each request selects a database, 0 by default.
     """
 
     def Get(self, request, context):
@@ -314,157 +314,157 @@ class KVServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Set(self, request, context):
-        """Stores a string at a key, optionally with a deadline and under a condition.
+        """Stores a string at a key, optionally with an expiry time and a condition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Delete(self, request, context):
-        """Removes keys, of any type, in one step.
+        """Atomically deletes keys of any type.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Exists(self, request, context):
-        """Counts which of some keys exist.
+        """Counts how many of the given keys exist.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Expire(self, request, context):
-        """Gives a key a deadline, or takes its deadline away.
+        """Sets or removes the expiry time of a key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Ttl(self, request, context):
-        """Tells how long a key still lives.
+        """Returns the remaining time to live of a key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Increment(self, request, context):
-        """Adds to the integer at a key, in one step.
+        """Atomically adds to the integer at a key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def MultiGet(self, request, context):
-        """Reads the strings at several keys, in one step.
+        """Atomically reads the strings at several keys.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def MultiSet(self, request, context):
-        """Stores several strings, in one step.
+        """Atomically stores several strings.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Scan(self, request, context):
-        """Lists keys, one page a call. A key that is there from the first page to the last is returned at least once.
+        """Lists keys, one page per call. A key that exists during the whole scan is returned at least once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ScanStream(self, request, context):
-        """Lists all keys as a stream, with the promise of Scan; the server reads on only as fast as the client does.
+        """Streams all keys, with the same guarantee as Scan. The server scans only as fast as the client reads.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Range(self, request, context):
-        """Reads keys of a range or a prefix in the order of their bytes, one page a call. A key that is there from the first
-        page to the last is returned exactly once. A node that is asked for the first time puts its keys in order first,
-        and keeps them so until nobody has asked for an hour.
+        """Reads the keys in a range or with a prefix in bytewise order, one page per call. A key that exists from the first
+        page to the last is returned exactly once. On the first such call, a node builds a sorted index of its keys. It
+        drops the index after an hour without use.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def DeleteRange(self, request, context):
-        """Removes the keys of a range or a prefix, of any type, in one step.
+        """Atomically deletes the keys in a range or with a prefix, whatever their type.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def CompareAndSwap(self, request, context):
-        """Replaces the string at a key, or removes it, if it is the one that the caller expects: in one step.
+        """Atomically replaces or deletes the string at a key, if it has the expected value.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HashSet(self, request, context):
-        """Sets fields of the hash at a key, in one step. A hash is made with its first field.
+        """Atomically sets fields of a hash, and creates the hash if needed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HashGet(self, request, context):
-        """Reads some fields of a hash, in one step.
+        """Atomically reads the given fields of a hash.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HashGetAll(self, request, context):
-        """Reads all fields of a hash, in one step; HashScan reads a long one.
+        """Atomically reads all fields of a hash. Use HashScan for a large hash.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HashDelete(self, request, context):
-        """Removes fields of a hash, in one step. A hash that loses its last field is gone.
+        """Atomically deletes fields of a hash. Deleting the last field deletes the key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HashIncrement(self, request, context):
-        """Adds to the integer in a field of a hash, in one step.
+        """Atomically adds to the integer in a field of a hash.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def HashScan(self, request, context):
-        """Lists the fields of a hash, one page a call. One that is there from the first page to the last is returned at least
-        once.
+        """Lists the fields of a hash, one page per call. A field that exists during the whole scan is returned at least once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListPush(self, request, context):
-        """Puts values at an end of the list at a key, in one step. A list is made with its first value.
+        """Atomically pushes values onto one end of a list, and creates the list if needed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListPop(self, request, context):
-        """Takes values from an end of a list, and waits for one if asked to. With ListPush as it is by default, a queue.
+        """Pops values from one end of a list, optionally waiting for one. With their default ends, ListPush and ListPop form
+        a FIFO queue.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListMove(self, request, context):
-        """Moves a value from an end of one list to an end of another, or of the same, and waits for one if asked to.
+        """Moves a value from one end of a list to one end of another list, or of the same list, optionally waiting for one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -478,49 +478,49 @@ class KVServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListLength(self, request, context):
-        """Tells how many values a list has.
+        """Returns the length of a list.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def ListTrim(self, request, context):
-        """Removes all values of a list but those between two positions.
+        """Trims a list to the values between two positions.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetAdd(self, request, context):
-        """Adds members to the set at a key, in one step. A set is made with its first member.
+        """Atomically adds members to a set, and creates the set if needed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetRemove(self, request, context):
-        """Removes members of a set, in one step. A set that loses its last member is gone.
+        """Atomically removes members from a set. Removing the last member deletes the key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetContains(self, request, context):
-        """Tells which of some members a set has.
+        """Checks which of the given members are in a set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetMembers(self, request, context):
-        """Reads all members of a set, in one step; SetScan reads a long one.
+        """Atomically reads all members of a set. Use SetScan for a large set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetScan(self, request, context):
-        """Lists the members of a set, one page a call. One that is there from the first page to the last is returned at least
+        """Lists the members of a set, one page per call. A member that exists during the whole scan is returned at least
         once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -528,35 +528,35 @@ class KVServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetPop(self, request, context):
-        """Takes random members out of a set.
+        """Removes and returns random members of a set.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SetCombine(self, request, context):
-        """Unites sets, intersects them, or takes some away from the first; returns the members, or stores them at a key.
+        """Computes the union, intersection or difference of sets, and returns the result or stores it at a key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SortedSetAdd(self, request, context):
-        """Gives members of the sorted set at a key their scores, in one step. A sorted set is made with its first member.
+        """Atomically adds members to a sorted set or updates their scores, and creates the sorted set if needed.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SortedSetIncrement(self, request, context):
-        """Adds to the score of a member, in one step.
+        """Atomically adds to the score of a member.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SortedSetRemove(self, request, context):
-        """Removes members of a sorted set, by name or by range, in one step. One that loses its last member is gone.
+        """Atomically removes members from a sorted set, by name or by range. Removing the last member deletes the key.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -570,14 +570,14 @@ class KVServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SortedSetRank(self, request, context):
-        """Tells at which place a member stands.
+        """Returns the rank of a member.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def SortedSetRange(self, request, context):
-        """Reads members in order, by rank, score or text.
+        """Reads a range of members in order, selected by rank, by score or lexicographically.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -591,114 +591,116 @@ class KVServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SortedSetPop(self, request, context):
-        """Takes the members with the lowest or highest scores, and waits for one if asked to.
+        """Pops the members with the lowest or highest scores, optionally waiting for one.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Execute(self, request, context):
-        """Runs any one command of the Redis API. Commands about a connection (SELECT, HELLO, AUTH, QUIT, RESET, MULTI, WATCH,
-        SUBSCRIBE, MONITOR, and CLIENT but for LIST, KILL, PAUSE and UNPAUSE) are refused: a call is no connection.
+        """Runs a single Redis command. Commands that depend on connection state are rejected: SELECT, HELLO, AUTH, QUIT,
+        RESET, MULTI, WATCH, SUBSCRIBE, MONITOR, and all CLIENT subcommands except LIST, KILL, PAUSE and UNPAUSE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Pipeline(self, request_iterator, context):
-        """Runs batches of commands, many in flight; one response for each request, in order. It is by far the fastest way in:
-        a batch costs little more than a single call. Commands are executed in the order sent, and a batch is not atomic.
-        The server takes further batches only as the client reads responses. Commands about a connection are refused here too.
+        """Runs batches of commands, with many batches in flight and one response per request, in order. This is by far the
+        fastest call, because a batch costs little more than a single unary call. Commands run in the order they were sent,
+        but a batch is not atomic. The server accepts more batches only as the client reads responses. As with Execute,
+        commands that depend on connection state are rejected.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Txn(self, request, context):
-        """Runs some commands if keys are as expected, and others if not: as a whole, at one time, with nothing of others in
-        between. What a client has read before, and compares here, is what its commands rest on. Commands are those of
-        Execute, but for those about one node (CONFIG, INFO, CLIENT …).
+        """Runs one list of commands if all comparisons are true, and another list otherwise. The comparisons and commands are
+        atomic and isolated, so a client can make its writes conditional on values that it read earlier. Txn accepts the
+        same commands as Execute, except node-level commands such as CONFIG, INFO and CLIENT.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaseGrant(self, request, context):
-        """Makes a lease: a deadline that several keys and locks share, and that its owner puts off for as long as it lives. Keys
-        are attached by Set and CompareAndSwap. A lease that is not kept alive ends: its keys are gone at that moment, and its
-        locks go to those who wait.
+        """Creates a lease with a TTL that its owner keeps renewing. Keys and locks can be attached to the lease; use Set or
+        CompareAndSwap to attach a key. When the lease expires, its keys are deleted and its locks pass to the next
+        waiters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaseKeepAlive(self, request, context):
-        """Puts off the deadline of a lease by its ttl, from now on. NOT_FOUND with the reason LEASE_NOT_FOUND says that it has
-        ended: whatever its owner held by it, others may have now.
+        """Renews a lease for its full TTL. NOT_FOUND with the reason LEASE_NOT_FOUND means that the lease has ended, so other
+        clients may now hold its locks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaseRevoke(self, request, context):
-        """Ends a lease at once, with its keys and locks.
+        """Ends a lease immediately, deletes its keys and releases its locks.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaseGet(self, request, context):
-        """Tells how long a lease still lives, and what is attached to it.
+        """Returns the remaining TTL of a lease, and the keys and locks attached to it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LeaseList(self, request, context):
-        """Lists the leases in the order in which they were made, one page a call.
+        """Lists the leases in order of creation, one page per call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Lock(self, request, context):
-        """Takes a lock for a lease, and waits for it if asked to: who came first is served first. It is held until Unlock or the
-        end of the lease. Asking again for the same lease changes nothing and gives the same answer, on any node: a call whose
-        outcome is unknown may be repeated.
+        """Acquires a lock for a lease, optionally waiting for it. Waiters are served in order of arrival. The lock is held
+        until Unlock or until the lease ends. The call is idempotent: repeating it for the same lease, on any node, changes
+        nothing and returns the same response, so it is safe to retry.
 
-        Who holds a lock may not know yet that its lease has ended. So each holder gets a token, greater than those of all
-        holders before. What a lock protects refuses whoever comes with a smaller token than it has seen; keys of this service
-        are protected by Txn, which compares it (`lock_token`).
+        A holder may not know yet that its lease has expired. Each holder therefore gets a fencing token that is greater
+        than those of all previous holders. The protected resource should reject a token smaller than one it has already
+        seen. To protect keys in Redan, use a `lock_token` comparison in Txn.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Unlock(self, request, context):
-        """Lets go of a lock, or stops waiting for it.
+        """Releases a lock, or stops waiting for it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def LockGet(self, request, context):
-        """Tells who holds a lock and how many wait for it.
+        """Returns the holder of a lock and the number of waiters.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def Watch(self, request, context):
-        """Tells of changes of keys as they happen: of one key, a range or a prefix. Every change has the index of its entry in
-        the log and its place in that entry, which are the same on every node. So a stream that broke is resumed on any node
-        by `next` of its last response, and no change is missing or comes twice.
+        """Streams the changes to one key, a range or a prefix as they happen. Each change is identified by the index of its
+        log entry and its place within that entry, which are the same on every node. To resume a broken stream on any node,
+        pass the `next` field of its last response; no change is missed or repeated.
 
-        The first response comes at once and has no changes. Who reads keys after it and then applies the changes to what was
-        read has the state as it is. A change that is told may be older than what was read, never newer than what is missing.
+        The first response is sent immediately and has no changes. To keep a copy of the keys, read them after that
+        response and then apply the changes. A change may already be reflected in what you read, but none is missing.
 
-        Nodes keep the last changes (setting `watch_history_bytes`) from the first Watch on, and until nobody has watched for
-        an hour. Who asks for older ones gets OUT_OF_RANGE with the reason COMPACTED and the metadata "first_index", the first
-        entry of which all changes are there; so does a client that reads too slowly. It has to read the keys anew.
+        Nodes keep recent changes, up to `watch_history_bytes`, from the first Watch call until there has been no watcher
+        for an hour. A client that asks for older changes, or that reads too slowly, gets OUT_OF_RANGE with the reason
+        COMPACTED. The metadata entry "first_index" gives the oldest log entry whose changes are complete. The client then
+        has to read the keys again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -981,7 +983,7 @@ def add_KVServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class KVService:
-    """Reads and writes keys. Keys and values are bytes; every request names a database (0 if left out).
+    """Reads and writes keys. Keys and values are bytes. Each request selects a database, 0 by default.
     """
 
     @staticmethod

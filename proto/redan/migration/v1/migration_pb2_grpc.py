@@ -26,9 +26,9 @@ if _version_not_supported:
 
 
 class MigrationServiceStub:
-    """Stores data in the formats of Redis. Any node takes these calls, and each call is one write in the log.
+    """Stores data that is in Redis's formats. Any node accepts these calls, and each call is one write in the log.
 
-    Replay needs the rights of its commands. The other calls need the right to RESTORE every key.
+    Replay needs the permissions of its commands. The other calls need permission to RESTORE every key.
     """
 
     def __init__(self, channel):
@@ -60,9 +60,9 @@ class MigrationServiceStub:
 
 
 class MigrationServiceServicer:
-    """Stores data in the formats of Redis. Any node takes these calls, and each call is one write in the log.
+    """Stores data that is in Redis's formats. Any node accepts these calls, and each call is one write in the log.
 
-    Replay needs the rights of its commands. The other calls need the right to RESTORE every key.
+    Replay needs the permissions of its commands. The other calls need permission to RESTORE every key.
     """
 
     def ImportKeys(self, request, context):
@@ -87,7 +87,8 @@ class MigrationServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReleaseDeadlines(self, request, context):
-        """Gives some keys with a held deadline their real one, and removes them if it has passed.
+        """Restores the real expiry times of some keys that were imported with hold_deadlines, and deletes those that have
+        expired.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -125,9 +126,9 @@ def add_MigrationServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class MigrationService:
-    """Stores data in the formats of Redis. Any node takes these calls, and each call is one write in the log.
+    """Stores data that is in Redis's formats. Any node accepts these calls, and each call is one write in the log.
 
-    Replay needs the rights of its commands. The other calls need the right to RESTORE every key.
+    Replay needs the permissions of its commands. The other calls need permission to RESTORE every key.
     """
 
     @staticmethod

@@ -26,8 +26,8 @@ if _version_not_supported:
 
 
 class RepairServiceStub:
-    """Compares and repairs members whose data has diverged. Any node takes these calls, also one that has stopped serving,
-    and also while there is no leader. They need a user with the rules `+@all ~* &*`.
+    """Compares and repairs members whose data has diverged. Any node accepts these calls, even if it has stopped serving or
+    there is no leader. They need a user with the rules `+@all ~* &*`.
     """
 
     def __init__(self, channel):
@@ -49,21 +49,22 @@ class RepairServiceStub:
 
 
 class RepairServiceServicer:
-    """Compares and repairs members whose data has diverged. Any node takes these calls, also one that has stopped serving,
-    and also while there is no leader. They need a user with the rules `+@all ~* &*`.
+    """Compares and repairs members whose data has diverged. Any node accepts these calls, even if it has stopped serving or
+    there is no leader. They need a user with the rules `+@all ~* &*`.
     """
 
     def CompareMembers(self, request, context):
-        """Lists the keys in which the members differ. All members look at the same log entry, while writes go on. Each reads
-        all of its keys twice. Refused with FAILED_PRECONDITION if no two members can be compared.
+        """Lists the keys that differ between members. All members compare their state at the same log index, while writes
+        continue. Each member reads all of its keys twice. Fails with FAILED_PRECONDITION if fewer than two members can be
+        compared.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
     def RepairMembers(self, request, context):
-        """Makes every member that differs from the trusted one load its state, one after the other. Answered when the last has
-        done so. If the call ends earlier, the repair that is under way goes on, and the call may be repeated.
+        """Makes every member that differs from the trusted member load that member's state, one at a time. Returns when the
+        last one is done. If the call ends early, the repair in progress continues, and the call can be retried.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -91,8 +92,8 @@ def add_RepairServiceServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class RepairService:
-    """Compares and repairs members whose data has diverged. Any node takes these calls, also one that has stopped serving,
-    and also while there is no leader. They need a user with the rules `+@all ~* &*`.
+    """Compares and repairs members whose data has diverged. Any node accepts these calls, even if it has stopped serving or
+    there is no leader. They need a user with the rules `+@all ~* &*`.
     """
 
     @staticmethod
