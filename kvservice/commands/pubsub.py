@@ -1,15 +1,15 @@
-"""Messages to channels, and who hears them.
+"""PUBLISH, PUBSUB, and the replicated counts of subscribers.
 
-PUBLISH is in the log as writes are. So every node's subscribers hear every publisher in one order, and never a message
-before the writes that came first, also those of its transaction or script.
+PUBLISH goes through the log like a write. So the subscribers of all nodes receive all messages in the same order, and
+never before the writes that preceded them, including those of the same transaction or script.
 
-In the log, from nodes alone::
+Internal commands, which only nodes put into the log::
 
-    REDAN.HEAR <start of a node> <number> <name> <count> …   so many of its clients subscribe to each name now
-    REDAN.HEAR.NOT <start of a node> …                       it is gone, and its clients are
+    REDAN.HEAR <node incarnation> <number> <name> <count> …   how many of its clients now subscribe to each name
+    REDAN.HEAR.NOT <node incarnation> …                       the node is gone, and so are its subscribers
 
-Guarantees: the reply of PUBLISH is the number of subscriptions of the whole cluster that the message reaches.
-Leaves to the caller: telling this node's own subscribers (``Context.publish``, dispatch/clients/pubsub).
+Guarantees: the reply of PUBLISH is the number of subscriptions in the whole cluster that the message reaches.
+Leaves to the caller: delivering to this node's own subscribers (``Context.publish``, dispatch/clients/pubsub).
 Reference: the Redis command pages of the pubsub group.
 """
 

@@ -1,8 +1,9 @@
-"""Places of members: adding them, telling them, and the distance between two.
+"""GEOADD, GEOPOS, GEOHASH and GEODIST.
 
-A set of places is a sorted set (``grid`` has the scores), so ZREM, ZCARD and the other commands of these work too.
+A geospatial index is a sorted set whose scores are geohashes (``grid``), so ZREM, ZCARD and the other sorted set
+commands work on it too.
 
-Guarantees: errors are raised before anything changed.
+Guarantees: errors are raised before anything has changed.
 Reference: the Redis command pages of the geo group. Searches are in ``searching``.
 """
 
@@ -33,7 +34,7 @@ command = CommandGroup("geo")
 
 
 def place_in(longitude: bytes, latitude: bytes) -> tuple[float, float]:
-    """Return the place that two arguments name. Raise RequestError."""
+    """Parse a longitude and a latitude. Raise RequestError."""
     place = number_of(longitude), number_of(latitude)
     if abs(place[0]) > LONGITUDE_MAX or abs(place[1]) > LATITUDE_MAX:
         raise RequestError(f"invalid longitude,latitude pair {place[0]:f},{place[1]:f}")
@@ -49,12 +50,12 @@ def unit_in(word: bytes) -> float:
 
 
 def told_place(place: tuple[float, float]) -> Reply:
-    """Return a place as a reply."""
+    """Return a longitude and a latitude as a reply."""
     return [Coordinate(place[0]), Coordinate(place[1])]
 
 
 def told_distance(distance: float) -> bytes:
-    """Return a distance as a reply: four digits behind the point, also in RESP3."""
+    """Return a distance as a reply: a string with four decimals, also in RESP3."""
     return b"%d.%04d" % divmod(round(distance * 10_000), 10_000)
 
 

@@ -1,9 +1,9 @@
-"""Searches for the members in a circle or a box.
+"""GEOSEARCH, GEOSEARCHSTORE and the GEORADIUS commands: find the members in a circle or a box.
 
-Only the parts of the sorted set are looked at in which such members can be (``grid``).
+Only the score ranges that can contain such members are scanned (``grid``).
 
-Guarantees: errors are raised before anything changed, in the order in which Redis finds them. Writes find the same on
-every machine, GEORADIUS without STORE too, for it is one.
+Guarantees: errors are raised before anything has changed, in the same order as in Redis. Write commands find the same
+members on every machine; GEORADIUS counts as a write even without STORE.
 Reference: the Redis command pages of GEOSEARCH, GEOSEARCHSTORE and GEORADIUS.
 """
 
@@ -33,16 +33,16 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import SortedSet
 
 PIECE: Final = 256
-"""So many members are taken from the sorted set at a time: ANY may end the search early."""
+"""Members are read from the sorted set in pieces of this size, because ANY may end the search early."""
 MARGIN: Final = 1 + 1e-7
-"""By how much a shape grows so that the quick functions leave out nothing that is in it."""
+"""A shape is enlarged by this factor so that the rounding of ``math`` cannot exclude a member inside it."""
 _AROUND: Final = "O(N+log(M)) where N is the number of members near the shape and M that of all"
 
 command = CommandGroup("geo")
 
 
-class _Wish:
-    """What a command asks for. Its options are read from left to right, as Redis does."""
+class _Query:
+    """The parameters of a search. Options are parsed from left to right, as in Redis."""
 
     def __init__(self, name: bytes, members: SortedSet | None, may_store: bool) -> None:
         self._name = name.decode("utf-8", "surrogateescape")
@@ -56,28 +56,28 @@ class _Wish:
         self.sizes: tuple[float, ...] = ()
         """Radius, or width and height, in units."""
         self.words: set[bytes] = set()
-        """WITHDIST, WITHHASH, WITHCOORD and ANY as they were given."""
+        """Which of WITHDIST, WITHHASH, WITHCOORD and ANY were given."""
         self.from_farthest: bool | None = None
-        """None: as they are found."""
+        """None means unsorted."""
         self.count = 0
-        """0: all."""
+        """0 means no limit."""
 
     def take_radius(self, radius: bytes, unit: bytes) -> None:
-        """Take the radius of a circle."""
+        """Parse the radius of a circle."""
         size = number_of(radius, "need numeric radius")
         if size < 0:
             raise RequestError("radius cannot be negative")
         self.unit_m, self.sizes = unit_in(unit), (size,)
 
     def take_box(self, width: bytes, height: bytes, unit: bytes) -> None:
-        """Take the size of a box."""
+        """Parse the size of a box."""
         sizes = number_of(width, "need numeric width"), number_of(height, "need numeric height")
         if min(sizes) < 0:
             raise RequestError("height or width cannot be negative")
         self.unit_m, self.sizes = unit_in(unit), sizes
 
     def take_member(self, member: bytes) -> None:
-        """Take the place of a member as the middle; any place will do where there is no sorted set."""
+        """Use a member's position as the centre. If the key does not exist, any centre will do."""
         self.middle = 0.0, 0.0
         if self._members is not None:
             score = self._members.get(member)
@@ -86,7 +86,7 @@ class _Wish:
             self.middle = place_of(score)
 
     def take_options(self, args: Args, first: int) -> None:
-        """Take the options from one argument on."""
+        """Parse the options from position ``first`` on."""
         position = first
         while position < len(args):
             word, left = args[position].upper(), len(args) - position - 1
@@ -107,7 +107,7 @@ class _Wish:
             position += 1
 
     def _take_rare(self, _word: bytes, _args: Args, _first: int) -> int:
-        """Take an option that not every command has; return how many arguments it has, from ``first`` on."""
+        """Parse an option that only some commands have; return how many arguments it takes from ``first`` on."""
         raise RequestError(SYNTAX_ERROR)
 
     def check(self) -> None:
@@ -123,23 +123,23 @@ class _Wish:
 
     @property
     def is_write(self) -> bool:
-        """Whether every node runs the command, and has to find the same."""
+        """Whether every node runs the command, and so must find the same members."""
         return self._may_store or self.store_key is not None
 
     @property
     def is_sorted(self) -> bool:
-        """Whether members come by distance. COUNT takes the nearest ones, unless it takes any."""
+        """Whether the result is sorted by distance. COUNT without ANY implies that."""
         return self.from_farthest is not None or (self.count > 0 and b"ANY" not in self.words)
 
     def shape(self) -> Shape:
-        """Return where to search."""
+        """Return the area to search."""
         assert self.middle is not None
         sizes = [size * self.unit_m for size in self.sizes]
         return circle(*self.middle, *sizes) if len(sizes) == 1 else box(*self.middle, *sizes)
 
 
-class _SearchWish(_Wish):
-    """That of GEOSEARCH and GEOSEARCHSTORE, whose options also tell where."""
+class _GeosearchQuery(_Query):
+    """The parameters of GEOSEARCH and GEOSEARCHSTORE, whose centre and shape are options too."""
 
     _begins_at_member = False
 
@@ -171,7 +171,7 @@ def _ranks_around(members: SortedSet, shape: Shape, is_exact: bool) -> Iterator[
 
 
 def _inside(members: SortedSet, shape: Shape, near: Iterable[range], is_exact: bool) -> Iterator[list[Found]]:
-    """Yield the members of some ranks that lie in a shape, some at a time."""
+    """Yield, in pieces, the members in some ranges of ranks that lie in a shape."""
     around = shape.scaled(MARGIN) if is_exact else shape
     for ranks in near:
         for rank in ranks[::PIECE]:
@@ -180,96 +180,96 @@ def _inside(members: SortedSet, shape: Shape, near: Iterable[range], is_exact: b
 
 
 def _exactly(shape: Shape, found: list[Found]) -> Iterator[Found]:
-    """Yield those that lie in a shape, with distances that are the same on every machine."""
+    """Yield the members that lie in a shape according to the exact functions, with their exact distances."""
     for _, member, score, place in found:
         distance_m = shape.distance_m(*place, EXACT)
         if distance_m is not None:
             yield distance_m, member, score, place
 
 
-def _found(pieces: Iterator[list[Found]], wish: _Wish) -> Sequence[Found]:
+def _found(pieces: Iterator[list[Found]], query: _Query) -> Sequence[Found]:
     """Return the members that a command asks for."""
     inside = chain.from_iterable(pieces)
-    found = list(islice(inside, wish.count) if b"ANY" in wish.words else inside)
-    if wish.is_sorted:
-        found.sort(key=itemgetter(0), reverse=bool(wish.from_farthest))
-    return found[: wish.count] if wish.count else found
+    found = list(islice(inside, query.count) if b"ANY" in query.words else inside)
+    if query.is_sorted:
+        found.sort(key=itemgetter(0), reverse=bool(query.from_farthest))
+    return found[: query.count] if query.count else found
 
 
-def _found_in_pieces(pieces: Iterator[list[Found]], wish: _Wish, merger: Merger) -> Iterator[list[Found]]:
-    """Yield what ``_found`` returns, some at a time."""
-    if b"ANY" in wish.words:
-        pieces = part_of(pieces, 0, wish.count)
-    if wish.is_sorted:
-        # The garbage collector would look several times at tuples that have a tuple in them.
+def _found_in_pieces(pieces: Iterator[list[Found]], query: _Query, merger: Merger) -> Iterator[list[Found]]:
+    """Yield what ``_found`` returns, in pieces."""
+    if b"ANY" in query.words:
+        pieces = part_of(pieces, 0, query.count)
+    if query.is_sorted:
+        # Flat tuples, because the garbage collector visits nested ones several times.
         flat = ([(distance_m, member, score, *place) for distance_m, member, score, place in some] for some in pieces)
-        merged = merger.in_order(flat, itemgetter(0), bool(wish.from_farthest))
+        merged = merger.in_order(flat, itemgetter(0), bool(query.from_farthest))
         pieces = ([(each[0], each[1], each[2], each[3:]) for each in some] for some in merged)
-    return part_of(pieces, 0, wish.count) if wish.count else pieces
+    return part_of(pieces, 0, query.count) if query.count else pieces
 
 
-def _found_later(members: SortedSet, near: Iterable[range], wish: _Wish) -> Reply:
-    """Return the reply of a read that has very many members to look at."""
+def _found_later(members: SortedSet, near: Iterable[range], query: _Query) -> Reply:
+    """Return a reply that is built in slices, for a read that must check very many members."""
     merger = Merger()
 
     def pieces_of(copy: SortedSet) -> Pieces:
-        for piece in _found_in_pieces(_inside(copy, wish.shape(), near, is_exact=False), wish, merger):
-            yield [_told(each, wish) for each in piece]
+        for piece in _found_in_pieces(_inside(copy, query.shape(), near, is_exact=False), query, merger):
+            yield [_told(each, query) for each in piece]
 
     reply = later(list, members, pieces_of)
     reply.copies.append(merger)
     return reply
 
 
-def _answer(ctx: Context, members: SortedSet | None, wish: _Wish) -> Reply:
-    """Search, and tell what was found or store it."""
-    wish.check()
+def _answer(ctx: Context, members: SortedSet | None, query: _Query) -> Reply:
+    """Run a search, and return or store its result."""
+    query.check()
     if members is None:
-        return _settled(ctx, [], wish)
-    shape = wish.shape()
-    near: Iterable[range] = _ranks_around(members, shape, wish.is_write)
+        return _settled(ctx, [], query)
+    shape = query.shape()
+    near: Iterable[range] = _ranks_around(members, shape, query.is_write)
     looked_at = 0
-    if len(members) >= LONG_FROM and not (b"ANY" in wish.words and wish.count < LONG_FROM):
+    if len(members) >= LONG_FROM and not (b"ANY" in query.words and query.count < LONG_FROM):
         near = list(near)
         looked_at = sum(map(len, near))
-    if not wish.is_write and is_long_part(looked_at, len(members)):
-        return _found_later(members, near, wish)
+    if not query.is_write and is_long_part(looked_at, len(members)):
+        return _found_later(members, near, query)
     ctx.expect(looked_at)
-    inside = _inside(members, shape, near, wish.is_write)
+    inside = _inside(members, shape, near, query.is_write)
     if looked_at < LONG_FROM:
-        return _settled(ctx, [_found(inside, wish)], wish)
+        return _settled(ctx, [_found(inside, query)], query)
     merger = Merger()
-    reply = _settled(ctx, paced(_found_in_pieces(inside, wish, merger)), wish)
+    reply = _settled(ctx, paced(_found_in_pieces(inside, query, merger)), query)
     free(merger)
     return reply
 
 
-def _settled(ctx: Context, parts: Iterable[Sequence[Found]], wish: _Wish) -> Reply:
-    """Tell what was found, or store it."""
-    if wish.store_key is None:
-        return [_told(each, wish) for found in parts for each in found]
+def _settled(ctx: Context, parts: Iterable[Sequence[Found]], query: _Query) -> Reply:
+    """Return the result as a reply, or store it."""
+    if query.store_key is None:
+        return [_told(each, query) for found in parts for each in found]
     scored = (
         [
-            (member, distance_m / wish.unit_m if wish.stores_distances else score)
+            (member, distance_m / query.unit_m if query.stores_distances else score)
             for distance_m, member, score, _ in found
         ]
         for found in parts
     )
-    event = b"geosearchstore" if isinstance(wish, _SearchWish) else b"georadiusstore"
-    return store(ctx, wish.store_key, gathered(scored), event)
+    event = b"geosearchstore" if isinstance(query, _GeosearchQuery) else b"georadiusstore"
+    return store(ctx, query.store_key, gathered(scored), event)
 
 
-def _told(found: Found, wish: _Wish) -> Reply:
-    """Return a member with what was asked of it."""
+def _told(found: Found, query: _Query) -> Reply:
+    """Return the reply for one member, with the details that the WITH… options ask for."""
     distance_m, member, score, place = found
-    if not wish.words - {b"ANY"}:
+    if not query.words - {b"ANY"}:
         return member
     told: list[Reply] = [member]
-    if b"WITHDIST" in wish.words:
-        told.append(told_distance(distance_m / wish.unit_m))
-    if b"WITHHASH" in wish.words:
+    if b"WITHDIST" in query.words:
+        told.append(told_distance(distance_m / query.unit_m))
+    if b"WITHHASH" in query.words:
         told.append(int(score))
-    if b"WITHCOORD" in wish.words:
+    if b"WITHCOORD" in query.words:
         told.append(told_place(place))
     return told
 
@@ -283,9 +283,9 @@ def _told(found: Found, wish: _Wish) -> Reply:
 def geosearch(ctx: Context, args: Args) -> Reply:
     """Answers the members in a circle or box."""
     members = read(ctx, args[1], SortedSet)
-    wish = _SearchWish(args[0], members, may_store=False)
-    wish.take_options(args, 2)
-    return _answer(ctx, members, wish)
+    query = _GeosearchQuery(args[0], members, may_store=False)
+    query.take_options(args, 2)
+    return _answer(ctx, members, query)
 
 
 @command(
@@ -298,26 +298,26 @@ def geosearch(ctx: Context, args: Args) -> Reply:
 def geosearchstore(ctx: Context, args: Args) -> Reply:
     """Stores the members in a circle or box."""
     members = read(ctx, args[2], SortedSet)
-    wish = _SearchWish(args[0], members, may_store=False)
-    wish.store_key = args[1]
-    wish.take_options(args, 3)
-    return _answer(ctx, members, wish)
+    query = _GeosearchQuery(args[0], members, may_store=False)
+    query.store_key = args[1]
+    query.take_options(args, 3)
+    return _answer(ctx, members, query)
 
 
 def _around_place(may_store: bool) -> Handler:
     def run(ctx: Context, args: Args) -> Reply:
         members = read(ctx, args[1], SortedSet)
-        wish = _Wish(args[0], members, may_store)
-        wish.middle = place_in(args[2], args[3])
-        wish.take_radius(args[4], args[5])
-        wish.take_options(args, 6)
-        return _answer(ctx, members, wish)
+        query = _Query(args[0], members, may_store)
+        query.middle = place_in(args[2], args[3])
+        query.take_radius(args[4], args[5])
+        query.take_options(args, 6)
+        return _answer(ctx, members, query)
 
     return run
 
 
 def _keys_of(args: Args) -> Sequence[bytes]:
-    """Return the key, and the one behind the last STORE or STOREDIST."""
+    """Return the key, and the key after the last STORE or STOREDIST."""
     stored: list[bytes] = []
     position = 5
     while position < len(args) - 1:
@@ -348,14 +348,14 @@ command.add(
 def _around_member(may_store: bool) -> Handler:
     def run(ctx: Context, args: Args) -> Reply:
         members = read(ctx, args[1], SortedSet)
-        wish = _Wish(args[0], members, may_store)
-        wish.take_member(args[2])
+        query = _Query(args[0], members, may_store)
+        query.take_member(args[2])
         if members is None:
-            wish.sizes = (0.0,)  # Redis does not look at the radius then.
+            query.sizes = (0.0,)  # Redis does not look at the radius then.
         else:
-            wish.take_radius(args[3], args[4])
-        wish.take_options(args, 5)
-        return _answer(ctx, members, wish)
+            query.take_radius(args[3], args[4])
+        query.take_options(args, 5)
+        return _answer(ctx, members, query)
 
     return run
 

@@ -1,6 +1,6 @@
-"""Hashes: fields with values.
+"""The hash commands.
 
-Guarantees: errors are raised before anything changed; a hash that loses its last field is gone.
+Guarantees: errors are raised before anything has changed; a hash that loses its last field is deleted.
 Reference: the Redis command pages of the hash group.
 """
 
@@ -36,7 +36,7 @@ command = CommandGroup("hash")
 
 
 def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int:
-    """Set fields of a hash of ``opened`` to what ``HSET key field value …`` says; return how many are new. Hot."""
+    """Store the pairs of ``HSET key field value …`` in a hash from ``opened``; return how many are new. Hot."""
     cost = fields.cost
     added = summed(fields.put_all, args, 2, together=2)
     if fields.form == LISTPACK:
@@ -115,7 +115,7 @@ def hincrbyfloat(ctx: Context, args: Args) -> Reply:
 
 
 def _long_double_of(text: bytes, message: str) -> long_double.LongDouble | None:
-    """Return the number that ``text`` spells, None for infinity. Raise RequestError."""
+    """Parse a number; None stands for infinity. Raise RequestError."""
     try:
         return long_double.parse(text)
     except ValueError:

@@ -1,10 +1,11 @@
-"""HyperLogLogs: about how many different elements were added, in 12 KiB at most.
+"""The HyperLogLog commands: estimate the number of distinct elements, in 12 KiB at most.
 
-PFCOUNT is a read and changes nothing. Redis notes the estimate in the string, so a string differs from that of Redis in
-these eight bytes after a PFCOUNT, until the next PFADD that changes it. An estimate that Redis has noted is answered.
+PFCOUNT is a read and changes nothing. Redis caches the estimate in the string, so after a PFCOUNT the string differs
+from that of Redis in those eight bytes, until the next PFADD that changes it. An estimate that Redis has cached, as in
+an imported key, is used.
 
-Guarantees: errors are raised before anything changed.
-Reference: the Redis command pages of the HyperLogLog group. ``registers`` has the layout.
+Guarantees: errors are raised before anything has changed.
+Reference: the Redis command pages of the HyperLogLog group. ``registers`` describes the format.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ command = CommandGroup("hyperloglog")
 
 
 def _checked(value: StringValue) -> Text:
-    """Return a string that is a HyperLogLog as far as its head and length tell. Raise WrongType."""
+    """Return a string if its header and length are those of a HyperLogLog. Raise WrongType."""
     text = raw_of(value)
     if len(text) >= HEAD_BYTES and text.startswith(MAGIC):
         encoding = text[ENCODING_AT]
@@ -61,7 +62,7 @@ def _checked(value: StringValue) -> Text:
 
 
 def _registers_of(text: Text, others: bytes = NO_REGISTERS) -> bytes:
-    """Return the registers of one, or the higher ones of these and others. Raise DamagedValue."""
+    """Return the registers of a HyperLogLog, merged with ``others`` by maximum. Raise DamagedValue."""
     registers = united(others, text)
     if registers is None:
         raise DamagedValue
@@ -69,7 +70,7 @@ def _registers_of(text: Text, others: bytes = NO_REGISTERS) -> bytes:
 
 
 def _union(ctx: Context, keys: Args) -> tuple[bytes, bool]:
-    """Return the highest registers of those at some keys, and whether one of them is dense."""
+    """Return the merged registers of some keys, and whether any of them has the dense encoding."""
     registers, is_dense = NO_REGISTERS, False
     for key in keys:
         value = read_string(ctx, key)
@@ -82,7 +83,7 @@ def _union(ctx: Context, keys: Args) -> tuple[bytes, bool]:
 
 
 def _store(ctx: Context, key: bytes, text: bytearray, changes: int) -> None:
-    """Store one whose registers have changed; it keeps the deadline of the key."""
+    """Store a HyperLogLog whose registers have changed; the key keeps its TTL."""
     text[OUT_OF_DATE_AT] |= OUT_OF_DATE
     ctx.db.put(key, text)
     ctx.db.changes += changes - 1

@@ -1,9 +1,9 @@
-"""Commands that wait for a list: each does what the one without a B does, or answers null if there is nothing yet.
+"""The blocking list commands. Each acts like its non-blocking form, and returns null if there is no element yet.
 
-Who waits, and when a command runs again, is decided elsewhere (state_machine/tables/blocked_clients). Inside
-transactions and scripts the null is the answer.
+Blocking the client and running the command again is done by state_machine/tables/blocked_clients. Inside transactions
+and scripts the null is the reply.
 
-Guarantees: errors are raised before anything changed.
+Guarantees: errors are raised before anything has changed.
 Reference: the Redis command pages of BLPOP, BRPOP, BLMOVE, BRPOPLPUSH and BLMPOP.
 """
 
@@ -74,7 +74,7 @@ def _source(args: Args) -> Sequence[bytes]:
 
 
 def _unmoved(ctx: Context, args: Args, reply: Reply) -> None:
-    """Move a text back if it is still where it was moved to."""
+    """Move an element back to its source, if it is still at the end to which it was moved."""
     source, target = args[1], args[2]
     from_left, to_left = (is_left(args[3]), is_left(args[4])) if len(args) == 6 else (False, True)
     items = found(ctx, target, List)

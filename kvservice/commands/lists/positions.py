@@ -1,7 +1,7 @@
-"""Lists by position and by content: ranges, single texts, searching, removing.
+"""The list commands that work by position or by content: ranges, single elements, searching and removing.
 
-Guarantees: errors are raised before anything changed; a list that loses its last text is gone. A range of any length
-is cut off in whole blocks, and texts are searched for at C speed.
+Guarantees: errors are raised before anything has changed; a list that loses its last element is deleted. A range of any
+length is trimmed in whole blocks, and searches run in C.
 Reference: the Redis command pages of the list group.
 """
 
@@ -30,7 +30,7 @@ NO_RANK: Final = (
     "or use negative to start from the end of the list"
 )
 ALL: Final = (1 << 32) - 1
-"""More than any list has."""
+"""More elements than any list has."""
 _OF_WAY: Final = "O(N) where N is the number of elements up to the one named"
 _OF_LIST: Final = "O(N) where N is the length of the list"
 
@@ -38,14 +38,14 @@ command = CommandGroup("list")
 
 
 def span_of(first: int, last: int, length: int) -> tuple[int, int]:
-    """Return the first position and the number of texts between two positions; negative ones count from the end."""
+    """Return the start and the length of the range between two positions; negative ones count from the end."""
     first = max(first + length, 0) if first < 0 else first
     last = last + length if last < 0 else min(last, length - 1)
     return (first, last - first + 1) if first <= last else (0, 0)
 
 
 def signed(text: bytes) -> int:
-    """Return an integer of which there is a negative. Raise RequestError."""
+    """Parse an integer that can be negated in 64 bits. Raise RequestError."""
     number = integer(text)
     if number == INT64_MIN:
         raise RequestError(NO_NEGATIVE_OF_IT)
@@ -89,7 +89,7 @@ def ltrim(ctx: Context, args: Args) -> Reply:
     items.drop(length - first - count, left=False)
     items.drop(first, left=True)
     after_shrinking(ctx, items)
-    # Who watches the key is told even if it has all texts still.
+    # A WATCH of the key is broken even if nothing was trimmed.
     closed(ctx, key, items, cost, length - count)
     signal_modified(ctx, LIST, b"ltrim", key, items)
     return OK

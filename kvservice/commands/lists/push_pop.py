@@ -1,8 +1,8 @@
-"""Lists at their ends: pushing, popping, moving a text from one list to another.
+"""The list commands that work at the ends: push, pop, and move an element from one list to another.
 
-``pushed``, ``popped`` and ``moved`` do it for commands that wait for a text, too.
+The blocking commands use ``pushed``, ``popped`` and ``moved`` too.
 
-Guarantees: errors are raised before anything changed; a list that loses its last text is gone.
+Guarantees: errors are raised before anything has changed; a list that loses its last element is deleted.
 Reference: the Redis command pages of the list group.
 """
 
@@ -28,7 +28,7 @@ NO_COUNT: Final = "count should be greater than 0"
 ENDS: Final = {b"LEFT": True, b"RIGHT": False}
 PUSHED: Final = (b"rpush", b"lpush")
 POPPED: Final = (b"rpop", b"lpop")
-"""Names of events at the last and at the first end."""
+"""The names of the keyspace notifications, for the right and the left end."""
 _OF_PUSHED: Final = "O(N) where N is the number of elements pushed"
 _OF_POPPED: Final = "O(N) where N is the number of elements popped"
 
@@ -36,7 +36,7 @@ command = CommandGroup("list")
 
 
 def is_left(word: bytes) -> bool:
-    """Tell whether a word names the first end of a list, and not the last one. Raise RequestError."""
+    """Return True for LEFT and False for RIGHT. Raise RequestError."""
     end = ENDS.get(word.upper())
     if end is None:
         raise RequestError(SYNTAX_ERROR)
@@ -44,7 +44,7 @@ def is_left(word: bytes) -> bool:
 
 
 def pushed(ctx: Context, key: bytes, texts: Sequence[bytes], left: bool) -> int:
-    """Push texts one after the other to an end of the list at a key; return how long it is then. Raise WrongType."""
+    """Push elements one by one to an end of a list; return its new length. Raise WrongType."""
     items = opened(ctx, key, List)
     cost = items.cost
     before_growth(ctx, items, texts)
@@ -57,7 +57,7 @@ def pushed(ctx: Context, key: bytes, texts: Sequence[bytes], left: bool) -> int:
 
 
 def popped(ctx: Context, key: bytes, left: bool, count: int = 1) -> list[bytes]:
-    """Pop up to ``count`` texts, at least one, from the list at a key, which is there; the outermost comes first."""
+    """Pop up to ``count`` elements, at least one, from an existing list, in the order in which they are popped."""
     items = opened(ctx, key, List)
     cost = items.cost
     count = min(count, len(items))
@@ -70,9 +70,9 @@ def popped(ctx: Context, key: bytes, left: bool, count: int = 1) -> list[bytes]:
 
 
 def moved(ctx: Context, source: bytes, target: bytes, from_left: bool, to_left: bool) -> bytes | None:
-    """Move a text from an end of a list to one of another, or of the same one; return it, or None if there is none.
+    """Move an element from an end of a list to an end of another or the same list; return it, or None.
 
-    Raise WrongType if one of the keys holds another type; a target does not matter where there is nothing to move.
+    Raise WrongType if one of the keys holds another type. The target is not checked if there is nothing to move.
     """
     if found(ctx, source, List) is None:
         return None
@@ -87,7 +87,7 @@ def moved(ctx: Context, source: bytes, target: bytes, from_left: bool, to_left: 
         after_shrinking(ctx, items)
         closed(ctx, source, items, cost)
         _put(ctx, target, texts[0], to_left)
-    # Redis tells of the target first.
+    # Redis sends the notification for the target first.
     if ctx.on_event is not None:
         ctx.on_event(LIST, PUSHED[to_left], target)
     signal_modified(ctx, LIST, POPPED[from_left], source, items)
@@ -157,7 +157,7 @@ def rpop(ctx: Context, args: Args) -> Reply:
 
 
 class ManyPop(NamedTuple):
-    """What an LMPOP asks for."""
+    """The arguments of LMPOP."""
 
     keys: Sequence[bytes]
     left: bool
@@ -165,7 +165,7 @@ class ManyPop(NamedTuple):
 
 
 def many_pop_of(args: Args, at: int) -> ManyPop:
-    """Read ``numkeys key … LEFT|RIGHT [COUNT count]`` from ``args[at]`` on. Raise RequestError."""
+    """Parse ``numkeys key … LEFT|RIGHT [COUNT count]`` from ``args[at]`` on. Raise RequestError."""
     end = at + 1 + at_least(1, args[at], NO_KEY_COUNT)
     if end >= len(args):
         raise RequestError(SYNTAX_ERROR)
@@ -181,7 +181,7 @@ def many_pop_of(args: Args, at: int) -> ManyPop:
 
 
 def popped_from_first(ctx: Context, pop: ManyPop) -> Reply:
-    """Pop from the first key that has a list; answer the key and the texts, or null. Raise WrongType."""
+    """Pop from the first key that holds a list; return the key and the elements, or null. Raise WrongType."""
     for key in pop.keys:
         if found(ctx, key, List) is not None:
             return [key, cast("Reply", popped(ctx, key, pop.left, pop.count_max))]

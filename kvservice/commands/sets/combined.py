@@ -1,9 +1,9 @@
-"""Sets that are made of others: intersections, unions and differences.
+"""Intersections, unions and differences of sets.
 
-Members are looked up and collected at C speed. The order of the result follows from the positions of the members and
-never from a hash of Python.
+Members are looked up and collected in C. The order of the result depends on the positions of the members and never on a
+Python hash, so it is the same on every node.
 
-Guarantees: errors are raised before anything changed; an empty result removes the key that it is stored at.
+Guarantees: errors are raised before anything has changed; storing an empty result deletes the target key.
 Reference: the Redis command pages of SINTER, SUNION and SDIFF; redis/src/t_set.c, sinterGenericCommand and
 sunionDiffGenericCommand.
 """
@@ -32,12 +32,12 @@ from kvservice.state_machine.context import Context
 from kvservice.structures import Set
 
 Combined = tuple[int, list[bytes]]
-"""The form in which Redis would store a result, and the members."""
+"""The encoding in which Redis would store a result, and its members."""
 Combine = Callable[[EncodingLimits, Sequence[Set | None]], Combined]
 Begin = Callable[[EncodingLimits, Sequence[Set | None]], LongReply | None]
-"""The same for large sets (long_combined); None where they are not."""
+"""Starts the same operation in slices (long_combined); returns None if the sets are not large."""
 TABLE_SHARE: Final = 4
-"""A set that has at most so many times the members that are looked up in it is read as a whole: that is faster."""
+"""A set is copied into a Python set if it has at most this many members for each lookup, because that is faster."""
 _OF_SMALLEST: Final = "O(N*M) where N is the size of the smallest set and M the number of sets"
 _OF_ALL: Final = "O(N) where N is the number of members of all sets"
 
@@ -50,7 +50,7 @@ def sets_at(ctx: Context, keys: Sequence[bytes]) -> list[Set | None]:
 
 
 def shared(sets: Sequence[Set | None]) -> Iterator[bytes]:
-    """Return one after the other the members that all sets have."""
+    """Return an iterator over the members that all sets have."""
     if None in sets:
         return iter(())
     smallest, *others = sorted(filter(None, sets), key=len)
@@ -62,7 +62,7 @@ def shared(sets: Sequence[Set | None]) -> Iterator[bytes]:
 
 
 def _test_of(members: Set, asked: int) -> Callable[[bytes], bool]:
-    """Return what tells whether a name is among the members, if so many are asked for."""
+    """Return the fastest membership test of a set for a given number of lookups."""
     return frozenset(members.items()).__contains__ if len(members) <= asked * TABLE_SHARE else members.get
 
 
@@ -92,7 +92,7 @@ def difference(limits: EncodingLimits, sets: Sequence[Set | None]) -> Combined:
         for other in sorted(there, key=len, reverse=True):
             left = filterfalse(_test_of(other, len(first)), left)
         return arranged(limits, list(left))
-    # Or all are taken and the others' members removed again, so that the form is that of the first set.
+    # Redis's other algorithm: copy the first set and remove the others' members, which keeps the first one's encoding.
     form, names = arranged(limits, names)
     gone = frozenset(chain.from_iterable([other.items() for other in there]))
     return form, list(filterfalse(gone.__contains__, names))
@@ -141,7 +141,7 @@ def _set_of(form: int, names: list[bytes]) -> Set:
 
 
 def _gathered(combine: Combine, limits: EncodingLimits, reply: LongReply) -> Set:
-    """Return the members of a long reply as a set, which is made with pauses."""
+    """Collect the members of a long reply into a set, pausing between the pieces."""
     members = _set_of(HASHTABLE, [])
     for names in paced(reply.pieces):
         members.extend(cast("list[bytes]", names))

@@ -1,6 +1,6 @@
-"""Sets: members without order.
+"""The commands on a single set, and SMOVE.
 
-Guarantees: errors are raised before anything changed; a set that loses its last member is gone.
+Guarantees: errors are raised before anything has changed; a set that loses its last member is deleted.
 Reference: the Redis command pages of the set group.
 """
 
@@ -26,7 +26,7 @@ from kvservice.structures import Set
 
 POPPED: Final = b"REDAN.SPOPPED"
 DRAINED: Final = b"REDAN.SDRAINED"
-"""What stands in the log for the SPOP of a script: the members it has drawn, or that it took all."""
+"""What the log records for an SPOP in a script: the members that it drew, or that it took all of them."""
 _OF_NAMED: Final = "O(N) where N is the number of members named"
 _OF_ANSWERED: Final = "O(N) where N is the number of members answered"
 

@@ -1,6 +1,6 @@
-"""Commands that wait for a sorted set: each does what the one without a B does, or answers null if there is none.
+"""The blocking sorted set commands. Each acts like its non-blocking form, and returns null if there is no member.
 
-Guarantees: errors are raised before anything changed.
+Guarantees: errors are raised before anything has changed.
 Reference: the Redis command pages of BZPOPMIN, BZPOPMAX and BZMPOP.
 """
 
@@ -83,6 +83,6 @@ def bzmpop(ctx: Context, args: Args) -> Reply:
 
 
 def _add_again(ctx: Context, key: bytes, pairs: Sequence[tuple[bytes, float]]) -> None:
-    """Add members that were taken away; one that has come again meanwhile keeps its score."""
+    """Put popped members back. A member that was added again in the meantime keeps its new score."""
     words = [word for member, score in pairs for word in (repr(score).encode(), member)]
     zadd(ctx, [b"ZADD", key, b"NX", *words])

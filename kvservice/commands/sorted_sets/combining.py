@@ -1,8 +1,8 @@
-"""Sorted sets from several others, or from sets, whose members count as having the score 1.
+"""Unions, intersections and differences of sorted sets. A plain set can be a source too, with all scores 1.
 
-Guarantees: errors are raised before anything changed, in the order in which Redis finds them. Scores are joined in the
-order of Redis, smallest source first: sums would be rounded differently in another one.
-Reference: the Redis command pages of ZUNION, ZINTER, ZDIFF, their forms that store, and ZINTERCARD.
+Guarantees: errors are raised before anything has changed, in the same order as in Redis. Scores are aggregated in the
+order of Redis, smallest source first, because another order would round sums differently.
+Reference: the Redis command pages of ZUNION, ZINTER, ZDIFF, their STORE forms, and ZINTERCARD.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ command = CommandGroup("sorted-set")
 
 
 class Source(NamedTuple):
-    """A set or sorted set, and what its scores are multiplied with."""
+    """A set or sorted set with its weight."""
 
     members: Set | SortedSet
     weight: float
 
     def scored(self) -> Iterator[list[Scored]]:
-        """Yield all members with their weighted scores, some at a time."""
+        """Yield all members with their weighted scores, in pieces."""
         members, weight = self
         for span in spans(0, len(members)):
             if isinstance(members, Set):
@@ -52,7 +52,7 @@ class Source(NamedTuple):
                 yield [(member, _number(score * weight)) for member, score in members.items(*span)]
 
     def scores_of(self, pairs: list[Scored]) -> Sequence[float | None]:
-        """Return the weighted score that each of some members has here, which may be NaN, or None."""
+        """Return the weighted score of each member in this source, which may be NaN, or None if it is missing."""
         members, weight = self
         names = [member for member, _score in pairs]
         if isinstance(members, Set):
@@ -62,7 +62,7 @@ class Source(NamedTuple):
 
 
 def _number(score: float) -> float:
-    """Return a score, or 0 for what is no number, such as infinity times 0."""
+    """Return a score, or 0 in place of NaN, which infinity times 0 gives."""
     return score if score == score else 0.0
 
 
@@ -77,9 +77,9 @@ class Combination(NamedTuple):
     """How sources are combined."""
 
     pieces: Callable[[list[Source], Join], Iterator[list[Scored]]]
-    """Yields members with scores, some at a time. The scores of a member that comes again are still to be joined."""
+    """Yields members with scores, in pieces. The caller aggregates the scores of a member that comes again."""
     walked: Callable[[list[int]], int]
-    """Returns how many members are gone through, of sources of these sizes."""
+    """Returns how many members must be visited, given the sizes of the sources."""
 
 
 def _by_size(sources: Sequence[Source]) -> list[Source]:
@@ -118,17 +118,17 @@ DIFFERENCE: Final = Combination(_of_first, itemgetter(0))
 
 
 class Options(NamedTuple):
-    """What stands behind the keys."""
+    """The options after the keys."""
 
     weights: list[float]
     join: Join = JOINS[b"SUM"]
     with_scores: bool = False
     limit: int = 0
-    """0: none."""
+    """0 means no limit."""
 
 
 def _sources(ctx: Context, keys: Sequence[bytes], is_read: bool) -> list[Set | SortedSet]:
-    """Return what is at some keys. Raise WrongType."""
+    """Return the sets or sorted sets at some keys. Raise WrongType."""
     values = [*map(ctx.db.get, keys)]
     if not {*map(type, values)} <= {Set, SortedSet, type(None)}:
         raise WrongType
@@ -141,7 +141,7 @@ def _sources(ctx: Context, keys: Sequence[bytes], is_read: bool) -> list[Set | S
 
 
 def _asked(ctx: Context, args: Args, first: int, words: frozenset[bytes]) -> tuple[list[Set | SortedSet], Options]:
-    """Read ``numkeys key … [options]`` from a position on; only some options are known. Raise RequestError."""
+    """Parse ``numkeys key … [options]`` from a position on, allowing the options in ``words``. Raise RequestError."""
     count = integer(args[first])
     if count < 1:
         raise RequestError(f"at least 1 input key is needed for '{args[0].decode().lower()}' command")
@@ -216,7 +216,7 @@ def _join_into(result: SortedSet, pieces: Iterator[list[Scored]], join: Join) ->
 
 
 def _told_later(combination: Combination, values: list[Set | SortedSet], options: Options) -> LongReply:
-    """Return a combination as a long reply. A sorted set of its own puts the members in order."""
+    """Return the result as a long reply. A temporary sorted set puts the members in order."""
     result = SortedSet()
 
     def pieces_of(copies: list[Set | SortedSet]) -> Pieces:

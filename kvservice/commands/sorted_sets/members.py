@@ -1,6 +1,6 @@
-"""Sorted sets, member by member: adding, removing, scores and ranks.
+"""The sorted set commands on single members: add, remove, scores and ranks.
 
-Guarantees: errors are raised before anything changed; a sorted set that loses its last member is gone.
+Guarantees: errors are raised before anything has changed; a sorted set that loses its last member is deleted.
 Reference: the Redis command pages of the sorted set group.
 """
 
@@ -70,7 +70,7 @@ def zadd(ctx: Context, args: Args) -> Reply:
 def _put_some(
     ctx: Context, members: SortedSet, texts: Args, scores: list[float], words: frozenset[bytes]
 ) -> tuple[int, int]:
-    """Do what ``_put_each`` does for ``score member …``, together where that is possible."""
+    """Do what ``_put_each`` does for ``score member …``, in one bulk operation where that is possible."""
     if words:
         return _put_each(ctx, members, zip(texts[1::2], scores, strict=True), words)
     if may_grow_large(ctx, members, texts[1::2]):
@@ -105,7 +105,7 @@ def _check_words(words: frozenset[bytes], pairs: int) -> None:
 def _put_each(
     ctx: Context, members: SortedSet, pairs: Iterable[tuple[bytes, float]], words: frozenset[bytes]
 ) -> tuple[int, int]:
-    """Set scores as the options let it; return how many members are new, and how many have another score, with them."""
+    """Set scores as the options allow; return the number of new members, and that of new or changed ones."""
     added = changed = 0
     for member, score in pairs:
         current = members.get(member)
@@ -121,7 +121,7 @@ def _put_each(
 
 
 def _put_growing(ctx: Context, members: SortedSet, args: Args, first: int, scores: list[float]) -> tuple[int, int]:
-    """Do what ``put_all`` does, but one by one for as long as the sorted set is small."""
+    """Do what ``put_all`` does, but add members one by one until the listpack has become a skiplist."""
     pairs = zip(args[first::2], scores, strict=True)
     one_by_one = changed = 0
     size = len(members)
@@ -133,7 +133,7 @@ def _put_growing(ctx: Context, members: SortedSet, args: Args, first: int, score
 
 
 def _may_become(current: float, score: float, words: frozenset[bytes]) -> bool:
-    """Tell whether the options let a member's score become another one."""
+    """Tell whether the options allow a member's score to change to a new one."""
     if not words:
         return True
     return not (b"NX" in words or (b"GT" in words and score <= current) or (b"LT" in words and score >= current))

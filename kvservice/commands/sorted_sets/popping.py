@@ -1,8 +1,8 @@
-"""Sorted sets: taking away the members with the lowest or highest scores.
+"""ZPOPMIN, ZPOPMAX and ZMPOP: remove the members with the lowest or highest scores.
 
-``popped`` does it for commands that wait for a member, too.
+The blocking commands use ``popped`` too.
 
-Guarantees: errors are raised before anything changed; a sorted set that loses its last member is gone.
+Guarantees: errors are raised before anything has changed; a sorted set that loses its last member is deleted.
 Reference: the Redis command pages of ZPOPMIN, ZPOPMAX and ZMPOP.
 """
 
@@ -32,7 +32,7 @@ command = CommandGroup("sorted-set")
 
 
 def popped(ctx: Context, key: bytes, highest: bool, count: int = 1) -> list[Scored]:
-    """Pop up to ``count`` members, at least one, from the sorted set at a key, if there is one; the outermost first.
+    """Pop up to ``count`` members, at least one, if the key exists; return them in the order of popping.
 
     Hot. Raise WrongType.
     """
@@ -83,7 +83,7 @@ def zpopmax(ctx: Context, args: Args) -> Reply:
 
 
 class Choice(NamedTuple):
-    """What ZMPOP is to pop."""
+    """The arguments of ZMPOP."""
 
     keys: Sequence[bytes]
     highest: bool
@@ -91,7 +91,7 @@ class Choice(NamedTuple):
 
 
 def choice_of(args: Args, first: int) -> Choice:
-    """Read ``numkeys key … MIN|MAX [COUNT count]`` from a position on. Raise RequestError."""
+    """Parse ``numkeys key … MIN|MAX [COUNT count]`` from a position on. Raise RequestError."""
     keys = at_least(1, args[first], "numkeys should be greater than 0")
     end = first + 1 + keys
     highest = ENDS.get(args[end].upper()) if end < len(args) else None

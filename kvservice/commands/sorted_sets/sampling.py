@@ -1,6 +1,6 @@
-"""Sorted sets: members at random, and a walk over all of them.
+"""ZRANDMEMBER and ZSCAN.
 
-Guarantees: what ``picks`` and ``scan_members`` promise.
+Guarantees: those of commands/base/random_members and commands/generic/scan_members.
 Reference: the Redis command pages of ZRANDMEMBER and ZSCAN.
 """
 

@@ -1,6 +1,6 @@
-"""Commands for ranges of sorted sets: reading, counting, copying and removing them.
+"""The commands that read, count, copy and remove ranges of a sorted set.
 
-Guarantees: errors are raised before anything changed; a sorted set that loses its last member is gone.
+Guarantees: errors are raised before anything has changed; a sorted set that loses its last member is deleted.
 Reference: the Redis command pages of ZRANGE, ZRANGESTORE, ZCOUNT, ZREMRANGEBYRANK and their relatives.
 """
 
@@ -27,7 +27,7 @@ command = CommandGroup("sorted-set")
 
 
 def _ranging(span_of: SpanOf | None = None, from_highest: bool | None = None) -> Handler:
-    """Return a command that answers a range; what is None here, options say."""
+    """Return a command that replies with a range. Its options decide the parameters that are None here."""
 
     def run(ctx: Context, args: Args) -> Reply:
         selection = selection_of(args, 2, span_of, from_highest)

@@ -1,6 +1,6 @@
-"""Streams without their groups: what changes their entries, and how many there are.
+"""The stream commands that add, delete and count entries. Consumer groups are in other modules.
 
-Guarantees: errors are raised before anything changed; a stream that loses its last entry stays.
+Guarantees: errors are raised before anything has changed; a stream that loses its last entry still exists.
 Reference: redis/src/t_stream.c; the Redis command pages of the stream group.
 """
 
@@ -65,7 +65,7 @@ def xadd(ctx: Context, args: Args) -> Reply:
 
 
 def _next_id(last_id: int, options: Options, now_ms: int) -> int:
-    """Return the id of an entry behind the last one. Raise RequestError if the id that is asked for is not."""
+    """Return the id for a new entry. Raise RequestError if the requested id is not greater than the last one."""
     if last_id == ID_MAX:
         raise RequestError(EXHAUSTED)
     entry_id = options.entry_id
@@ -162,7 +162,7 @@ def xsetid(ctx: Context, args: Args) -> Reply:
 
 
 def _counters_of(args: Args, last_id: int) -> tuple[int | None, int]:
-    """Return what XSETID says of entries added and of the highest id deleted; None and 0 where it does not."""
+    """Parse ENTRIESADDED and MAXDELETEDID of XSETID; their defaults are None and 0."""
     added, deleted_id = None, 0
     for at in range(3, len(args), 2):
         word = args[at].upper()

@@ -1,6 +1,6 @@
-"""XGROUP: groups of consumers, which share the entries of a stream.
+"""XGROUP: creates, changes and deletes consumer groups and their consumers.
 
-Guarantees: errors are raised before anything changed.
+Guarantees: errors are raised before anything has changed.
 Reference: the Redis command pages of XGROUP; redis/src/t_stream.c, xgroupCommand, for the order of the checks.
 """
 
@@ -28,7 +28,7 @@ NO_KEY: Final = (
 NOT_A_COUNT: Final = "value for ENTRIESREAD must be positive or -1"
 CREATE_ARGUMENTS_MAX: Final = 8
 SETID_ARGUMENTS: Final = (5, 7)
-"""With the options as they are meant; Redis refuses those that are given twice by their number."""
+"""The valid argument counts. Redis refuses a repeated option only because the count is then wrong."""
 HELP_LINES: Final = """
 CREATE <key> <groupname> <id|$> [MKSTREAM] [ENTRIESREAD <count>]
     Add a group that gets the entries behind an id. MKSTREAM makes the stream if there is none;
@@ -151,7 +151,7 @@ def destroy(ctx: Context, args: Args) -> Reply:
     noted(ctx, stream, cost)
     _tell(ctx, b"xgroup-destroy", key)
     if ctx.db.waits is not None:
-        # Who waits in the group is to learn that it is gone.
+        # Wake the clients that are blocked on this group, so that they get an error.
         ctx.db.waits.filled(ctx.db.index, key)
     return 1
 

@@ -1,8 +1,9 @@
-"""XINFO: what there is to know about a stream, its groups and their consumers.
+"""XINFO: describes a stream, its consumer groups and their consumers.
 
-Redis also tells of the tree in which it keeps its nodes of entries. Here as many are told, and one for their root.
+Redis also reports the size of its radix tree. Redan has no such tree, and reports the number of stream nodes plus one
+for the root.
 
-Guarantees: the same figures as in Redis 7.2 after the same commands, but for ``radix-tree-nodes`` of a long stream.
+Guarantees: the same values as in Redis 7.2 after the same commands, except ``radix-tree-nodes`` of a long stream.
 Reference: the Redis command pages of XINFO.
 """
 
@@ -49,7 +50,7 @@ def _stream_at(ctx: Context, key: bytes) -> Stream:
 
 
 def _count_of(args: Args) -> int:
-    """Return how many entries of each kind ``FULL`` or ``FULL COUNT count`` wants to see. Raise RequestError."""
+    """Parse ``FULL [COUNT count]``; return how many entries of each list to show. Raise RequestError."""
     if len(args) not in (4, 6) or args[3].upper() != b"FULL" or (len(args) == 6 and args[4].upper() != b"COUNT"):
         raise bad_syntax("XINFO", args)
     count = integer(args[5]) if len(args) == 6 else SHOWN_COUNT
@@ -57,7 +58,7 @@ def _count_of(args: Args) -> int:
 
 
 def _first_of(pending: IdMap[Held], count: int) -> Iterator[tuple[int, Held]]:
-    """Yield up to so many ids with their values, with a pause between two pieces."""
+    """Yield up to ``count`` ids with their values, pausing between pieces."""
     for places in pieces(range(min(count, len(pending)))):
         yield from pending.items(places[0], len(places)) if places else ()
 

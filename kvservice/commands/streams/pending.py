@@ -1,6 +1,6 @@
-"""What consumers have got and not confirmed: XACK, XPENDING, and XCLAIM and XAUTOCLAIM, which give it to another one.
+"""XACK, XPENDING, XCLAIM and XAUTOCLAIM: the entries that were delivered to consumers and not acknowledged yet.
 
-Guarantees: errors are raised before anything changed. Times are the log's.
+Guarantees: errors are raised before anything has changed. Times are the timestamps of the log.
 Reference: the Redis command pages of these commands; redis/src/t_stream.c for the order of the checks.
 """
 
@@ -25,10 +25,10 @@ from kvservice.structures.streams import ID_MAX, Delivery, Group
 from persistence.compiled import load
 
 PIECE: Final = 100
-"""So many deliveries are looked at together."""
+"""Pending entries are read in pieces of this size."""
 CLAIMED_COUNT: Final = 100
 LOOKED_AT_FACTOR: Final = 10
-"""XAUTOCLAIM looks at so many times as many entries as it may claim."""
+"""XAUTOCLAIM scans at most this many entries for each one that it may claim."""
 COUNT_MAX: Final = INT64_MAX // 16
 BAD_COUNT: Final = "COUNT must be > 0"
 _OF_NAMED: Final = "O(N) where N is the number of IDs named"
@@ -122,7 +122,7 @@ def _pending_in(ctx: Context, group: Group, wanted: PendingRange) -> Reply:
 def _deliveries(
     group: Group, first: int, last: int = ID_MAX, consumer: bytes | None = None
 ) -> Iterator[tuple[int, Delivery]]:
-    """Yield what is pending from an id to another, of one consumer or of all; the group may change meanwhile."""
+    """Yield the pending entries in a range of ids, of one consumer or of all. The group may change meanwhile."""
     while first <= last:
         if consumer is None:
             piece = group.pending.between(first, last, PIECE)
@@ -140,20 +140,20 @@ def _deliveries(
 
 
 class Terms(NamedTuple):
-    """How a consumer takes over entries."""
+    """The parameters of a claim."""
 
     idle_ms: int
-    """Who has had an entry for less time keeps it."""
+    """An entry that has been idle for less than this is not claimed."""
     wants_ids: bool
-    """Whether the ids are all that is answered; then the entries do not count as given out once more."""
+    """JUSTID: the reply has only the ids, and the delivery count is not raised."""
     time_ms: int
-    """When they count as given out."""
+    """The new delivery time."""
     times: int = -1
-    """How often they count as given out; -1: once more than before."""
+    """The new delivery count; -1 raises it by one."""
 
 
 class Claim:
-    """A consumer who takes over what others have."""
+    """One XCLAIM or XAUTOCLAIM in progress."""
 
     def __init__(self, ctx: Context, args: Args, stream: Stream, group: Group, terms: Terms) -> None:
         self.claimed: list[Reply] = []
@@ -168,7 +168,7 @@ class Claim:
         self._cost = stream.cost
 
     def take(self, entry_id: int, delivery: Delivery | None) -> None:
-        """Take over an entry, which somebody has or nobody; forget it if the stream has it no more."""
+        """Claim an entry, pending or not. If it was deleted from the stream, drop it from the pending entries."""
         stream, group, terms = self._stream, self._group, self._terms
         texts = stream.texts_of(entry_id)
         if texts is None:
@@ -189,7 +189,7 @@ class Claim:
         self.claimed += [shown(entry_id)] if terms.wants_ids else entries_shown([(entry_id, texts)])
 
     def end(self) -> int:
-        """Account for what was done; return how many entries that were."""
+        """Update the accounting; return the number of entries that were claimed or dropped."""
         changes = len(self.claimed) + len(self.deleted)
         if changes:
             noted(self._ctx, self._stream, self._cost, changes)
@@ -227,14 +227,14 @@ def xclaim(ctx: Context, args: Args) -> Reply:
 
 
 class ClaimOptions:
-    """What XCLAIM was asked for besides the entries."""
+    """The options of XCLAIM."""
 
     def __init__(self, now_ms: int) -> None:
         self.time_ms = now_ms
         self.times = -1
         self.last_id = 0
         self.is_forced = False
-        """Whether it also takes entries that nobody has."""
+        """FORCE: also claim entries that are not pending."""
         self.wants_ids = False
 
 

@@ -1,6 +1,6 @@
-"""Ranges of a stream's entries by their ids.
+"""XRANGE and XREVRANGE.
 
-Guarantees: the errors of Redis 7.2, in its order.
+Guarantees: the errors of Redis 7.2, in the same order.
 Reference: redis/src/t_stream.c, xrangeGenericCommand.
 """
 
@@ -24,14 +24,14 @@ from kvservice.structures.id_map import ALL
 from kvservice.structures.stream_nodes import Entries
 
 PIECE: Final = 100
-"""Entries of a long reply that are made at a time. Each has several texts."""
+"""A long reply is built in pieces of this many entries. It is small because each entry has several fields."""
 _OF_RETURNED: Final = "O(N) where N is the number of entries returned"
 
 command = CommandGroup("stream")
 
 
 def _count_of(args: Args) -> int:
-    """Return how many entries a command asks for behind its range."""
+    """Parse the COUNT option after the range."""
     count = ALL
     for at in range(4, len(args), 2):
         if args[at].upper() != b"COUNT" or at + 1 == len(args):

@@ -1,9 +1,9 @@
-"""XREAD: what came into some streams behind the ids that a client knows, at once or when it comes.
+"""XREAD: reads the entries of some streams after given ids, and may block until there are some.
 
-``Reading`` reads the arguments of XREADGROUP as well.
+``Reading`` parses the arguments of XREADGROUP as well.
 
-Guarantees: the errors of Redis 7.2, in its order. An entry goes to all who wait for it.
-Leaves to the caller: who waits, and until when (state_machine/tables/blocked_clients).
+Guarantees: the errors of Redis 7.2, in the same order. A new entry goes to all clients that are blocked on it.
+Leaves to the caller: blocking clients and timing them out (state_machine/tables/blocked_clients).
 Reference: redis/src/t_stream.c, xreadCommand.
 """
 
@@ -37,19 +37,19 @@ command = CommandGroup("stream")
 
 
 class Reading:
-    """The words of an XREAD or XREADGROUP."""
+    """The parsed arguments of XREAD or XREADGROUP."""
 
     __slots__ = ("block_ms", "consumer", "count", "group", "ids_at", "keeps_pending", "keys")
 
     def __init__(self, args: Args) -> None:
         self.block_ms: int | None = None
-        """How long it waits; 0 = for ever, None = not at all."""
+        """How long it blocks; 0 means for ever, and None not at all."""
         self.count = ALL
-        """Most entries of each stream."""
+        """The most entries to return from each stream."""
         self.group: bytes | None = None
         self.consumer = b""
         self.keeps_pending = True
-        """Whether the group remembers who got an entry; not with NOACK."""
+        """Whether delivered entries become pending; False with NOACK."""
         self.keys: Sequence[bytes] = ()
         self.ids_at = 0
         """Where the ids begin, one for each key."""
@@ -58,7 +58,7 @@ class Reading:
         self._check(of_group)
 
     def _check(self, of_group: bool) -> None:
-        """Raise RequestError if a word is missing."""
+        """Raise RequestError if STREAMS or GROUP is missing."""
         if not self.keys:
             raise RequestError(SYNTAX_ERROR)
         if of_group and self.group is None:
@@ -100,7 +100,7 @@ class Reading:
 
 
 def reading_of(args: Args) -> Reading:
-    """Return the words of a command. Consumers send the same ones again and again, so short ones are remembered."""
+    """Parse a command. Consumers send the same one again and again, so short ones are cached."""
     return _remembered(tuple(args)) if sum(map(len, args)) <= REMEMBERED_BYTES_MAX else Reading(args)
 
 
@@ -123,7 +123,7 @@ def _block_ms_of(text: bytes) -> int:
 
 
 def keys_behind_streams(args: Args) -> Sequence[bytes]:
-    """Return the keys of an XREAD or XREADGROUP; none if it has no proper ones."""
+    """Return the keys of an XREAD or XREADGROUP; none if its arguments are invalid."""
     try:
         return Reading(args).keys
     except RequestError:
@@ -136,8 +136,8 @@ def block_ms_of(args: Args) -> int:
 
 
 def waits(args: Args) -> bool:
-    """Tell whether an XREAD or XREADGROUP has BLOCK, and no error that shows before any key is looked at."""
-    # Most have no such word, and need no second look.
+    """Tell whether an XREAD or XREADGROUP has BLOCK and valid arguments."""
+    # Most calls have no BLOCK, and need not be parsed here.
     if BLOCK not in [word.upper() for word in args if len(word) == len(BLOCK)]:
         return False
     try:
@@ -183,16 +183,16 @@ def xread(ctx: Context, args: Args) -> Reply:
 
 
 def entries_after(ctx: Context, stream: Stream, known: int, count: int) -> list[Reply]:
-    """Return up to ``count`` entries behind an id, for a command that changes nothing. Hot."""
+    """Return up to ``count`` entries after an id, for a read-only command. Hot."""
     return in_pieces(partial(answered_after, stream.entries), known, count, ctx.expect)
 
 
 def in_pieces(
     read: Callable[[int, int], list[Reply]], behind: int, count: int, expect: Callable[[int], None] | None = None
 ) -> list[Reply]:
-    """Return ``read(behind, count)``, up to so many entries behind an id, with a pause between two pieces.
+    """Return ``read(behind, count)``, the entries after an id, reading them in pieces with pauses between.
 
-    ``expect`` is told before each pause how many there are by then.
+    Before each pause, ``expect`` is called with the number of entries so far.
     """
     entries = read(behind, min(count, PIECE))
     got = len(entries)

@@ -1,10 +1,10 @@
-"""XREADGROUP: consumers read what is new to their group, or again what they have not confirmed.
+"""XREADGROUP: delivers new entries of a group to a consumer, or repeats those that it has not acknowledged.
 
-With BLOCK it waits if there is nothing new (state_machine/tables/blocked_clients). Who waits gets each entry that
-nobody else of the group got before, in the order in which the clients came. What a client was given that had left by
-then stays pending for its consumer, as in Redis: another one may claim it.
+With BLOCK it waits for new entries (state_machine/tables/blocked_clients). Blocked clients are served in the order in
+which they arrived, and each entry goes to one consumer of the group. As in Redis, an entry that was delivered to a
+client which has disconnected stays pending for its consumer, and another one may claim it.
 
-Guarantees: errors are raised before anything changed.
+Guarantees: errors are raised before anything has changed.
 Reference: the Redis command page of XREADGROUP; redis/src/t_stream.c, xreadCommand, for the order of the checks.
 """
 
@@ -32,7 +32,7 @@ NO_END: Final = (
     "a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
 )
 NEW: Final = ID_MAX
-"""Stands for ``>``. In Redis it does so as well when it is written as an id."""
+"""Stands for ``>``. As in Redis, the highest possible id means the same."""
 
 command = CommandGroup("stream")
 
@@ -78,7 +78,7 @@ if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_co
 
 
 def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
-    """Return the id behind which a consumer wants to read; raise an error if it cannot."""
+    """Return the id after which a consumer wants to read. Raise an error if the group or the id is invalid."""
     group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
     if text == b"$":
         raise RequestError(NO_END)
@@ -86,7 +86,7 @@ def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
 
 
 def _left(ctx: Context, reading: Reading, key: bytes, behind: int) -> int:
-    """Return how many entries of a stream there are to read, up to what makes a command long."""
+    """Return how many entries of a stream there are to read, counting no further than a long command's size."""
     stream = found(ctx, key, Stream)
     assert stream is not None, "``_behind`` has found it"
     group = stream.groups[reading.group or b""]
@@ -97,7 +97,7 @@ def _left(ctx: Context, reading: Reading, key: bytes, behind: int) -> int:
 
 
 def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, behind: int, count: int) -> list[Reply]:
-    """Give out entries that are new to a group. Hot."""
+    """Deliver entries that are new to a group. Hot."""
     entries = stream.entries.between(behind + 1, ID_MAX, count)
     ids = [entry_id for entry_id, _ in entries]
     if not ids:
@@ -111,7 +111,7 @@ def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, behind: i
 
 
 def _again(ctx: Context, stream: Stream, group: Group, name: bytes, behind: int, count: int) -> list[Reply]:
-    """Return what a consumer has not confirmed; an entry that was deleted has no texts."""
+    """Return a consumer's pending entries; a deleted entry has no fields."""
     ids = [entry_id for entry_id, _ in group.consumers[name].pending.between(behind + 1, ID_MAX, count)]
     bodies = stream.entries.values_of(ids)
     there = [(entry_id, body) for entry_id, body in zip(ids, bodies, strict=True) if body is not None]

@@ -22,13 +22,13 @@ from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
 bits_compiled: Final = load("kvservice.commands.strings.bits_compiled")
-"""The loop over very many operations; None where Python does it."""
+"""The compiled loop over many operations; None without compiled modules."""
 COMPILED_ARGUMENTS_MIN: Final = 16
-"""For fewer the compiled loop brings nothing."""
+"""With fewer arguments the compiled loop is no faster."""
 BAD_TYPE: Final = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 UINT64_MAX: Final = (1 << 64) - 1
 ARGUMENTS: Final = {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}
-"""What follows each word, at least."""
+"""The number of arguments that each operation needs."""
 _COST: Final = "O(N) where N is the number of integers named"
 
 command = CommandGroup("bitmap")
@@ -76,7 +76,7 @@ def width_of(text: bytes) -> Width:
 
 
 def operations_of(args: Args, position: int = 2) -> list[Operation]:
-    """Read the operations from a position on. Raise RequestError."""
+    """Parse the operations from a position on. Raise RequestError."""
     operations: list[Operation] = []
     overflow = b"WRAP"
     while position < len(args):
@@ -113,7 +113,7 @@ def set_field(buffer: bytearray, offset: int, width: Width, number: int) -> None
 
 
 def fitted(number: int, operation: Operation) -> int | None:
-    """Return ``number`` as the operation's overflow rule makes it fit, or None if it must not be stored."""
+    """Apply the operation's overflow rule to a number; None means that it must not be stored."""
     width = operation.width
     if width.lowest <= number <= width.highest:
         return number
@@ -137,7 +137,7 @@ def set_operand(operation: Operation) -> int:
 
 
 def change(buffer: bytearray, operation: Operation) -> tuple[int | None, bool]:
-    """Run a GET, SET or INCRBY; return its reply, and whether the integer is another one now."""
+    """Run a GET, SET or INCRBY; return its reply, and whether the integer has changed."""
     old = field_at(buffer, operation.offset, operation.width)
     if operation.word == b"GET":
         return old, False
@@ -156,7 +156,7 @@ def read_only(ctx: Context, key: bytes, operations: list[Operation]) -> Reply:
 
 
 def check_bitfield(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if BITFIELD would make a string too long, or is no BITFIELD."""
+    """Raise RequestError if BITFIELD would make a string too long, or has invalid arguments."""
     if length_written(args) > bytes_max:
         raise RequestError(BAD_BIT_OFFSET)
 
@@ -199,7 +199,7 @@ def bitfield(ctx: Context, args: Args) -> Reply:
     replies: list[Reply] = []
     for operation in operations:
         reply, is_new = change(buffer, operation)
-        # A string that became longer makes a change of every integer that was stored, as in Redis.
+        # As in Redis, every stored integer counts as a change if the string grew.
         changes += is_new or (is_longer and reply is not None and operation.word != b"GET")
         replies.append(reply)
     _changed(ctx, key, changes, before, is_longer)
@@ -207,7 +207,7 @@ def bitfield(ctx: Context, args: Args) -> Reply:
 
 
 def _changed(ctx: Context, key: bytes, changes: int, before: int, is_longer: bool) -> None:
-    """Count how many integers were changed, and tell of it. Redis says nothing of a string that only became longer."""
+    """Count the changed integers and send the notification. Redis sends none if the string only grew."""
     ctx.db.changes = changes
     if changes > before:
         ctx.db.signal_modified(key)

@@ -23,10 +23,10 @@ from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
 bits_compiled: Final = load("kvservice.commands.strings.bits_compiled")
-"""The loops over long strings; None where Python does it."""
+"""The compiled loops over long strings; None without compiled modules."""
 OPERATIONS: Final = (b"AND", b"OR", b"XOR")
 COMBINED_BYTES_MAX: Final = 1024 * 1024 * 1024
-"""What BITOP reads at most, each string as often as it is named: half a second on a busy machine."""
+"""The most that BITOP reads, counting each string as often as it is named: half a second on a busy machine."""
 BAD_BIT: Final = "bit is not an integer or out of range"
 PIECE_BYTES: Final = 64 * 1024
 """BITPOS and BITOP take this much at a time: an early hit costs little, and 16 MiB are combined in half the time."""
@@ -39,7 +39,7 @@ command = CommandGroup("bitmap")
 
 
 def check_setbit(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if SETBIT would make a string too long, or is no SETBIT."""
+    """Raise RequestError if SETBIT would make a string too long, or has invalid arguments."""
     if bit_offset(args[2]) >= bytes_max * 8:
         raise RequestError(BAD_BIT_OFFSET)
 
@@ -217,9 +217,9 @@ def bitop(ctx: Context, args: Args) -> Reply:
 
 
 def combined(operation: bytes, sources: list[bytes | bytearray], size: int) -> bytearray:
-    """Return the strings combined bit by bit: a bytearray, as Redis stores the result raw, whatever its length.
+    """Combine strings bit by bit. The result is a bytearray, because Redis gives it the raw encoding at any length.
 
-    Little-endian integers make the padding of shorter strings no work.
+    With little-endian integers, shorter strings need no padding.
     """
     if operation == b"NOT" and bits_compiled is not None:
         operation, sources = b"XOR", [bytearray(b"\xff") * size, sources[0]]

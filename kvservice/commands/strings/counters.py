@@ -1,7 +1,7 @@
-"""Counters: strings that spell numbers.
+"""The counter commands, on strings that hold a number.
 
-Guarantees: integers are 64 bits wide and never wrap; floats are calculated as Redis does (``long_double``). The key
-keeps its deadline.
+Guarantees: integers have 64 bits and never wrap; floats are calculated as in Redis (``long_double``). The key keeps its
+TTL.
 Reference: the Redis command pages of INCR, DECR, INCRBY, DECRBY and INCRBYFLOAT.
 """
 
@@ -66,7 +66,7 @@ def decrby(ctx: Context, args: Args) -> Reply:
 
 
 def long_double_of(text: bytes) -> long_double.LongDouble | None:
-    """Return the number that ``text`` spells, None for infinity. Raise RequestError."""
+    """Parse a number; None stands for infinity. Raise RequestError."""
     try:
         return long_double.parse(text)
     except ValueError:

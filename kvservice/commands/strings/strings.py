@@ -33,14 +33,14 @@ from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
 plain: Final = load("kvservice.state_machine.fast_path")
-"""The compiled loops over a database; None where Python does it."""
+"""The compiled loops over a database; None without compiled modules."""
 _OF_PART: Final = "O(N) where N is the number of bytes returned"
 
 command = CommandGroup("string")
 
 
 def get_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
-    """Answer GETs that came together: 0.3 us less for each than one by one, of 1.3 us in all."""
+    """Answer a batch of GETs. That saves 0.3 us of the 1.3 us that each takes on its own."""
     if ctx.on_miss is not None:
         return None
     if plain is not None:
@@ -71,7 +71,7 @@ def get(ctx: Context, args: Args) -> Reply:
 
 
 def get_each(ctx: Context, commands: list[Args]) -> list[Reply] | None:
-    """Do what the compiled loop does."""
+    """The Python fallback of the compiled loop."""
     values, expires, now_ms = ctx.db.values, ctx.db.expires, ctx.clock.now_ms
     replies: list[Reply] = []
     append = replies.append
@@ -96,7 +96,7 @@ def get_each(ctx: Context, commands: list[Args]) -> list[Reply] | None:
 
 
 def set_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
-    """Store strings without options that came together."""
+    """Run a batch of SETs without options."""
     if len(commands[0]) != 3:
         return None
     _set_all(ctx, commands)
@@ -104,7 +104,7 @@ def set_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
 
 
 def _set_all(ctx: Context, commands: Sequence[Args]) -> None:
-    """Store the text of each command ``SET key text``. The compiled loop knows no fork."""
+    """Run each ``SET key value``. The compiled loop cannot work on a fork of the database."""
     if plain is not None and type(ctx.db) is Database:
         plain.set_all(ctx.db, commands)
     elif ctx.on_event is None:
@@ -376,7 +376,7 @@ def getrange(ctx: Context, args: Args) -> Reply:
     raw = raw_of(read_string(ctx, args[1]))
     if first < 0 and last < 0 and first > last:
         return b""
-    # A last position before the string means its first byte, not an empty range: so it is in Redis.
+    # As in Redis, an end before the start of the string means its first byte, and not an empty range.
     first = max(first + len(raw), 0) if first < 0 else first
     last = max(last + len(raw), 0) if last < 0 else last
     return bytes(raw[first : last + 1])
@@ -389,7 +389,7 @@ command.add(
 
 
 def check_setrange(args: Args, _length_of: Callable[[bytes], int], bytes_max: int) -> None:
-    """Raise RequestError if SETRANGE would make a string too long, or is no SETRANGE."""
+    """Raise RequestError if SETRANGE would make a string too long, or has invalid arguments."""
     if args[3] and (offset := integer(args[2])) >= 0:
         check_length(offset, len(args[3]), bytes_max)
 

@@ -1,9 +1,9 @@
-"""ACL: users and their rights.
+"""The ACL commands.
 
-Users are part of the replicated state: a change is one entry of the log, so every node agrees at once. SAVE and LOAD
-are about the aclfile (process/user_files). ACL LOG is about the node that is asked.
+Users are part of the replicated state: a change is one log entry, so all nodes agree on it. ACL SAVE and LOAD work on
+the aclfile (process/user_files). ACL LOG shows only the node that is asked.
 
-Guarantees: passwords leave this node as digests only.
+Guarantees: passwords leave this node only as hashes.
 Reference: the Redis command pages of ACL; texts of redis-server 7.2.
 """
 
@@ -25,9 +25,9 @@ from kvservice.node.ports import ServerCall
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, SetReply
 from kvservice.protocol.table import Args, Plane, leaf
 
-LOOK_SECONDS: Final = 0.005
-LOOKS_MAX: Final = 400
-"""So often a node looks whether it knows what the cluster has agreed on."""
+POLL_SECONDS: Final = 0.005
+POLLS_MAX: Final = 400
+"""How many times a node polls for a committed change to be applied locally."""
 BITS: Final = 256
 BITS_MAX: Final = 4096
 LOG_COUNT: Final = 10
@@ -63,7 +63,7 @@ command = CommandGroup("server", plane=Plane.SERVER)
 
 
 class Change:
-    """One change of a user, which the log has to take."""
+    """One change of a user, made by a compare-and-set in the log."""
 
     def __init__(self, call: ServerCall, name: bytes, change: Callable[[User], None] | None) -> None:
         # change: None removes the user.
@@ -71,12 +71,12 @@ class Change:
         self._rights = call.node.rights
         self._name = name
         self._change = change
-        self._looks = 0
+        self._polls = 0
         self._wanted = b""
         self.pending = Pending()
 
     def begin(self) -> Pending:
-        """Make the change; the reply is 1, or 0 if there was nothing to remove. Raise RequestError."""
+        """Start the change; the reply is 1, or 0 if there was no user to delete. Raise RequestError."""
         if self._rights.expected:
             # The users of the aclfile are on their way into the log, and would undo the change.
             self._wait_for(lambda: not self._rights.expected, self._again)
@@ -103,17 +103,17 @@ class Change:
         elif reply:
             self._wait_for(lambda: self._rights.rules_of(self._name) == self._wanted, self._end)
         else:
-            # Somebody else was quicker, or this node is behind: it looks at the user as it is by then.
+            # Another change came first, or this node is behind: try again from the user's current rules.
             self._wait_for(lambda: True, self._again)
 
     def _wait_for(self, is_so: Callable[[], bool], act: Callable[[], None]) -> None:
-        self._looks += 1
-        if self._looks > LOOKS_MAX:
+        self._polls += 1
+        if self._polls > POLLS_MAX:
             self.pending.resolve(ErrorReply(Overloaded("the user is being changed by others")))
-        elif self._looks > 1 and is_so():
+        elif self._polls > 1 and is_so():
             act()
         else:
-            self._call.service.after(LOOK_SECONDS, lambda: self._wait_for(is_so, act))
+            self._call.service.after(POLL_SECONDS, lambda: self._wait_for(is_so, act))
 
     def _again(self) -> None:
         try:
@@ -126,7 +126,7 @@ class Change:
 
 
 def _without_password(rule: bytes) -> bytes:
-    """Return a rule with the digest in place of a password."""
+    """Return a rule with the hash in place of a password."""
     if rule[:1] not in (b">", b"<"):
         return rule
     return (b"#" if rule[:1] == b">" else b"!") + digest_of(rule[1:])

@@ -1,7 +1,7 @@
-"""CLIENT: what a connection tells of itself, and what one connection may do to others.
+"""The CLIENT commands: describe and configure the own connection, and list, pause or unblock others.
 
-Guarantees: CLIENT LIST has the fields of Redis 7.2 in its order; what this server does not have (subscriptions,
-    transactions, tracking) shows the value that Redis shows when it is unused.
+Guarantees: CLIENT LIST has the fields of Redis 7.2 in the same order. A field about something that Redan lacks has the
+value that Redis shows when it is unused.
 Reference: the Redis command pages of CLIENT; texts of redis-server 7.
 """
 

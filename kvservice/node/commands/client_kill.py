@@ -22,7 +22,7 @@ KNOWN_USERS: Final = (b"default",)
 
 
 def client_type(word: bytes) -> str:
-    """Return the kind of session that a TYPE option names. Raise RequestError."""
+    """Parse the value of a TYPE option. Raise RequestError."""
     kind = _KINDS.get(word.upper())
     if kind is None:
         raise RequestError(f"Unknown client type '{word.decode('utf-8', 'surrogateescape')}'")
@@ -30,12 +30,12 @@ def client_type(word: bytes) -> str:
 
 
 def kind_of(session: Session) -> str:
-    """Return the kind of a session, as a TYPE option names it."""
+    """Return a session's client type, as the TYPE option names it."""
     return "pubsub" if session.subscribed_names else session.kind
 
 
 class KillFilter:
-    """The connections that a KILL means: those that match every option that was given."""
+    """The filters of CLIENT KILL. A connection is closed if it matches all that were given."""
 
     def __init__(self) -> None:
         self.id: int | None = None
@@ -47,7 +47,7 @@ class KillFilter:
         self.spares_caller = True
 
     def matches(self, session: Session, caller: Session, now_s: float) -> bool:
-        """Tell whether ``session`` is meant; ``now_s`` is the loop's time."""
+        """Tell whether a session matches; ``now_s`` is the loop's time."""
         return not (
             (self.spares_caller and session is caller)
             or (self.id is not None and session.id != self.id)

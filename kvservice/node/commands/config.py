@@ -1,11 +1,11 @@
-"""CONFIG: settings under Redis's names.
+"""The CONFIG commands: settings under their Redis names.
 
-Guarantees: CONFIG GET answers every name that Redis knows, and what is true of this server. CONFIG SET changes all or
-    nothing; it accepts what CONFIG GET gives, because tools write back what they read, and what has no meaning here
-    (node/config_names). What has to be the same on all nodes is changed for the whole cluster, by an entry,
-    and counts before the settings that a node was started with. While a member cannot read that entry, what the leader
-    decides for all is fixed in a cluster of several: set on one, it would change with every leader.
-Leaves to the service: acting on fields that changed (``config_changed``).
+Guarantees: CONFIG GET answers every name that Redis knows, with a value that is true of this server. CONFIG SET changes
+all settings or none. It accepts whatever CONFIG GET returns, because tools write back what they read, and settings that
+have no meaning here (node/config_names). Settings that must be equal on all nodes are changed by a log entry, and then
+override the values that a node was started with. Until every member can read that entry, a cluster refuses to change
+the settings that the leader applies for all, because they would change with every leader.
+Leaves to the caller: acting on changed settings (``config_changed``).
 Reference: the Redis command pages of CONFIG; texts of redis-server 7.
 """
 
@@ -49,7 +49,7 @@ OF_THE_CLUSTER: Final = (
 OLD_LEADERS: Final = {"maxmemory": OF_THE_CLUSTER, "maxmemory-policy": OF_THE_CLUSTER}
 """What is refused in a cluster below SHARED_LEVEL."""
 SHARED_LEVEL: Final = 2
-"""The feature level from which on settings of the cluster are in its state."""
+"""The feature level from which cluster-wide settings are part of the replicated state."""
 
 HELP: Final = """
 GET <pattern> [<pattern> ...]
@@ -78,7 +78,7 @@ def get(call: ServerCall, args: Args) -> Reply:
     for pattern in args[2:]:
         plain = pattern.lower().decode("utf-8", "surrogateescape")
         if plain in values:
-            found[pattern] = _encode(values[plain])  # spelled as the client did, which looks for it like that
+            found[pattern] = _encode(values[plain])  # in the client's spelling, under which it looks it up
             continue
         matches = matcher(pattern.lower())
         found |= {name.encode(): _encode(value) for name, value in values.items() if matches(name.encode())}
@@ -100,12 +100,12 @@ def current_settings(node: ThisNode) -> dict[str, str]:
 
 
 class _Wanted:
-    """What one CONFIG SET asks for; making it checks every pair, and our own settings together as well."""
+    """The changes of one CONFIG SET. The constructor validates each pair, and Redan's own settings in combination."""
 
     def __init__(self, node: ThisNode, pairs: Sequence[tuple[str, str]]) -> None:
         self._node = node
         self.of_cluster: dict[str, str] = {}
-        """Values for all nodes, "" to end what was set before."""
+        """Cluster-wide values; an empty one removes an earlier value."""
         self._percentiles: tuple[float, ...] | None = None
         is_shared = node.machine.level >= SHARED_LEVEL
         settings: list[tuple[str, str]] = []
@@ -157,7 +157,7 @@ class _Wanted:
             raise RequestError(f"Unknown option or number of arguments for CONFIG SET - '{name}'")
 
     def change_node(self) -> Reply:
-        """Change what this node has for itself."""
+        """Change the settings that belong to this node only."""
         node = self._node
         try:
             changed = change_redis_settings(node.config, self._of_node)
@@ -170,13 +170,13 @@ class _Wanted:
         return OK
 
 
-LOOK_SECONDS: Final = 0.002
-LOOKS_MAX: Final = 500
-"""A node that is so far behind the leader answers before it has the new values."""
+POLL_SECONDS: Final = 0.002
+POLLS_MAX: Final = 500
+"""A node that has not applied the change after this many polls replies without waiting longer."""
 
 
 def _read_threshold(name: str, value: str) -> str:
-    """Return a threshold as Redis prints it. An empty value ends what was set before."""
+    """Parse an encoding limit and return it as Redis prints it. An empty value removes an earlier one."""
     if not value:
         return value
     least = -(2**31) if name == "list-max-listpack-size" else 0
@@ -190,7 +190,7 @@ def _read_threshold(name: str, value: str) -> str:
 
 
 def _read_letters(value: str, is_shared: bool) -> str:
-    """Return the classes of keyspace events as Redis prints them."""
+    """Parse the classes of keyspace notifications and return them as Redis prints them."""
     try:
         letters = letters_of(value)
     except ValueError as error:
@@ -201,7 +201,7 @@ def _read_letters(value: str, is_shared: bool) -> str:
 
 
 def _check_tuning(name: str, value: str) -> None:
-    """Raise RequestError for a value that is none of the kind that the name has in Redis."""
+    """Raise RequestError if a value is not of the type that the setting has in Redis."""
     present = TUNING[name]
     if name == "save":
         words = value.split()
@@ -271,13 +271,13 @@ def set_(call: ServerCall, args: Args) -> Reply | Pending:
         if isinstance(replies[0], ErrorReply):
             pending.resolve(replies[0])
         else:
-            settle(LOOKS_MAX)
+            settle(POLLS_MAX)
 
     def settle(looks: int) -> None:
         """Answer once this node has the values, or somebody has changed them again: CONFIG GET may be next."""
         here = call.node.cluster_settings.values
         if looks and any(here.get(name, "") != value for name, value in wanted.of_cluster.items()):
-            call.service.after(LOOK_SECONDS, partial(settle, looks - 1))
+            call.service.after(POLL_SECONDS, partial(settle, looks - 1))
         else:
             pending.resolve(wanted.change_node())
 

@@ -20,7 +20,7 @@ from kvservice.protocol.table import Args, Plane
 from kvservice.state_machine.context import Context
 
 REDIS_VERSION: Final = "7.2.5"
-"""The version whose behaviour we follow; clients and libraries decide by it what they may send."""
+"""The Redis version whose behaviour Redan follows. Clients decide by it which commands they may send."""
 _AT_ANY_TIME = "noscript loading stale fast no_auth allow_busy"
 
 command = CommandGroup("connection", plane=Plane.SERVER)
@@ -71,7 +71,7 @@ def auth(call: ServerCall, args: Args) -> Reply | Pending:
 
 
 def refused(call: ServerCall) -> Reply | Pending:
-    """Answer that the password is wrong: the later, the more often the same machine was wrong."""
+    """Reply that the password is wrong, with a delay that grows with the failures from the same host."""
     seconds = call.node.rights.delay_seconds(call.session.address)
     if not seconds:
         raise WrongPassword

@@ -1,10 +1,10 @@
-"""DEBUG: what tests of clients and tools ask for; off unless ``enable_debug_command`` allows it.
+"""The DEBUG subcommands that test suites and tools use; refused unless ``enable_debug_command`` allows them.
 
-Guarantees: DEBUG SLEEP holds the commands of clients and nothing else: probes, metrics and peers are served meanwhile.
-What is read or written goes the way of any other read or write; DIGEST and RELOAD look at the node that is asked,
-DIGEST once it has applied what the leader had committed, unless reads may be stale. The rest is local to the node and
-ends with it.
-Leaves to the service: walking and reloading the keyspace (dispatch/slicing/dataset_walks, snapshots/reload).
+Guarantees: DEBUG SLEEP holds up only the commands of clients; probes, metrics and peers are still served. Reads and
+writes take the same path as any others. DIGEST and RELOAD work on the node that is asked; unless reads may be stale,
+DIGEST first waits until that node has applied what the leader had committed. All other effects are local to the node
+and end when it stops.
+Leaves to the caller: scanning and reloading the keyspace (dispatch/slicing/dataset_walks, snapshots/reload).
 Reference: Redis `debug.c`; texts of redis-server 7.
 """
 
@@ -30,11 +30,11 @@ SLEEP_SECONDS_MAX: Final = 3600
 """A longer sleep is a typing error: nothing but a restart would end it."""
 
 CATCH_UP_SECONDS: Final = 30.0
-"""For a follower to apply what the leader had committed when DIGEST came."""
-LOOK_SECONDS: Final = 0.002
+"""How long DIGEST waits for a follower to apply what the leader had committed."""
+POLL_SECONDS: Final = 0.002
 POPULATE_KEYS: Final = 500
 POPULATE_BYTES: Final = 256 * 1024
-"""What one entry of the log brings of POPULATE: about a millisecond of work."""
+"""The most that one log entry of POPULATE adds: about a millisecond of work."""
 POPULATE_TEXT_BYTES: Final = 127
 """Longer names of keys are cut, as in Redis."""
 PACKED_THRESHOLD_MAX: Final = (1 << 32) - (1 << 20)
@@ -148,7 +148,7 @@ def error(_call: ServerCall, args: Args) -> Reply:
 def digest(call: ServerCall, _args: Args) -> Pending:
     """Answer the digest of this node's keys, once it has what was committed when the command came."""
     consensus, service, pending = call.node.consensus, call.service, Pending()
-    looks_left = int(CATCH_UP_SECONDS / LOOK_SECONDS)
+    looks_left = int(CATCH_UP_SECONDS / POLL_SECONDS)
 
     # The leader tells the last entry that it has committed (POSITION). This node may be behind: it looks again until it
     # has applied that entry, and only then computes the digest.
@@ -160,7 +160,7 @@ def digest(call: ServerCall, _args: Args) -> Pending:
             service.digest(pending)
         elif looks_left:
             looks_left -= 1
-            service.after(LOOK_SECONDS, lambda: look(index))
+            service.after(POLL_SECONDS, lambda: look(index))
         else:
             late = f"entry {index} is not applied here within {CATCH_UP_SECONDS:g} seconds"
             pending.resolve(ErrorReply(RequestError(late)))
@@ -227,7 +227,7 @@ def populate(call: ServerCall, args: Args) -> Pending:
     step = min(POPULATE_KEYS, max(1, POPULATE_BYTES // max(value_bytes, 1)))
     done = 0
 
-    # Each part is asked for when the one before is answered, so that writes of others go between them.
+    # Each part is submitted when the one before is answered, so that other clients' writes can run between them.
     def go_on(replies: list[Reply]) -> None:
         nonlocal done
         failed = next((reply for reply in replies if isinstance(reply, ErrorReply)), None)
@@ -310,4 +310,4 @@ SUBCOMMANDS: Final[dict[bytes, tuple[ServerHandler, int, int]]] = {
     b"SET-DISABLE-DENY-SCRIPTS": (accepted, 3, 3),
     b"SLEEP": (sleep, 3, 3),
 }
-"""Function, and the least and largest number of words."""
+"""The function of each subcommand, and its least and greatest number of arguments."""

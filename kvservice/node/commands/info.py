@@ -1,4 +1,4 @@
-"""INFO: the figures of a node (node/info_fields) in Redis's form, one a line.
+"""INFO: prints the fields of node/info_fields in Redis's format, one on each line.
 
 Reference: the Redis command page of INFO.
 """

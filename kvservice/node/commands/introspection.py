@@ -1,6 +1,6 @@
-"""COMMAND: the command table, as clients read it.
+"""The COMMAND commands: describe the command table to clients.
 
-Guarantees: everything is read from the table; nothing is told here that dispatch does not act upon.
+Guarantees: everything is read from the same table that dispatch uses.
 Reference: the Redis command pages of COMMAND; texts of redis-server 7.2.
 """
 
@@ -55,7 +55,7 @@ def _ordered(words: frozenset[str], order: tuple[str, ...]) -> list[str]:
 
 
 def details(spec: CommandSpec) -> Reply:
-    """Return COMMAND INFO's ten fields of a row."""
+    """Return the ten fields of COMMAND INFO for a command."""
     # Where a container's keys are depends on the subcommand, and that has a row of its own.
     moves = spec.find_keys is not None and not spec.subcommands and spec.key_access != ("not_key",)
     shown = spec.flags | {"movablekeys"} if moves else spec.flags
@@ -75,7 +75,7 @@ def details(spec: CommandSpec) -> Reply:
 
 
 def documentation(spec: CommandSpec) -> Reply:
-    """Return COMMAND DOCS' fields of a row."""
+    """Return the fields of COMMAND DOCS for a command."""
     fields: dict[Reply, Reply] = {
         b"summary": spec.summary.encode(),
         b"since": spec.since.encode(),

@@ -137,7 +137,7 @@ def _distribution(stats: CommandStats) -> Reply:
 
 
 def drawing(name: str, event: LatencyEvent, now_s: int) -> str:
-    """Return a drawing of the last samples: one column each, its height the time, its age below."""
+    """Return the graph of LATENCY GRAPH: a column for each recent sample, with its age written below."""
     samples = list(event.samples)[-GRAPH_COLUMNS:]
     times = [sample.milliseconds for sample in samples]
     low, high = min(times), max(times)

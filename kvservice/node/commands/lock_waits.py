@@ -1,7 +1,7 @@
-"""The command by which a caller inside a node waits for a lock: REDAN.LOCK.WAIT <name> <lease>. It stands in no log.
+"""REDAN.LOCK.WAIT <name> <lease>: the node command by which a gRPC call waits for a lock. It is never logged.
 
-Guarantees: the answer is the token, once the lease holds the lock; 0 if the wait was given up before.
-Leaves to the caller: giving up, when its time is over (``Pending.give_up``).
+Guarantees: the reply is the token, once the lease holds the lock, or 0 if the wait was given up before.
+Leaves to the caller: giving up at its timeout (``Pending.give_up``).
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from kvservice.protocol.reply import Reply, Verbatim
 from kvservice.protocol.table import Args, Plane
 
 SQUARES: Final = ((66, 160), (8, 30), (12, 30))
-"""Columns of text, squares beside each other, and squares below each other: what is usual, and at most."""
+"""The default and the maximum of: text columns, squares in a row, and rows of squares."""
 TOWN: Final = ((80, 160), (20, 60))
 """Columns and lines."""
 DOTS: Final = ((0x01, 0x02, 0x04, 0x40), (0x08, 0x10, 0x20, 0x80))
@@ -35,7 +35,7 @@ command = CommandGroup("server", plane=Plane.SERVER)
 
 
 def _sizes(texts: Sequence[bytes], sizes: Sequence[tuple[int, int]]) -> list[int]:
-    """Return the sizes that arguments give, and the usual ones for the others. Raise RequestError."""
+    """Parse the sizes in the arguments, using the defaults for the missing ones. Raise RequestError."""
     given = [integer(text) for text in texts[: len(sizes)]]
     return [max(1, min(size, most)) for size, (_, most) in zip(given, sizes, strict=False)] + [
         usual for usual, _ in sizes[len(given) :]
@@ -47,12 +47,12 @@ def squares(columns: int, beside: int, below: int) -> str:
     side = 2 * columns / (beside + 1)
     height = int(side * (below + 1)) + 4
     lines = [bytearray(columns) for _ in range(height // 4)]
-    for spec in range(below):
-        disorder = spec / below
+    for row in range(below):
+        disorder = row / below
         for column in range(beside):
             turn = (random.random() - 0.5) * disorder * pi / 2
             x = side * (column + 1 + (random.random() - 0.5) * disorder)
-            y = side * (spec + 1 + (random.random() - 0.5) * disorder)
+            y = side * (row + 1 + (random.random() - 0.5) * disorder)
             corners = [turn + pi * (2 * corner + 1) / 4 for corner in range(5)]
             points = [(x + cos(corner) * side / sqrt(2), y + sin(corner) * side / sqrt(2)) for corner in corners]
             for (x_from, y_from), (x_to, y_to) in pairwise(points):
@@ -68,14 +68,14 @@ def _dot(lines: list[bytearray], x: float, y: float) -> None:
         lines[line // 4][column // 2] |= DOTS[column & 1][line & 3]
 
 
-def town(columns: int, specs: int) -> str:
+def town(columns: int, rows: int) -> str:
     """Return a drawing of houses, some far away and some near with lights in their windows."""
-    lines = [[" "] * columns for _ in range(specs)]
-    for wall, tallest in ((FAR, specs), (NEAR, (specs + 1) // 2)):
+    lines = [[" "] * columns for _ in range(rows)]
+    for wall, tallest in ((FAR, rows), (NEAR, (rows + 1) // 2)):
         left = 0
         while left < columns:
-            width, top = random.randint(4, 11), specs - random.randint(1, tallest)
-            for line in range(top, specs):
+            width, top = random.randint(4, 11), rows - random.randint(1, tallest)
+            for line in range(top, rows):
                 for column in range(left, min(left + width - 1, columns)):
                     has_window = wall == NEAR and (line - top) % 2 and (column - left) % 2 and random.random() < 0.4
                     lines[line][column] = WINDOW if has_window else wall

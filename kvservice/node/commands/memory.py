@@ -1,6 +1,7 @@
-"""MEMORY: where memory goes.
+"""The MEMORY commands.
 
-Figures are of this node: the accounting that ``maxmemory`` acts upon, and the process as the kernel sees it.
+They describe this node: the accounting that ``maxmemory`` uses, and the process as the kernel sees it.
+
 Reference: the Redis command pages of MEMORY; texts of redis-server 7.
 """
 
@@ -73,7 +74,7 @@ command = CommandGroup("server", plane=Plane.SERVER)
 
 
 def key_bytes(database: Database, key: bytes, now_ms: int) -> int | None:
-    """Return the memory that a key takes in bytes; None if it does not exist or its deadline has passed."""
+    """Return the memory of a key in bytes; None if it does not exist or has expired."""
     slot = slot_of(key)
     values = database.values[slot]
     value = values.get(key)

@@ -1,7 +1,9 @@
-"""Commands about the node: snapshots, stopping, its role, and waiting for copies.
+"""The commands about the node: snapshots, shutdown, its role, and waiting for replication.
 
-SAVE, BGSAVE and BGREWRITEAOF take a snapshot, which is what shortens the log here. REPLICAOF, FAILOVER and SYNC belong
-to Redis's replication, which the consensus log replaces: they are refused by name, except for what is true already.
+SAVE, BGSAVE and BGREWRITEAOF all take a snapshot, which is what compacts the log. REPLICAOF, FAILOVER and SYNC belong
+to Redis's replication, which Raft replaces. They are refused with a reason, unless they ask for what is already the
+case.
+
 Reference: the Redis command pages of the server group; texts of redis-server 7.
 """
 

@@ -1,7 +1,6 @@
-"""SUBSCRIBE and its kind, and MONITOR: what a connection hears without asking.
+"""SUBSCRIBE and its relatives, and MONITOR: the commands after which a connection receives pushed messages.
 
-PUBLISH and PUBSUB are commands on data (commands/pubsub).
-
+PUBLISH and PUBSUB are data commands (commands/pubsub).
 
 Reference: the Redis command pages of the pubsub group, and of MONITOR.
 """

@@ -1,7 +1,7 @@
-"""Commands about the node in SLOWLOG and LATENCY: each notes how long it took. Those on data are timed by the runner.
+"""Times node commands for SLOWLOG and LATENCY. Data commands are timed by the runner.
 
-Guarantees: a command that holds up everybody in Redis (SAVE, DEBUG SLEEP) has taken the time until its answer, and an
-    error that comes so late is counted. One that waits for others (WAIT) has only taken the time that it ran.
+Guarantees: a command that blocks all clients in Redis (SAVE, DEBUG SLEEP) is timed until its reply, and a late error is
+counted. A command that waits for other nodes (WAIT) is timed only while it runs.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvservice.protocol.table import Args, CommandSpec
 
 
 def watch(spec: CommandSpec) -> None:
-    """Let a row of the server plane note how long its commands take, and those among its subcommands."""
+    """Make a node command, or the node commands among its subcommands, record how long they take."""
     for subcommand in spec.subcommands.values():
         watch(subcommand)
     if spec.is_data:

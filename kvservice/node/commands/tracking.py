@@ -1,4 +1,4 @@
-"""CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO: which changes a client hears of.
+"""CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO: the settings of client-side caching.
 
 Reference: Redis `tracking.c` and `clientCommand`, for the texts and the order of checks.
 """
@@ -38,7 +38,7 @@ def tracking(call: ServerCall, args: Args) -> Reply:
 
 
 def _mode_of(call: ServerCall, options: Args) -> TrackingMode:
-    """Read the options, each by itself. Raise RequestError."""
+    """Parse the options, without checking them against each other. Raise RequestError."""
     mode = TrackingMode()
     words = iter(options)
     for word in words:
@@ -67,7 +67,7 @@ def _mode_of(call: ServerCall, options: Args) -> TrackingMode:
 
 
 def _check(mode: TrackingMode, present: TrackingMode | None) -> None:
-    """Raise RequestError if options do not fit each other, or what the connection does now."""
+    """Raise RequestError if options conflict with each other or with the connection's current mode."""
     if mode.prefixes and not mode.is_broadcast:
         raise RequestError("PREFIX option requires BCAST mode to be enabled")
     if present is not None and present.is_broadcast != mode.is_broadcast:
@@ -81,7 +81,7 @@ def _check(mode: TrackingMode, present: TrackingMode | None) -> None:
 
 
 def _check_others(prefixes: Sequence[bytes], others: Iterable[bytes], which: str, *, is_later: bool = False) -> None:
-    """Raise RequestError if a prefix begins with another one, or that with it."""
+    """Raise RequestError if one prefix begins with another."""
     for prefix in prefixes:
         for other in others:
             if prefix.startswith(other) or other.startswith(prefix):

@@ -1,11 +1,11 @@
-"""The rows of MULTI, EXEC, DISCARD, WATCH and UNWATCH.
+"""Declares MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-They change what the caller's next commands mean, so dispatch takes them when they are admitted, in front of what the
-caller still waits for (dispatch/clients/multi). Only an EXEC that holds commands about this node runs as a command of
-the server plane.
+They change the meaning of the client's next commands, so dispatch handles them at admission, even while earlier
+commands are still pending (dispatch/clients/multi). Only an EXEC that contains node commands runs as a node command.
 
-What a client sends behind MULTI is to run as a whole or not at all. So MULTI is taken also while a member could not
-read a transaction: EXEC is refused then.
+What a client sends after MULTI must run as a whole or not at all. So MULTI is accepted even while some member is too
+old to read a transaction, and EXEC is refused then.
+
 Reference: the Redis command pages of the transactions group.
 """
 
