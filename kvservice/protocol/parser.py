@@ -99,47 +99,47 @@ class Parsed:
 class Parser:
     """The parser of one connection."""
 
-    __slots__ = ("_limits", "_walker")
+    __slots__ = ("_limits", "_strict")
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._walker: StrictParser | None = None
+        self._strict: StrictParser | None = None
         """The strict parser that holds the incomplete command; None between commands."""
 
     @property
     def is_between_commands(self) -> bool:
         """Whether the next byte starts a command."""
-        return self._walker is None
+        return self._strict is None
 
     @property
     def partial_bytes(self) -> int:
         """Bytes held for a command that is not complete."""
-        return 0 if self._walker is None else self._walker.held_bytes
+        return 0 if self._strict is None else self._strict.held_bytes
 
     @property
     def argument_bytes(self) -> int:
         """Bytes of the complete arguments of the incomplete command."""
-        return 0 if self._walker is None else self._walker.argument_bytes
+        return 0 if self._strict is None else self._strict.argument_bytes
 
     @property
     def unread_bytes(self) -> int:
         """Bytes that are buffered and not yet parsed."""
-        return 0 if self._walker is None else self._walker.unread_bytes
+        return 0 if self._strict is None else self._strict.unread_bytes
 
     @property
     def room_bytes(self) -> int:
         """Free space in the buffer."""
-        return 0 if self._walker is None else self._walker.room_bytes
+        return 0 if self._strict is None else self._strict.room_bytes
 
     @property
     def missing_bytes(self) -> int:
         """Bytes still missing from the current argument; 0 if its length has not been read."""
-        return 0 if self._walker is None else self._walker.missing_bytes
+        return 0 if self._strict is None else self._strict.missing_bytes
 
     def feed(self, chunk: bytes, authenticated: bool = True) -> Parsed:
         """Parse a chunk of received bytes. Hot path."""
         # Unauthenticated clients have tighter limits, which only the strict parser enforces.
-        if self._walker is None and authenticated:
+        if self._strict is None and authenticated:
             # Case a: a short chunk whose only array header is at its start.
             if len(chunk) <= BULK_BYTES_FLOOR and chunk.rfind(b"*") == 0:
                 command = _read_one(chunk)
@@ -153,26 +153,26 @@ class Parser:
         # Case e: inline commands.
         if not chunk.startswith(b"*"):
             lines = _read_lines(chunk)
-            return Parsed(lines, None) if lines is not None else self._walk(chunk, [], b"")
+            return Parsed(lines, None) if lines is not None else self._parse_strictly(chunk, [], b"")
         # The chunk could exceed the query buffer limit, which only the strict parser enforces.
         if len(chunk) * HELD_PER_RECEIVED_MAX > limits.query_buffer_bytes_max:
-            return self._walk(chunk, [], b"")
-        is_plain = chunk[-1] == _LINE_FEED and not _has_type_marks(chunk)
-        if not is_plain:
+            return self._parse_strictly(chunk, [], b"")
+        suits_hiredis = chunk[-1] == _LINE_FEED and not _has_type_marks(chunk)
+        if not suits_hiredis:
             # Case c.
             uniform, end = read_uniform(chunk)
             if uniform:
                 return (
                     Parsed(uniform, chunk, None, True)
                     if end == len(chunk)
-                    else self._walk(chunk[end:], uniform, chunk[:end])
+                    else self._parse_strictly(chunk[end:], uniform, chunk[:end])
                 )
         # hiredis allocates whatever an array header claims, so it must not see implausible ones.
         large = _LARGE_HEADER.findall(chunk)
         if large and _claims_too_much(large, len(chunk)):
-            return self._walk(chunk, [], b"")
+            return self._parse_strictly(chunk, [], b"")
         # Case b, and case d if that does not apply.
-        commands = _read_whole(chunk) if is_plain else None
+        commands = _read_whole(chunk) if suits_hiredis else None
         encoded = chunk
         if commands is None:
             commands, encoded = _read_prefix(chunk)
@@ -180,44 +180,44 @@ class Parser:
         if len(encoded) > limits.bulk_bytes_max and commands:
             longest = max(map(len, chain.from_iterable(commands)))
             if longest > limits.bulk_bytes_max:
-                return self._walk(chunk, [], b"")
+                return self._parse_strictly(chunk, [], b"")
         if len(encoded) == len(chunk):
             return Parsed(commands, chunk)
-        return self._walk(chunk[len(encoded) :], commands, encoded)
+        return self._parse_strictly(chunk[len(encoded) :], commands, encoded)
 
     def _resume(self, chunk: bytes, authenticated: bool) -> Parsed:
         """Finish the incomplete command with the strict parser, then return to the fast readers."""
-        walker = self._walker
-        if walker is None or not authenticated:
-            return self._walk(chunk, [], b"", authenticated)
+        strict = self._strict
+        if strict is None or not authenticated:
+            return self._parse_strictly(chunk, [], b"", authenticated)
         try:
-            walker.feed(chunk)
-            command = walker.next_command()
-        except ProtocolError as fault:
-            return Parsed([], None, fault.text)
+            strict.feed(chunk)
+            command = strict.next_command()
+        except ProtocolError as error:
+            return Parsed([], None, error.text)
         if command is None:
             return Parsed([], None)
-        self._walker = None
-        rest = walker.take_rest()
+        self._strict = None
+        rest = strict.take_rest()
         if not rest:
             return Parsed([command] if command else [], None)
         parsed = self.feed(rest)
         return Parsed([command, *parsed.commands], None, parsed.error) if command else parsed
 
-    def _walk(self, chunk: bytes, commands: list[Args], raw: bytes, authenticated: bool = True) -> Parsed:
+    def _parse_strictly(self, chunk: bytes, commands: list[Args], raw: bytes, authenticated: bool = True) -> Parsed:
         """Parse a chunk with the strict parser, appending to ``commands``, which are already read from ``raw``."""
-        walker = self._walker or StrictParser(self._limits)
-        self._walker = walker
+        strict = self._strict or StrictParser(self._limits)
+        self._strict = strict
         before = len(commands)
         try:
-            walker.feed(chunk, authenticated)
-            while (command := walker.next_command()) is not None:
+            strict.feed(chunk, authenticated)
+            while (command := strict.next_command()) is not None:
                 if command:
                     commands.append(command)
-        except ProtocolError as fault:
-            return Parsed(commands, _raw_of(commands, before, raw), fault.text)
-        if walker.is_between_commands:
-            self._walker = None
+        except ProtocolError as error:
+            return Parsed(commands, _raw_of(commands, before, raw), error.text)
+        if strict.is_between_commands:
+            self._strict = None
         return Parsed(commands, _raw_of(commands, before, raw))
 
 

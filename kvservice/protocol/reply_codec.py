@@ -54,9 +54,9 @@ _LISTS: Final = {SetReply: 4, PushReply: 5, PairsReply: 9, MapReply: 10, PackedP
 _TREE: Final = {
     name: kind for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, RedanError)
 }
-_PLAIN: Final = frozenset({bytes, int, float, bool, type(None)})
+_NATIVE: Final = frozenset({bytes, int, float, bool, type(None)})
 """Reply types that map directly to a MessagePack type."""
-_TEXTS: Final = frozenset({bytes, type(None)})
+_STRINGS: Final = frozenset({bytes, type(None)})
 """The element types of long arrays, which hold keys and values."""
 _INTEGER_MIN: Final = -(1 << 63)
 _INTEGER_MAX: Final = (1 << 64) - 1
@@ -71,7 +71,7 @@ class RepliesDamaged(ValueError):  # noqa: N818 - named like the other errors
 
 def encode_replies(replies: Sequence[Reply]) -> bytes:
     """Encode replies. Hot path: 0.6 us for one bulk string, 2 us for 64 of them, 3 us for 64 OKs."""
-    if set(map(type, replies)) <= _PLAIN:
+    if set(map(type, replies)) <= _NATIVE:
         try:
             return _encode(replies)
         except OverflowError:
@@ -83,7 +83,7 @@ def decode_replies(encoded: bytes) -> list[Reply]:
     """Decode replies; raises RepliesDamaged."""
     try:
         packed = _decode(encoded)
-        if set(map(type, packed)) <= _PLAIN:
+        if set(map(type, packed)) <= _NATIVE:
             return cast("list[Reply]", packed)
         if packed.count("OK") == len(packed):
             return [OK] * len(packed)
@@ -99,7 +99,7 @@ def _pack(reply: Reply) -> Packed:
     if kind is int:
         number = cast("int", reply)
         return number if _INTEGER_MIN <= number <= _INTEGER_MAX else msgspec.msgpack.Ext(_INTEGER, b"%d" % number)
-    if kind in _PLAIN:
+    if kind in _NATIVE:
         return cast("Packed", reply)
     match reply:
         case LongReply():
@@ -117,7 +117,7 @@ def _pack(reply: Reply) -> Packed:
         case SetReply() | PushReply() | PairsReply() | MapReply() | PackedPieces():
             return msgspec.msgpack.Ext(_LISTS[type(reply)], encode_replies(reply))
         case list():
-            if set(map(type, reply)) <= _TEXTS:
+            if set(map(type, reply)) <= _STRINGS:
                 return cast("Packed", reply)
             return [_pack(element) for element in reply]
         case dict():
@@ -137,12 +137,12 @@ def _unpack(packed: Packed) -> Reply:
     kind = type(packed)
     if packed == "OK":
         return OK
-    if kind in _PLAIN:
+    if kind in _NATIVE:
         return cast("Reply", packed)
     if kind is str:
         return Status(cast("str", packed).encode())
     if kind is list:
-        if set(map(type, cast("list[Packed]", packed))) <= _PLAIN:
+        if set(map(type, cast("list[Packed]", packed))) <= _NATIVE:
             return cast("Reply", packed)
         return [_unpack(element) for element in cast("list[Packed]", packed)]
     return cast("Reply", packed)  # already decoded by _extension
@@ -182,7 +182,7 @@ def _extension(code: int, content: memoryview) -> Reply:
 
 def _unpack_long(encoded: bytes) -> LongReply:
     kind, cursor, *pieces = _decode(encoded)
-    if kind not in range(len(KINDS)) or type(cursor) not in _TEXTS or not set(map(type, pieces)) <= {bytes}:
+    if kind not in range(len(KINDS)) or type(cursor) not in _STRINGS or not set(map(type, pieces)) <= {bytes}:
         raise RepliesDamaged("a long reply is not a kind, a cursor and pieces")
     return LongReply(KINDS[kind], map(decode_replies, pieces), cursor)
 

@@ -201,7 +201,7 @@ class StrictParser:
             line = self._read_header("bulk")
             if line is None:
                 return False
-            self._bulk_bytes = self._judge_bulk_length(line)
+            self._bulk_bytes = self._check_bulk_length(line)
         start, end = self._at, self._at + self._bulk_bytes
         if len(self._buffer) < end + 2:
             return False
@@ -216,7 +216,7 @@ class StrictParser:
         self._missing -= 1
         return True
 
-    def _judge_bulk_length(self, line: bytes) -> int:
+    def _check_bulk_length(self, line: bytes) -> int:
         if line[:1] != b"$":
             got = line[:1].strip(b"\0\n").decode("latin-1") or " "
             raise ProtocolError(f"Protocol error: expected '$', got '{got}'")

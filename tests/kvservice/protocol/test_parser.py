@@ -1,4 +1,4 @@
-"""The fast parser answers what the walker answers."""
+"""The fast parser answers what the strict parser answers."""
 
 from __future__ import annotations
 
@@ -239,10 +239,10 @@ def test_a_full_read_of_anything_takes_little_work_and_memory(stream: bytes, mon
     buffers: list[CountedBuffer] = []
 
     def counted_walker(limits: Limits) -> StrictParser:
-        walker = StrictParser(limits)
+        strict_parser = StrictParser(limits)
         buffers.append(CountedBuffer())
-        walker._buffer = buffers[-1]
-        return walker
+        strict_parser._buffer = buffers[-1]
+        return strict_parser
 
     with monkeypatch.context() as patch:
         patch.setattr(parser_module, "StrictParser", counted_walker)

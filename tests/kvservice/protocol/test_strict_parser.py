@@ -19,13 +19,13 @@ LIMITS = Limits(bulk_bytes_max=1024)
 def walked(
     pieces: list[bytes], limits: Limits = LIMITS, *, authenticated: bool = True
 ) -> tuple[list[list[bytes]], str | None]:
-    """Return the commands that the walker reads, and the fault that stopped it."""
-    walker = StrictParser(limits)
+    """Return the commands that the strict parser reads, and the fault that stopped it."""
+    strict_parser = StrictParser(limits)
     commands: list[list[bytes]] = []
     try:
         for piece in pieces:
-            walker.feed(piece, authenticated)
-            while (command := walker.next_command()) is not None:
+            strict_parser.feed(piece, authenticated)
+            while (command := strict_parser.next_command()) is not None:
                 if command:
                     commands.append(command)
     except ProtocolError as error:
@@ -163,10 +163,10 @@ def test_any_other_spelling_of_an_integer_is_not(text: bytes) -> None:
 def test_lengths_that_lie_take_no_memory() -> None:
     tracemalloc.start()
     try:
-        walkers = [StrictParser(Limits()) for _ in range(100)]
-        for walker in walkers:
-            walker.feed(b"*1048576\r\n$16777216\r\nabc")
-            assert walker.next_command() is None
+        strict_parsers = [StrictParser(Limits()) for _ in range(100)]
+        for strict_parser in strict_parsers:
+            strict_parser.feed(b"*1048576\r\n$16777216\r\nabc")
+            assert strict_parser.next_command() is None
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -184,33 +184,33 @@ def test_lengths_that_lie_take_no_memory() -> None:
     ids=["long argument", "long line", "many arguments", "long header"],
 )
 def test_bytes_that_trickle_in_cost_the_same_each(stream: bytes) -> None:
-    """A walker that searched again what it has searched would touch each byte thousands of times."""
-    walker, buffer = StrictParser(Limits()), CountedBuffer()
-    walker._buffer = buffer
+    """A strict parser that searched again what it has searched would touch each byte thousands of times."""
+    strict_parser, buffer = StrictParser(Limits()), CountedBuffer()
+    strict_parser._buffer = buffer
     commands: list[list[bytes]] = []
 
     def trickle() -> None:
         for at in range(len(stream)):
             assert not commands
-            walker.feed(stream[at : at + 1])
-            if (command := walker.next_command()) is not None:
+            strict_parser.feed(stream[at : at + 1])
+            if (command := strict_parser.next_command()) is not None:
                 commands.append(command)
 
     # Half of the steps are the test's own and the buffer's.
     assert steps_of(trickle) < 100 * len(stream)
     assert buffer.touched < 8 * len(stream)
-    assert len(commands) == walker.is_between_commands == stream.endswith(b"\r\n")
+    assert len(commands) == strict_parser.is_between_commands == stream.endswith(b"\r\n")
 
 
 def test_the_length_under_way_says_what_is_missing() -> None:
-    walker = StrictParser(Limits())
+    strict_parser = StrictParser(Limits())
     for piece, missing in ((b"*2\r\n", 0), (b"$3\r\nGET\r\n$10", 0), (b"\r\n", 12), (b"0123456789", 2), (b"\r", 1)):
-        walker.feed(piece)
-        assert walker.next_command() is None
-        assert walker.missing_bytes == missing
-    walker.feed(b"\n")
-    assert walker.next_command() == [b"GET", b"0123456789"]
-    assert walker.missing_bytes == 0
+        strict_parser.feed(piece)
+        assert strict_parser.next_command() is None
+        assert strict_parser.missing_bytes == missing
+    strict_parser.feed(b"\n")
+    assert strict_parser.next_command() == [b"GET", b"0123456789"]
+    assert strict_parser.missing_bytes == 0
 
 
 def test_an_argument_may_not_be_bounded_below_what_short_commands_need() -> None:
