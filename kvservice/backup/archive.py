@@ -87,7 +87,7 @@ class Archive:
             if found := _GAP_FILE.fullmatch(name):
                 catalog.gaps.append(Gap(int(found[1]), int(found[2])))
         if head is not None:
-            catalog.promised_index = head.archived_index
+            catalog.recorded_index = head.archived_index
         elif (self._folders or catalog.log) and not catalog.damage:
             catalog.damage.append(f"{HEAD} is missing")
         for folder in self._folders:
@@ -196,9 +196,9 @@ class Archive:
 
     async def promise(self, index: int) -> None:
         """Record in archive.json how far the log is archived, so that a loss of the last files is detected."""
-        if self.catalog.promised_index is None or index > self.catalog.promised_index:
+        if self.catalog.recorded_index is None or index > self.catalog.recorded_index:
             await self._put_manifest(HEAD, archived_index=index)
-            self.catalog.promised_index = index
+            self.catalog.recorded_index = index
 
     async def write_snapshot(self, snapshot: Snapshot, offset: int, pieces: AsyncIterator[bytes]) -> None:
         """Store a snapshot's bytes from ``offset``, which is 0 or the result of ``stored_bytes``."""

@@ -96,7 +96,7 @@ class Catalog:
 
     cluster_id: str = ""
     """Empty if nothing was written yet."""
-    promised_index: int | None = None
+    recorded_index: int | None = None
     """The archived index recorded in archive.json; None if that file is missing or damaged."""
     snapshots: list[Snapshot] = field(default_factory=list)
     unfinished: list[Snapshot] = field(default_factory=list)
@@ -133,12 +133,12 @@ class Catalog:
         """Return the damage that can be detected without reading the snapshots or the log."""
         problems = list(self.damage)
         if self.snapshots:
-            index, end = self.snapshots[0].index, (self.promised_index or 0) + 1
+            index, end = self.snapshots[0].index, (self.recorded_index or 0) + 1
             # An empty range at the recorded end reveals missing last files.
             for first, last in sorted([*self.gaps, *(file[:2] for file in self.log), (end, end - 1)]):
                 if first > index + 1:
                     problems.append(f"the log files with {Gap(index + 1, first - 1)} are missing")
                 index = max(index, last)
-        elif self.promised_index and not problems:
+        elif self.recorded_index and not problems:
             problems.append("all snapshots are missing")
         return problems

@@ -86,13 +86,13 @@ async def restore(archive: Archive, moment: Moment | None, path: Path, name: str
 
 
 def _latest(catalog: Catalog) -> Moment:
-    if catalog.promised_index is None:
+    if catalog.recorded_index is None:
         raise DamageError(
             f"{HEAD} is missing or damaged, so the end of the backup is not known; choose it with --to-index; "
             + _restorable(catalog)
         )
     ends = [*(snapshot.index for snapshot in catalog.snapshots), *(file.last_index for file in catalog.log)]
-    return Moment(max([catalog.promised_index, *ends]))
+    return Moment(max([catalog.recorded_index, *ends]))
 
 
 def _spans_with(catalog: Catalog, moment: Moment) -> list[Span]:

@@ -31,7 +31,7 @@ class BucketStore:
     def __init__(self, target: str, environment: Mapping[str, str]) -> None:
         bucket, prefix, config, client_options = settings_of(target, environment)
         self.target = f"s3://{bucket}/{prefix}".rstrip("/")
-        with self._explaining():
+        with self._mapping_errors():
             self._store = S3Store(
                 bucket,
                 prefix=prefix or None,
@@ -42,7 +42,7 @@ class BucketStore:
 
     async def is_empty(self) -> bool:
         """Return whether the prefix is empty, apart from the empty objects that web consoles create for folders."""
-        with self._explaining():
+        with self._mapping_errors():
             async for files in self._store.list():
                 if any(file["size"] for file in files):
                     return False
@@ -50,12 +50,12 @@ class BucketStore:
 
     async def sizes(self, folder: str) -> dict[str, int]:
         """Return the size of every file below a folder, by full name."""
-        with self._explaining():
+        with self._mapping_errors():
             return {file["path"]: file["size"] async for files in self._store.list(folder) for file in files}
 
     async def get(self, name: str) -> bytes | None:
         """Return the content of a file; None if there is no such file."""
-        with self._explaining():
+        with self._mapping_errors():
             try:
                 found = await self._store.get_async(name)
             except FileNotFoundError:
@@ -64,16 +64,16 @@ class BucketStore:
 
     async def put(self, name: str, content: bytes) -> None:
         """Create or replace a file."""
-        with self._explaining():
+        with self._mapping_errors():
             await self._store.put_async(name, content, use_multipart=False)
 
     async def delete(self, names: Sequence[str]) -> None:
         """Remove those of the files that exist."""
-        with self._explaining():
+        with self._mapping_errors():
             await self._store.delete_async(names)
 
     @contextmanager
-    def _explaining(self) -> Iterator[None]:
+    def _mapping_errors(self) -> Iterator[None]:
         try:
             yield
         except (BaseError, OSError, ValueError) as error:

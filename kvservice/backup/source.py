@@ -28,7 +28,7 @@ from replication.core.messages import Entry
 
 STATUS_SECONDS: Final = 5.0
 """How long an unresponsive node can delay the choice of a node."""
-_PASSING: Final = (
+_RETRYABLE: Final = (
     "UNAVAILABLE",
     "DEADLINE_EXCEEDED",
     "ABORTED",
@@ -67,7 +67,7 @@ class Source:
     async def refresh(self) -> None:
         """Ask for the node's status."""
         seconds = min(STATUS_SECONDS, self._timeout_seconds)
-        with self._explaining():
+        with self._mapping_errors():
             self.status = await self._cluster.Status(
                 cluster_pb2.StatusRequest(), metadata=self._metadata, timeout=seconds
             )
@@ -111,14 +111,14 @@ class Source:
                         index, pieces = index + 1, []
 
     async def _call(self, method: Any, request: Message) -> Any:
-        with self._explaining():
+        with self._mapping_errors():
             return await method(request, metadata=self._metadata, timeout=self._timeout_seconds)
 
     async def _stream(self, method: Any, request: Message) -> AsyncGenerator[Any, None]:
         call = method(request, metadata=self._metadata)
         try:
             while True:
-                with self._explaining():
+                with self._mapping_errors():
                     async with asyncio.timeout(self._timeout_seconds):
                         response = await call.read()
                 if not isinstance(response, backup_pb2.ReadSnapshotResponse | backup_pb2.ReadLogResponse):
@@ -135,7 +135,7 @@ class Source:
         return content
 
     @contextmanager
-    def _explaining(self) -> Iterator[None]:
+    def _mapping_errors(self) -> Iterator[None]:
         try:
             yield
         except TimeoutError:
@@ -148,7 +148,7 @@ class Source:
                 raise BackupError("some members run an older version; until they are upgraded, add --stale") from None
             if error.code() is grpc.StatusCode.UNIMPLEMENTED and self.status.node:
                 raise NodeError(f"{self.endpoint}: this version has no backups; upgrade the node") from None
-            raise (NodeError if error.code().name in _PASSING else BackupError)(failure) from None
+            raise (NodeError if error.code().name in _RETRYABLE else BackupError)(failure) from None
 
 
 class Sources:

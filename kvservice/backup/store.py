@@ -72,18 +72,18 @@ class DirectoryStore:
 
     async def is_empty(self) -> bool:
         """Return whether the directory is empty, apart from hidden files and lost+found."""
-        with self._explaining(), suppress(FileNotFoundError):
+        with self._mapping_errors(), suppress(FileNotFoundError):
             return all(name == "lost+found" or name[0] == "." for name in await aiofiles.os.listdir(self._root))
         return True
 
     async def sizes(self, folder: str) -> dict[str, int]:
         """Return the size of every file below a folder, by full name."""
-        with self._explaining():
+        with self._mapping_errors():
             return await asyncio.to_thread(self._sizes, folder)
 
     async def get(self, name: str) -> bytes | None:
         """Return the content of a file; None if there is no such file."""
-        with self._explaining(), suppress(FileNotFoundError):
+        with self._mapping_errors(), suppress(FileNotFoundError):
             async with aiofiles.open(self._root / name, "rb") as file:
                 return await file.read()
         return None
@@ -91,7 +91,7 @@ class DirectoryStore:
     async def put(self, name: str, content: bytes) -> None:
         """Create or replace a file."""
         path, temporary = self._root / name, self._root / INCOMING / os.urandom(8).hex()
-        with self._explaining():
+        with self._mapping_errors():
             await asyncio.to_thread(self._prepare, path.parent)
             try:
                 async with aiofiles.open(temporary, "wb", opener=open_private) as file:
@@ -108,7 +108,7 @@ class DirectoryStore:
     async def delete(self, names: Sequence[str]) -> None:
         """Remove those of the files that exist, and the folders that are empty then."""
         for name in names:
-            with self._explaining(), suppress(FileNotFoundError):
+            with self._mapping_errors(), suppress(FileNotFoundError):
                 await aiofiles.os.remove(self._root / name)
         for folder in {(self._root / name).parent for name in names}:
             with suppress(OSError):
@@ -134,7 +134,7 @@ class DirectoryStore:
                     file.unlink()
 
     @contextmanager
-    def _explaining(self) -> Iterator[None]:
+    def _mapping_errors(self) -> Iterator[None]:
         try:
             yield
         except NotADirectoryError:

@@ -65,19 +65,19 @@ class Backup:
 
     def stop(self) -> bool:
         """Ask a --follow run to copy the log once more and end. Return False if it is not following or was asked."""
-        is_heeded = self._is_following and not self._stopping.is_set()
+        is_accepted = self._is_following and not self._stopping.is_set()
         self._stopping.set()
-        return is_heeded
+        return is_accepted
 
     async def run(self) -> None:
         """Run the backup, switching to another node if one fails. Raises BackupError."""
-        deadline_s, told = monotonic() + self._options.timeout_seconds, ""
+        deadline_s, last_warning = monotonic() + self._options.timeout_seconds, ""
         while True:
             source = None
             try:
                 source = await self._choose()
                 await self._back_up(source)
-                told = ""
+                last_warning = ""
                 if self._options.follow:
                     await self._follow(source)
                 return
@@ -89,8 +89,8 @@ class Backup:
                 # Once following, only a stop request ends the retries. Before that, so do the limits or a store error.
                 if self._stopping.is_set() or (not self._is_following and (is_spent or isinstance(error, StoreError))):
                     raise
-                if str(error) != told:
-                    told = str(error)
+                if str(error) != last_warning:
+                    last_warning = str(error)
                     self._report.warn(f"{error}; trying again")
                 await self._pause(self._options.interval_seconds if is_spent else RETRY_SECONDS)
 

@@ -45,9 +45,9 @@ class Replica:
         self._replication_id = ""
         self._offset = 0
         """The replication offset after the last complete transaction that was given to the loader."""
-        self._goal = inf
+        self._source_offset = inf
         """The source's replication offset at the last INFO poll."""
-        self._heard_s = self._looked_s = 0.0
+        self._received_s = self._polled_s = 0.0
         self._changes: tuple[str | None, ...] = ()
         """The source's change count at the last INFO poll during the cutover."""
         self._has_caught_up = self._has_warned = self._is_done = False
@@ -108,7 +108,7 @@ class Replica:
             buffer = self._link.buffer
             buffer.read = lambda size: self._receive(loader, size)
             self._link.socket.settimeout(POLL_SECONDS)
-            self._heard_s, origin = monotonic(), self._offset - buffer.offset
+            self._received_s, origin = monotonic(), self._offset - buffer.offset
             with suppress(TruncatedError):
                 for writes in self._commands.transactions(buffer):
                     loader.add(writes)
@@ -121,22 +121,22 @@ class Replica:
         """Apply the commands read so far, then wait for more. Return b"" after the cutover or a disconnect."""
         loader.flush()
         while True:
-            self._maybe_look(loader)
+            self._poll_if_due(loader)
             if self._is_done:
                 return b""
             try:
                 self._link.send("REPLCONF", "ACK", str(self._offset))
                 received = self._link.socket.recv(size)
             except OSError as error:
-                if not isinstance(error, TimeoutError) or monotonic() - self._heard_s > SILENCE_SECONDS_MAX:
+                if not isinstance(error, TimeoutError) or monotonic() - self._received_s > SILENCE_SECONDS_MAX:
                     return b""
             else:
-                self._heard_s = monotonic()
+                self._received_s = monotonic()
                 return received
 
-    def _maybe_look(self, loader: Loader) -> None:
+    def _poll_if_due(self, loader: Loader) -> None:
         """Once a second, show the replication lag and check whether the cutover is complete."""
-        if monotonic() - self._looked_s < QUIET_SECONDS:
+        if monotonic() - self._polled_s < QUIET_SECONDS:
             return
         is_switching = self.is_switching
         try:
@@ -145,14 +145,16 @@ class Replica:
             self._display.status(f"following: the source's INFO cannot be read: {error}")
             return
         finally:
-            self._looked_s = monotonic()
+            self._polled_s = monotonic()
         if fields.get("master_replid") != self._replication_id:
             return  # the source has restarted or failed over, which also ends the connection
-        goal = int(fields["master_repl_offset"])
-        self._display.status(f"following: {loader.commands:,} commands replayed, {goal - self._offset:,} bytes behind")
+        source_offset = int(fields["master_repl_offset"])
+        self._display.status(
+            f"following: {loader.commands:,} commands replayed, {source_offset - self._offset:,} bytes behind"
+        )
         # Under load the lag is never zero, so compare with the source's offset at the previous poll.
-        has_caught_up = self._offset >= min(goal, self._goal)
-        self._goal = goal
+        has_caught_up = self._offset >= min(source_offset, self._source_offset)
+        self._source_offset = source_offset
         if has_caught_up and not self._has_caught_up:
             self._has_caught_up = True
             self._display.say("in sync; to switch, stop all writes to the source and press Ctrl-C (or send SIGTERM)")
