@@ -33,10 +33,6 @@ def _given(_context: object, args: list[Reply]) -> Reply:
     return args[0]
 
 
-SUBSCRIBER_COMMANDS: Final = frozenset(
-    ["subscribe", "unsubscribe", "psubscribe", "punsubscribe", "ssubscribe", "sunsubscribe", "ping", "quit", "reset"]
-)
-"""The commands that a RESP2 subscriber may send."""
 ANSWERED: Final = CommandSpec("answered", _given, 1, frozenset({"fast"}))  # type: ignore[arg-type]
 """Stands in for a command whose reply is known at admission, such as an error, so that it is answered in order."""
 
@@ -85,7 +81,7 @@ def refusal(
     # Commands such as INFO, AUTH and SCRIPT KILL must work on a node that is loading, busy or shutting down.
     if node_refusal is not None and not {"loading", "no_auth", "allow_busy"} & spec.flags:
         return node_refusal
-    if session.is_confined and spec.name not in SUBSCRIBER_COMMANDS:
+    if session.is_confined and not spec.while_subscribed:
         # In RESP2, a subscriber could not tell other replies from messages.
         return RequestError(
             f"Can't execute '{spec.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "

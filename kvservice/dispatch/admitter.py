@@ -7,7 +7,6 @@ Leaves to the caller: the order of a session's commands (dispatch/connections).
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
 
 from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.admission import (
@@ -30,9 +29,6 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, leaf, unknown_command
 from kvservice.state_machine.defects import InternalError
-
-FORWARDED_NODE_COMMANDS: Final = frozenset({"wait", "waitaof", "script|kill", "function|kill", "function|stats"})
-"""The node commands that another node may forward: only the leader knows each member's progress, and runs scripts."""
 
 
 class Admitter:
@@ -79,7 +75,7 @@ class Admitter:
             error = replica.divergence.refusal
         if error is None and spec.needs_leader:
             error = too_long(spec, args, is_alone=status.node.is_sole_voter)
-        if session.kind == "remote" and not spec.is_data and spec.name not in FORWARDED_NODE_COMMANDS:
+        if session.kind == "remote" and not spec.is_data and not spec.asked_of_leader:
             # It would act on the leader, and not on the node that the client is connected to.
             error = RequestError(f"'{spec.name}' is a matter of the node that is asked")
         if error is None and spec.is_write and status.node.bytes_pending > QUEUED_BYTES_MAX:

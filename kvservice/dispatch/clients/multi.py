@@ -32,9 +32,6 @@ from kvservice.protocol.transaction import Transaction
 Admitted = tuple[CommandSpec | None, Args, RedanError | None]
 """The spec and the arguments to run, and the error if the command is refused."""
 
-NEVER_QUEUED: Final = frozenset({"quit", "reset"})
-
-
 MULTIS: Final = ([b"MULTI"], [b"multi"])
 EXECS: Final = ([b"EXEC"], [b"exec"])
 MULTI_RESP: Final = encode_command(MULTIS[0])
@@ -99,7 +96,7 @@ class Transactions:
             # A transaction may also arrive as one internal command: forwarded, or from code in this node.
             is_whole = spec is not None and spec.inside is not None
             return spec, args, discarded(error) if error is not None and is_whole else error
-        if name in NEVER_QUEUED:
+        if spec is not None and spec.never_queued:
             return spec, args, error
         if error is None:
             assert spec is not None

@@ -23,7 +23,7 @@ from kvservice.commands.internal.notifications import EVICT, EVICT_IF
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.leader.admitted_writes import bytes_of
 from kvservice.dispatch.replica import Replica
-from kvservice.keyspace.eviction import NOT_USE, VICTIMS_MAX, Evictor, Victim
+from kvservice.keyspace.eviction import VICTIMS_MAX, Evictor, Victim
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args
@@ -188,7 +188,7 @@ class MemoryLimit:
             return
         now_ms = self._now_ms()
         for spec, args in zip(call.specs, call.commands, strict=True):
-            if spec.name.partition("|")[0] in NOT_USE:
+            if not spec.touches_keys:
                 continue
             keys = spec.keys_of(args)
             if keys:
