@@ -11,7 +11,7 @@ from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Members
 from kvservice.dispatch.divergence import Agreement
 from kvservice.dispatch.replica import Replica
-from kvservice.node.ports import MemberView, PeerView, Sighting
+from kvservice.node.components import MemberView, PeerView, Sighting
 from kvservice.node.starting import StartingNode
 
 

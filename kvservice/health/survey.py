@@ -23,7 +23,7 @@ from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import cost_of
 from kvservice.node.commands.memory import key_bytes
-from kvservice.node.ports import MachinePort
+from kvservice.node.components import MachinePort
 
 SHOWN: Final = 20
 """How many keys are reported, and how many prefixes per database."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 from hashlib import sha1
 from typing import NamedTuple
 
-from kvservice.node.ports import GroupPort, MemberView, PeerView
+from kvservice.node.components import GroupPort, MemberView, PeerView
 from kvservice.node.this_node import ThisNode
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from time import time
 
-from kvservice.node.ports import MemberView, PeerView, Sighting
+from kvservice.node.components import MemberView, PeerView, Sighting
 from kvservice.settings.config import Config
 from replication.core.messages import HardState
 from replication.errors import Stopped

@@ -18,14 +18,8 @@ from kvservice.errors import Loading, ShuttingDown
 from kvservice.node.acl.users import Rights
 from kvservice.node.client_buffers import ClientBuffers
 from kvservice.node.client_line import describe
+from kvservice.node.components import ConsensusPort, ForwarderPort, GroupPort, MachinePort, SnapshotsPort
 from kvservice.node.config_names import DECIDED_BY_LEADER
-from kvservice.node.ports import (
-    ConsensusPort,
-    ForwarderPort,
-    GroupPort,
-    MachinePort,
-    SnapshotsPort,
-)
 from kvservice.node.starting import StartingGroup, StartingNode, StartingSnapshots
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import ErrorReply, Pending, Reply

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, Protocol, cast
 
-from kvservice.protocol.reply import PairsReply, Reply, SetReply
+from kvservice.protocol.reply import DeferredReply, PairsReply, Reply, SetReply
 
 Pieces = Iterator[list[Reply]]
 """The elements, in several lists. An empty list means that work was done without output. Pairs are never split."""
@@ -32,7 +32,7 @@ class Freed(Protocol):
         """Free some blocks; return whether any remain."""
 
 
-class LongReply:
+class LongReply(DeferredReply):
     """A reply that is built lazily. Its pieces can be consumed once, and may raise RequestError."""
 
     __slots__ = ("copies", "cursor", "is_heavy", "kind", "pieces", "size")

@@ -11,13 +11,10 @@ Reference: RESP3 specification.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias, Union
+from collections.abc import Callable, Iterator
+from typing import Final, TypeAlias
 
 from kvservice.errors import RedanError
-
-if TYPE_CHECKING:
-    from kvservice.protocol.long_reply import LongReply
 
 
 class Status:
@@ -165,10 +162,19 @@ class Pending:
             self._on_resolved(reply)
 
 
-Reply: TypeAlias = Union[
-    bytes, int, float, bool, Status, ErrorReply, Verbatim, NullArray, list["Reply"], dict["Reply", "Reply"],
-    "LongReply", None,
-]  # fmt: skip
+class DeferredReply:
+    """A reply whose elements are produced later. The only subclass is ``LongReply`` (protocol/long_reply)."""
+
+    __slots__ = ()
+
+    def __iter__(self) -> Iterator[Reply]:
+        raise NotImplementedError
+
+
+Reply: TypeAlias = (
+    bytes | int | float | bool | Status | ErrorReply | Verbatim | NullArray | list["Reply"] | dict["Reply", "Reply"]
+    | DeferredReply | None
+)  # fmt: skip
 
 OK: Final = Status(b"OK")
 PONG: Final = Status(b"PONG")

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database
 from kvservice.node.commands.registry import TABLE
-from kvservice.node.ports import MemberView, PeerView, Sighting
+from kvservice.node.components import MemberView, PeerView, Sighting
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.stats import Stats
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Status, Verbatim

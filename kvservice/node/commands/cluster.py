@@ -19,7 +19,8 @@ from kvservice.commands.internal.cluster_reads import COUNT_IN_SLOT, KEYS_IN_SLO
 from kvservice.errors import RequestError
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.node.cluster_shape import Shape, endpoint_of, is_clustered, node_id, shape_of, shard_id
-from kvservice.node.ports import MemberView, ServerCall, Sighting
+from kvservice.node.components import MemberView, Sighting
+from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
 from kvservice.protocol.table import Args, Plane

@@ -8,7 +8,7 @@ from typing import Any, cast
 from kvservice.cluster.liveness import PeerLiveness
 from kvservice.cluster.members import Addresses, Members
 from kvservice.cluster.view import GroupView
-from kvservice.node.ports import Sighting
+from kvservice.node.components import Sighting
 from kvservice.node.starting import StartingNode
 from replication.core.raft import Settings
 from tests.harness.cluster import Cluster

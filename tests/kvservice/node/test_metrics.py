@@ -10,8 +10,8 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from kvservice.errors import WrongType
 from kvservice.node.commands.registry import TABLE
+from kvservice.node.components import MemberView, PeerView
 from kvservice.node.metrics import add_log_metrics, node_registry
-from kvservice.node.ports import MemberView, PeerView
 from kvservice.observability.latency_buckets import bucket_of
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.protocol.table import CommandSpec

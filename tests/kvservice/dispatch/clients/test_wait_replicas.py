@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 
 from kvservice.errors import OutcomeUnknownError
-from kvservice.node.ports import GroupPort, MemberView, PeerView
+from kvservice.node.components import GroupPort, MemberView, PeerView
 from kvservice.protocol.reply import OK
 from replication.errors import OutcomeUnknown
 from tests.harness.server_plane import FakeGroup

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvservice.node.cluster_shape import endpoint_of
-from kvservice.node.ports import MemberView, PeerView, Sighting
+from kvservice.node.components import MemberView, PeerView, Sighting
 from kvservice.observability.stats import PeerTraffic
 from kvservice.protocol.reply import Pending, Reply
 from kvservice.settings.config import Config

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from kvservice.keyspace.database import TimestampNeeded
-from kvservice.node.ports import MemberView
+from kvservice.node.components import MemberView
 from kvservice.protocol.reply import Pending, Reply
 from tests.harness.cluster_processes import free_ports
 from tests.harness.oracle import REDIS_SERVER, TIMEOUT_S, Oracle

@@ -7,8 +7,8 @@ import pytest
 from kvservice.errors import NoLeader
 from kvservice.keyspace.encoding_limits import THRESHOLDS
 from kvservice.node.commands.config import OF_THE_CLUSTER
+from kvservice.node.components import MemberView
 from kvservice.node.config_names import FIXED, OLD_NAMES, TUNING, WHY
-from kvservice.node.ports import MemberView
 from kvservice.protocol.reply import OK, ErrorReply
 from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.redis_names import REDIS_SETTINGS

@@ -1,0 +1,259 @@
+"""Read-only interfaces to the components of a node: state machine, Raft node, cluster, snapshots and forwarder.
+
+``ThisNode`` holds one of each, for INFO, the metrics and the other node commands. Higher packages implement them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
+
+from kvservice.keyspace.database import Database
+from kvservice.state_machine.context import Context
+
+
+class MemoryPort(Protocol):
+    """Memory accounting of the keyspace (keyspace/memory)."""
+
+    @property
+    def used_bytes(self) -> int:
+        """Memory of keys, values, expiry times and the slots' dicts: what ``maxmemory`` limits."""
+
+
+class MachinePort(Protocol):
+    """The state machine."""
+
+    @property
+    def context(self) -> Context:
+        """Time, databases, hits and misses."""
+
+    @property
+    def databases(self) -> Sequence[Database]:
+        """Databases by number."""
+
+    @property
+    def level(self) -> int:
+        """The feature level of the cluster."""
+
+    @property
+    def memory(self) -> MemoryPort:
+        """Memory accounting."""
+
+
+class ConsensusPort(Protocol):
+    """The Raft node (replication/node)."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node leads."""
+
+    @property
+    def leader_id(self) -> str | None:
+        """Name of the leader."""
+
+    @property
+    def term(self) -> int:
+        """Current term."""
+
+    @property
+    def last_index(self) -> int:
+        """Index of the last entry of the log."""
+
+    @property
+    def commit_index(self) -> int:
+        """Index of the last committed entry."""
+
+    @property
+    def applied_index(self) -> int:
+        """Index of the last applied entry."""
+
+    @property
+    def bytes_pending(self) -> int:
+        """Payload bytes that are proposed and not applied."""
+
+    @property
+    def proposals_pending(self) -> int:
+        """Entries proposed and not yet applied."""
+
+    @property
+    def is_replayed(self) -> bool:
+        """Whether all entries that were in the log at startup are applied."""
+
+    @property
+    def replay_remaining(self) -> int:
+        """The number of those entries that are still to be applied."""
+
+
+class MemberView(NamedTuple):
+    """One member of the cluster. Addresses are host:port, or empty if the member has not announced them yet."""
+
+    name: str
+    is_voter: bool
+    resp_address: str
+    peer_address: str
+    resp_tls_address: str = ""
+
+
+class PeerView(NamedTuple):
+    """The replication progress of another member, as the leader knows it."""
+
+    name: str
+    match_index: int
+    """Index of the last entry that is on its disk and matches the leader's log."""
+    lag_entries: int
+    """The number of entries that it lacks."""
+    state: str
+    """How the leader sends to it: probe, replicate or snapshot."""
+    is_active: bool
+    """Whether it has answered within the current or the previous election timeout."""
+    agreement: str
+    """The result of comparing its state with this node's: equal, diverged or unknown."""
+
+
+class Sighting(NamedTuple):
+    """What any node, leader or not, knows about another member."""
+
+    is_heard: bool
+    """Whether the member seems alive.
+
+    The leader notices a silent member after one to two election timeouts, and all notice a silent leader after one.
+    Followers notice each other when their streams end, or after some seconds of silence.
+    """
+    index: int  # type: ignore[assignment]  # the log's word; tuple.index is never wanted here
+    """Index of an entry that the member certainly has, or had at the last contact; 0 if nothing is known.
+
+    The leader knows the member's match index. Followers know the leader's commit index, and the index of the last
+    digest that each member sent.
+    """
+
+
+class GroupPort(Protocol):
+    """The cluster that the node belongs to (kvservice/cluster/view)."""
+
+    @property
+    def cluster_id(self) -> str:
+        """Identity of the cluster; "" while the node is in none."""
+
+    @property
+    def role(self) -> str:
+        """The node's Raft role: leader, follower, candidate or learner."""
+
+    @property
+    def is_quarantined(self) -> bool:
+        """Whether the node has lost entries that it had acknowledged, and may not vote until it has caught up."""
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether the node was removed from its cluster, and so refuses data commands."""
+
+    @property
+    def durable_index(self) -> int:
+        """Index of the last entry that is on this node's own disk."""
+
+    @property
+    def agreement(self) -> str:
+        """The result of comparing this node's state with all other members: equal, diverged or unknown."""
+
+    @property
+    def checkpoint(self) -> tuple[int, int] | None:
+        """Index and digest of the newest checkpoint that this node sends to the others."""
+
+    @property
+    def requests_remembered(self) -> int:
+        """The number of request ids whose replies are kept for deduplication."""
+
+    def agreement_with(self, name: str) -> str:
+        """Return the result of comparing this node's state with one member: equal, diverged or unknown."""
+
+    def members(self) -> Sequence[MemberView]:
+        """Return every member, voters first; only this node while no members are known."""
+
+    def sighting(self, name: str) -> Sighting:
+        """Return what this node knows of another member."""
+
+    def peers(self) -> Sequence[PeerView]:
+        """Return the progress of the other members, sorted by name; empty unless this node is the leader."""
+
+
+class SnapshotsPort(Protocol):
+    """Snapshots of this node."""
+
+    @property
+    def in_progress(self) -> bool:
+        """Whether a snapshot is being written."""
+
+    @property
+    def current_seconds(self) -> float:
+        """How long the running snapshot has taken so far; -1 if none is running."""
+
+    @property
+    def keys_saved(self) -> int:
+        """Keys that the running snapshot has saved so far; 0 if none is running."""
+
+    @property
+    def last_index(self) -> int:
+        """The last index of the newest snapshot; 0 if there is none."""
+
+    @property
+    def taken_index(self) -> int:
+        """The last index of the newest snapshot that this process has written; 0 if there is none."""
+
+    @property
+    def last_bytes(self) -> int:
+        """The size of the newest snapshot that this process has written; 0 if there is none."""
+
+    @property
+    def last_saved_s(self) -> int:
+        """When the newest snapshot was finished, in seconds since the epoch; the node's start if there is none."""
+
+    @property
+    def last_ok(self) -> bool:
+        """Whether the last attempt succeeded; True before the first."""
+
+    @property
+    def last_seconds(self) -> float:
+        """How long the last attempt took; -1 before the first."""
+
+    @property
+    def slice_seconds_max(self) -> float:
+        """The longest time for which one slice of a snapshot has blocked the event loop."""
+
+    @property
+    def taken(self) -> int:
+        """Snapshots finished since start."""
+
+    @property
+    def changes_since_last(self) -> int:
+        """Entries with writes that no snapshot holds."""
+
+    @property
+    def key_changes_since_last(self) -> int:
+        """Changes of keys that no snapshot holds, as Redis counts them."""
+
+
+class ForwarderPort(Protocol):
+    """Counters of the calls that were forwarded to the leader (dispatch/forwarding/forwarder)."""
+
+    @property
+    def calls_sent(self) -> int:
+        """Calls sent, repetitions included."""
+
+    @property
+    def calls_returned(self) -> int:
+        """Calls that were sent, were certainly not applied, and were queued to be sent again."""
+
+    @property
+    def calls_lost(self) -> int:
+        """Writes whose outcome remained unknown."""
+
+    @property
+    def calls_pending(self) -> int:
+        """Calls that are not answered yet."""
+
+    @property
+    def bytes_pending(self) -> int:
+        """The memory of those calls."""
+
+    @property
+    def is_linked(self) -> bool:
+        """Whether there is a stream to the leader."""
