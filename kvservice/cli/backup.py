@@ -1,7 +1,7 @@
-"""The command lines of `redan backup`, `redan restore` and `redan backups`.
+"""Argument parsing for `redan backup`, `redan restore` and `redan backups`.
 
-Guarantees: arguments are checked before anything is read or written.
-Leaves to the caller: the work and its exit codes (cli/backup_runs), which is imported only when a command runs.
+Guarantees: arguments are validated before anything is read or written.
+Leaves to the caller: the work itself and its exit codes (cli/backup_runs, imported only when a command runs).
 """
 
 from collections.abc import Callable
@@ -37,12 +37,12 @@ Target = Annotated[
     str,
     typer.Argument(
         metavar="TARGET",
-        help="A directory, or s3://BUCKET/PREFIX with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and AWS_REGION or "
-        "AWS_ENDPOINT_URL.",
+        help="A directory, or s3://BUCKET/PREFIX. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, and "
+        "AWS_REGION or AWS_ENDPOINT_URL.",
         show_default=False,
     ),
 ]
-_KEEP = _option("--keep", "N", "Keep the newest N snapshots with the log behind them; remove the rest.", min=1)
+_KEEP = _option("--keep", "N", "Keep the newest N snapshots and the log after them; remove the rest.", min=1)
 
 
 @app.command(
@@ -58,21 +58,24 @@ def backup(
     target: Target,
     from_follower: Annotated[bool, _option("--from-follower", None, "Read from a follower, if one is ready.")] = False,
     keep: Annotated[int | None, _KEEP] = None,
-    follow: Annotated[bool, _option("--follow", None, "Go on archiving the log until SIGTERM or Ctrl-C.")] = False,
+    follow: Annotated[bool, _option("--follow", None, "Keep archiving the log until SIGTERM or Ctrl-C.")] = False,
     interval: Annotated[
-        str | None, _option("--interval", "DURATION", "With --follow: how often the log is copied; by default 5s.")
+        str | None, _option("--interval", "DURATION", "With --follow: how often to copy the log; by default 5s.")
     ] = None,
     snapshot_every: Annotated[
         str | None, _option("--snapshot-every", "DURATION", "With --follow: time between snapshots; by default 6h.")
     ] = None,
     stale: Annotated[
-        bool, _option("--stale", None, "Take what the node has, also without a leader. Recent writes may be missing.")
+        bool,
+        _option(
+            "--stale", None, "Back up the node's local state, even without a leader. Recent writes may be missing."
+        ),
     ] = False,
     timeout: Annotated[
-        str, _option("--timeout", "DURATION", "How long to wait for a node, and for each answer.")
+        str, _option("--timeout", "DURATION", "How long to wait for a node, and for each response.")
     ] = "15s",
 ) -> None:
-    """Back up a running cluster: a snapshot, and the log since the last run. A run that broke off is resumed."""
+    """Back up a running cluster: a snapshot, and the log since the last run. Resumes an interrupted run."""
     if target in ("list", "verify", "log", "prune"):
         refuse(f"did you mean `redan backups {target} TARGET`? For a directory of that name, write ./{target}")
     if not follow and (interval or snapshot_every):
@@ -105,16 +108,18 @@ def restore(
     target: Target,
     data_dir: Annotated[Path, _option("--data-dir", "DIR", "A new or empty directory.", envvar="REDAN_DATA_DIR")],
     name: Annotated[str, _option("--name", "NAME", "Name of the node that will use it.", envvar="REDAN_NAME")] = "n1",
-    to_index: Annotated[int | None, _option("--to-index", "INDEX", "The last entry to restore.", min=1)] = None,
+    to_index: Annotated[
+        int | None, _option("--to-index", "INDEX", "Index of the last entry to restore.", min=1)
+    ] = None,
     to_time: Annotated[
         str | None,
-        _option("--to-time", "TIME", "The moment to restore: 2026-03-01T14:30:00Z, 14:30 (local time), '10m ago'."),
+        _option("--to-time", "TIME", "Point in time to restore: 2026-03-01T14:30:00Z, 14:30 (local time), '10m ago'."),
     ] = None,
     if_empty: Annotated[
-        bool, _option("--if-empty", None, "Do nothing, and succeed, if DIR already holds the data of a node.")
+        bool, _option("--if-empty", None, "Succeed without doing anything if DIR already holds a node's data.")
     ] = False,
 ) -> None:
-    """Make the data directory of a new cluster from a backup, by default at its latest moment."""
+    """Create the data directory of a new cluster from a backup, by default at its latest point in time."""
     if to_index is not None and to_time is not None:
         refuse("give --to-index or --to-time, not both")
     name = _parsed("--name", parse_member_name, name)
@@ -129,7 +134,7 @@ def restore(
 
 @backups_app.command("list", epilog=examples("redan backups list /backups/orders -o json"))
 def list_backups(target: Target, output: Output = "table") -> None:
-    """Show the snapshots, the moments that can be restored, and the gaps."""
+    """Show the snapshots, the time ranges that can be restored, and the gaps."""
     from kvservice.cli.backup_runs import print_catalog, run
 
     run(target, partial(print_catalog, output == "json"))
@@ -137,7 +142,7 @@ def list_backups(target: Target, output: Output = "table") -> None:
 
 @backups_app.command(epilog=examples("redan backups verify s3://backups/orders"))
 def verify(target: Target) -> None:
-    """Read every file and check it; exit code 3 when something is damaged or missing."""
+    """Verify the checksums of every file; exit code 3 if a file is damaged or missing."""
     from kvservice.cli.backup_runs import run, verify_all
 
     run(target, verify_all)
@@ -147,9 +152,9 @@ def verify(target: Target) -> None:
 def log(
     target: Target,
     first_index: Annotated[int, _option("--from", "INDEX", "First index to print.", min=0)] = 0,
-    since: Annotated[str | None, _option("--since", "TIME", "First moment to print.")] = None,
+    since: Annotated[str | None, _option("--since", "TIME", "Start printing at this time.")] = None,
 ) -> None:
-    """Print the archived log as `redan log` does, to find the index of a mistake."""
+    """Print the archived log as `redan log` does, for example to find the index of a bad write."""
     from kvservice.cli.backup_runs import print_log, run
 
     run(target, partial(print_log, first_index, 0 if since is None else _time("--since", since)))
@@ -157,7 +162,7 @@ def log(
 
 @backups_app.command(epilog=examples("redan backups prune /backups/orders --keep 7"))
 def prune(target: Target, keep: Annotated[int, _KEEP]) -> None:
-    """Remove old snapshots and their log, after a check of those that stay."""
+    """Remove old snapshots and their log, after verifying the snapshots that are kept."""
     from kvservice.cli.backup_runs import prune_to, run
 
     run(target, partial(prune_to, keep))

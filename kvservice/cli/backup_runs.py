@@ -1,7 +1,7 @@
-"""What the commands of cli/backup do and print.
+"""The implementation and output of the commands declared in cli/backup.
 
-Guarantees: exit codes 0 done, 1 failure, 2 usage, 3 damage. Results go to standard output; progress and warnings go to
-standard error. SIGTERM ends a command as Ctrl-C does. A reader that goes away does not end a backup or a restore.
+Guarantees: exit codes are 0 success, 1 failure, 2 usage, 3 damage. Results go to standard output, progress and warnings
+    to standard error. SIGTERM acts like Ctrl-C. A closed output pipe does not abort a backup or a restore.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ EXIT_CODES: Final[dict[type, int]] = {
 
 
 class Printer:
-    """A Report on the standard streams."""
+    """A `Report` that prints to standard output and standard error."""
 
     def __init__(self) -> None:
         self._bar = ExitStack()
@@ -69,7 +69,7 @@ class Printer:
         complain(text)
 
     def progress(self, step: str, done: int, total: int | None, unit: Unit) -> None:
-        """Move the bar of a step."""
+        """Advance the progress bar of a step."""
         if step != self._step:
             self.close()
             self._step, self._advance = step, self._bar.enter_context(Display().bar(step, total, unit))
@@ -77,13 +77,13 @@ class Printer:
         self._done = max(done, self._done)
 
     def close(self) -> None:
-        """End the bar."""
+        """Close the progress bar."""
         self._bar.close()
         self._step, self._done = "", 0
 
 
 def run(target: str, work: Callable[[Archive, Report], Awaitable[None]]) -> None:
-    """Do some work on a target; end the command with a message and an exit code if it fails."""
+    """Run `work` on a backup target. If it fails, print the error and exit with the matching code."""
 
     async def main() -> None:
         _on_signals(_canceller())
@@ -115,12 +115,12 @@ def _on_signals(act: Callable[[], object]) -> None:
 
 
 def _discard_output() -> None:
-    """Drop what is buffered for a reader that has gone: the interpreter would complain of it at exit."""
+    """Redirect standard output after a broken pipe, so that the interpreter's flush at exit does not fail."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 async def back_up(connection: Connection, options: Options, archive: Archive, report: Report) -> None:
-    """Make a backup. The first signal lets a run that follows copy the rest of the log."""
+    """Take a backup. With --follow, the first signal stops it only after the rest of the log is copied."""
     from kvservice.backup.source import Sources
     from kvservice.backup.taking import Backup
 
@@ -137,7 +137,7 @@ async def back_up(connection: Connection, options: Options, archive: Archive, re
 async def restore_into(
     path: Path, name: str, moment: Moment | None, if_empty: bool, archive: Archive, report: Report
 ) -> None:
-    """Restore, and say how to go on."""
+    """Restore a backup, and print the command that starts the node."""
     from kvservice.backup.restoring import restore
 
     if if_empty and META in await asyncio.to_thread(occupants, path, RealDisk()):
@@ -155,7 +155,7 @@ async def restore_into(
 
 
 async def print_catalog(as_json: bool, archive: Archive, report: Report) -> None:
-    """Print what a target holds."""
+    """Print the backups in a target."""
     catalog = await _load(archive)
     if as_json:
         print(printable_json(_document(catalog), indent=2))
@@ -167,7 +167,7 @@ async def print_catalog(as_json: bool, archive: Archive, report: Report) -> None
         ]
         print(table(("SNAPSHOT", "TIME", "KEYS", "SIZE"), rows))
         _summarize(catalog, report)
-    _require_sound(archive, catalog.problems(), report)
+    _require_intact(archive, catalog.problems(), report)
 
 
 async def verify_all(archive: Archive, report: Report) -> None:
@@ -175,14 +175,14 @@ async def verify_all(archive: Archive, report: Report) -> None:
     catalog = await _load(archive)
     problems = await verify(archive, report)
     _summarize(catalog, report)
-    _require_sound(archive, problems, report)
+    _require_intact(archive, problems, report)
     if not catalog.snapshots:
         raise BackupError(f"{archive.store.target} holds no finished backup")
     report.say("all checksums match")
 
 
 async def prune_to(keep: int, archive: Archive, report: Report) -> None:
-    """Remove old backups, unless they may be needed in place of newer ones."""
+    """Remove old backups, but only if the snapshots that remain are intact."""
     for snapshot in (await _load(archive)).snapshots[-keep:]:
         try:
             async for _part in archive.read_snapshot(snapshot):
@@ -207,7 +207,7 @@ async def print_log(first_index: int, since_ms: int, archive: Archive, report: R
         for term, index, kind, stamp_ms, payload in entries:
             if stamp_ms >= since_ms:
                 print(*text_lines(ENTRY_KIND_NAMES.get(kind, str(kind)), index, term, stamp_ms, payload), sep="\n")
-    _require_sound(archive, catalog.problems(), report)
+    _require_intact(archive, catalog.problems(), report)
 
 
 async def _load(archive: Archive) -> Catalog:
@@ -227,7 +227,7 @@ def _summarize(catalog: Catalog, report: Report) -> None:
         report.say(f"unfinished: the snapshot of index {snapshot.index}")
 
 
-def _require_sound(archive: Archive, problems: list[str], report: Report) -> None:
+def _require_intact(archive: Archive, problems: list[str], report: Report) -> None:
     for problem in problems:
         report.warn(problem)
     if problems:

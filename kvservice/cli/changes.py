@@ -1,9 +1,9 @@
-"""`redan ctl watch`: changes of keys as they happen, over the gRPC plane of any node, by the Python client.
+"""`redan ctl watch`: streams changes of keys from any node, through the Python gRPC client.
 
-Guarantees: each change is one line, at once. After a failover it goes on where it was, with nothing missing and nothing
-twice; while no node answers it says so and tries on. Exit codes: 0 interrupted, or --limit changes are shown; 1 the
-changes that it asks for are kept no more.
-Leaves to the caller: as kvservice.cli.keys.
+Guarantees: each change is printed immediately, on one line. After a failover the stream resumes without missing or
+    repeating a change. While no node responds, the command prints a warning and retries. Exit codes: 0 when interrupted
+    or after --limit changes; 1 if the requested changes are no longer in the history.
+Leaves to the caller: the same as kvservice.cli.keys.
 """
 
 from __future__ import annotations
@@ -35,19 +35,20 @@ PLACE: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,9})")
 @connects
 def watch(
     connection: Connection,
-    key: Annotated[str | None, typer.Argument(metavar="KEY", help="One key.", show_default=False)] = None,
+    key: Annotated[str | None, typer.Argument(metavar="KEY", help="Watch a single key.", show_default=False)] = None,
     prefix: Annotated[
-        str | None, typer.Option("--prefix", metavar="PREFIX", help="All keys that begin so.", show_default=False)
+        str | None,
+        typer.Option("--prefix", metavar="PREFIX", help="Watch all keys with this prefix.", show_default=False),
     ] = None,
     start: From = None,
     end: To = None,
-    previous: Annotated[bool, typer.Option("--previous", help="Show what keys held before, too.")] = False,
+    previous: Annotated[bool, typer.Option("--previous", help="Also show the previous values.")] = False,
     after: Annotated[
         str | None,
-        typer.Option("--after", metavar="INDEX:PLACE", help="Go on behind this change.", show_default=False),
+        typer.Option("--after", metavar="INDEX:PLACE", help="Resume after this change.", show_default=False),
     ] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="End after N changes; 0 for never.")] = 0,
-    as_lines: Annotated[bool, typer.Option("--json", help="A JSON document a line, as -o json.")] = False,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Exit after N changes; 0 for never.")] = 0,
+    as_lines: Annotated[bool, typer.Option("--json", help="Print JSON lines; the same as -o json.")] = False,
     escapes: Escapes = False,
     database: Database = 0,
     output: Output = "table",
@@ -98,7 +99,7 @@ def _text_line(change: Change, previous: bool) -> str:
 
 
 def _json_line(change: Change, previous: bool) -> str:
-    told: dict[str, Any] = {
+    document: dict[str, Any] = {
         "index": change.position.index,
         "place": change.position.place,
         "kind": change.kind,
@@ -108,5 +109,5 @@ def _json_line(change: Change, previous: bool) -> str:
         **as_json("value", change.value),
     }
     if previous:
-        told |= {"previous_type": change.previous_type, **as_json("previous_value", change.previous_value)}
-    return json.dumps(told)
+        document |= {"previous_type": change.previous_type, **as_json("previous_value", change.previous_value)}
+    return json.dumps(document)

@@ -1,7 +1,7 @@
-"""What a command says on standard error when it cannot do as it was told.
+"""Prints a command's errors and warnings to standard error.
 
-Guarantees: it is one line that does not act on the terminal, whoever wrote a part of it. That nobody can read it is no
-    reason to end with another exit code.
+Guarantees: a message is one line with terminal control characters escaped, even if it includes untrusted text. A closed
+    standard error is ignored, so it does not change the exit code.
 Leaves to the caller: the exit code.
 """
 
@@ -12,6 +12,6 @@ from kvservice.settings.printable import printable
 
 
 def complain(text: object) -> None:
-    """Print a line that names the program."""
+    """Print a line to standard error, prefixed with the program's name."""
     with suppress(OSError):
         print(f"redan: {printable(str(text))}", file=sys.stderr)

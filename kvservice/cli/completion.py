@@ -1,7 +1,7 @@
-"""Shell completion for the commands that argparse parses: `redan serve` and `redan config print`.
+"""Shell completion for the commands that use argparse: `redan serve` and `redan config print`.
 
-Typer completes only the options that it knows. While a shell asks, these commands are replaced by stand-ins whose
-parameters are the flags of the real parser.
+Typer completes only the options that it knows. During completion, these commands are therefore replaced by stubs whose
+parameters mirror the flags of the real parser.
 """
 
 import argparse
@@ -12,11 +12,11 @@ from typing import Final
 import typer
 
 COMPLETE_VARIABLE: Final = "_REDAN_COMPLETE"
-"""The completion script sets it when it runs the program."""
+"""Set by the completion script when it runs the program."""
 
 
 def stand_in(parser: argparse.ArgumentParser) -> Callable[..., None]:
-    """Return a function for Typer that has the flags of a parser and does nothing."""
+    """Return a Typer command that has the flags of an argparse parser and does nothing."""
 
     def command() -> None:
         pass
@@ -29,7 +29,7 @@ def stand_in(parser: argparse.ArgumentParser) -> Callable[..., None]:
 
 
 def _parameter(action: argparse.Action) -> inspect.Parameter:
-    from kvservice.settings.config import SETTINGS  # Only a shell that asks pays for pydantic.
+    from kvservice.settings.config import SETTINGS  # Import pydantic only during completion.
 
     choices = list(action.choices or ())
     if setting := SETTINGS.get(action.dest):

@@ -1,11 +1,11 @@
-"""The options that say how a command reaches a cluster: endpoints, user, password and TLS.
+"""The options with which a command connects to a cluster: endpoints, user, password and TLS.
 
-A command under ``@connects`` gets all of them as its parameter ``connection``. Each option has a variable that begins
-with REDANCTL_, because REDAN_ is the prefix of a node's settings.
+A command decorated with ``@connects`` receives them in its ``connection`` parameter. Each option also has an
+environment variable, prefixed with REDANCTL_ because REDAN_ is reserved for a node's settings.
 
-Guarantees: a wrong option or an unusable file ends the command with the exit code for usage, before it connects. A
-password is never printed. With TLS, no call is made in plain text.
-Leaves to the caller: time limits, and closing clients and channels. grpc is imported only when a command runs.
+Guarantees: an invalid option or an unusable file causes a usage error before the command connects. A password is never
+    printed. With TLS, no call is made in plain text.
+Leaves to the caller: timeouts, and closing clients and channels. grpc is imported only when a command runs.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
 DEFAULT_ENDPOINT: Final = "127.0.0.1:7400"
 PASSWORD_VARIABLE: Final = "REDANCTL_PASSWORD"
 CONNECT_MS: Final = 20_000
-"""gRPC's default. A channel is for one chosen node, so a slow node is worth waiting for."""
+"""gRPC's default. A channel has no other node to fall back to, so a slow node is worth waiting for."""
 
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """Where a cluster is, and who calls it."""
+    """The endpoints of a cluster and the credentials for it."""
 
     endpoints: tuple[str, ...]
     user: str | None = None
@@ -71,7 +71,7 @@ class Connection:
         return open_channel(grpc.aio, endpoint, self.tls, CONNECT_MS)
 
     def check(self) -> None:
-        """End the command with the cause if TLS keeps it from the endpoints: waiting would not help."""
+        """Exit with an explanation if a TLS problem makes the endpoints unreachable, since retrying would not help."""
         from kvservice.cli.handshakes import tls_problems
 
         if problems := tls_problems(self.endpoints, self.channel, self.tls):
@@ -116,21 +116,21 @@ def connection_of(
             "For several nodes, repeat it or use commas.",
         ),
     ] = None,
-    user: Annotated[str | None, _option("user", "NAME", "Call as this ACL user instead of `default`.")] = None,
+    user: Annotated[str | None, _option("user", "NAME", "ACL user to authenticate as, instead of `default`.")] = None,
     password_file: Annotated[
-        Path | None, _option("password-file", "FILE", f"A file that holds the password; or set {PASSWORD_VARIABLE}.")
+        Path | None, _option("password-file", "FILE", f"File that contains the password; or set {PASSWORD_VARIABLE}.")
     ] = None,
-    tls: Annotated[bool, _option("tls", None, "Connect by TLS. Each option below implies it.")] = False,
+    tls: Annotated[bool, _option("tls", None, "Connect over TLS. Implied by each option below.")] = False,
     cacert: Annotated[
-        Path | None, _option("cacert", "FILE", "Authorities (PEM) to trust; by default those of the system.")
+        Path | None, _option("cacert", "FILE", "CA certificates (PEM) to trust; by default the system's.")
     ] = None,
-    cert: Annotated[Path | None, _option("cert", "FILE", "Client certificate (PEM); with --key.")] = None,
+    cert: Annotated[Path | None, _option("cert", "FILE", "Client certificate (PEM); needs --key.")] = None,
     key: Annotated[Path | None, _option("key", "FILE", "Private key (PEM) of the client certificate.")] = None,
     server_name: Annotated[
-        str | None, _option("server-name", "NAME", "The name in the nodes' certificates; by default their host.")
+        str | None, _option("server-name", "NAME", "Name to verify in the nodes' certificates; by default their host.")
     ] = None,
 ) -> Connection:
-    """Return what the options say; end with the exit code for usage if they cannot be used."""
+    """Build a `Connection` from the options, or exit with a usage error."""
     named = [part.strip() for given in endpoint or [DEFAULT_ENDPOINT] for part in given.split(",") if part.strip()]
     if not named:
         refuse("--endpoint is empty; write HOST:PORT")
@@ -139,7 +139,7 @@ def connection_of(
     if user is not None and ":" in user:
         refuse(f"--user takes only a name; give the password in --password-file or {PASSWORD_VARIABLE}")
     password = bare(os.environ.get(PASSWORD_VARIABLE, "")) if password_file is None else read_password(password_file)
-    # The password of a named user travels in base64, so it may have any character.
+    # A named user's password is sent in base64, so only the default user's password is limited to printable ASCII.
     if user is None and not (password.isascii() and password.isprintable()):
         refuse(f"{password_file or PASSWORD_VARIABLE} has characters that gRPC cannot carry: it takes printable ASCII")
     is_tls = any((tls, cacert, cert, key, server_name))
@@ -154,7 +154,7 @@ _OPTIONS: Final = {
 
 
 def connects(command: Callable[..., None]) -> Callable[..., None]:
-    """Show typer the options of ``connection_of`` in place of a command's parameter ``connection``."""
+    """Decorate a command so that Typer sees the options of ``connection_of`` instead of ``connection``."""
 
     @wraps(command)
     def run(**arguments: Any) -> None:
@@ -169,7 +169,7 @@ def connects(command: Callable[..., None]) -> Callable[..., None]:
 
 
 def _tls_of(cacert: Path | None, cert: Path | None, key: Path | None, server_name: str | None) -> Tls:
-    # gRPC would print a line of its own for every failed handshake. It reads this setting when it is imported.
+    # Otherwise gRPC logs its own line for every failed handshake. It reads this setting at import time.
     keep_quiet(os.environ)
     from redan_client import Tls
 
@@ -184,7 +184,7 @@ def _tls_of(cacert: Path | None, cert: Path | None, key: Path | None, server_nam
 
 
 def read_password(file: Path) -> str:
-    """Return the password in a file; end with the exit code for usage if it cannot be read."""
+    """Read a password from a file, or exit with a usage error."""
     try:
         return read_written(file, SECRET_FILE_BYTES_MAX)
     except OSError as error:
@@ -194,7 +194,7 @@ def read_password(file: Path) -> str:
 
 
 def checked(parse: Callable[[str], object], text: str) -> str:
-    """Return the text if it parses; end with the exit code for usage if not."""
+    """Return the text if it parses, or exit with a usage error."""
     try:
         parse(text)
     except ValueError as error:
@@ -203,6 +203,6 @@ def checked(parse: Callable[[str], object], text: str) -> str:
 
 
 def refuse(text: str) -> NoReturn:
-    """Say what is wrong with the arguments, and end with the exit code for usage."""
+    """Print what is wrong with the arguments, and exit with the usage error code."""
     complain(text)
     raise typer.Exit(EXIT_USAGE)

@@ -1,9 +1,9 @@
-"""`redan ctl`: the state of a cluster and changes of its members, over the gRPC plane of any node.
+"""`redan ctl`: shows the status of a cluster and changes its membership, over gRPC to any node.
 
-Guarantees: exit codes 0 done (status: every member answers, none diverges, and one leads), 1 not done, 2 usage. What is
-printed with `-o json` is one JSON document. Nothing is asked before the arguments are known to be lawful.
-Leaves to the caller: finding the leader (kvservice.cluster.client). grpc is imported when a command runs: the help of
-`redan` does not pay for it.
+Guarantees: exit codes are 0 success, 1 failure, 2 usage. `status` succeeds if every member responds, none has diverged,
+    and there is a leader. `-o json` prints one JSON document. Arguments are validated before any request.
+Leaves to the caller: finding the leader (kvservice.cluster.client). grpc is imported only when a command runs, which
+    keeps `redan --help` fast.
 """
 
 from __future__ import annotations
@@ -23,16 +23,22 @@ from kvservice.settings.printable import printable
 from kvservice.settings.values import parse_member_name, parse_reachable_address
 
 app = typer.Typer(
-    help="See and change a running cluster.",
+    help="Inspect and change a running cluster.",
     no_args_is_help=True,
     epilog=examples("redan ctl status", "redan ctl get greeting --endpoint db1:7410 --cacert ca.pem"),
 )
 
-Form = Literal["table", "json"]
-Output = Annotated[Form, typer.Option("-o", "--output", help="Form.")]
+OutputFormat = Literal["table", "json"]
+Output = Annotated[OutputFormat, typer.Option("-o", "--output", help="Output format.")]
 Timeout = Annotated[
     float,
-    typer.Option("--timeout", metavar="SECONDS", min=0.1, max=3600, help="For all attempts; 5 at most for a leader."),
+    typer.Option(
+        "--timeout",
+        metavar="SECONDS",
+        min=0.1,
+        max=3600,
+        help="Total timeout, including retries; waits at most 5 s for a leader.",
+    ),
 ]
 NodeName = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node.", show_default=False)]
 
@@ -44,7 +50,7 @@ def status(
     output: Output = "table",
     timeout: Timeout = 10.0,
 ) -> None:
-    """Show every member, as it sees itself and as the leader sees it; exit code 1 if something is wrong."""
+    """Show each member's status, as reported by itself and by the leader; exit code 1 if something is wrong."""
     from kvservice.cluster.overview import HEADINGS, overview
 
     seen = attempt(lambda: overview(connection.cluster_client(timeout), connection.endpoints))
@@ -80,11 +86,11 @@ def members(
 def add(
     connection: Connection,
     name: NodeName,
-    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Its peer address.", show_default=False)],
+    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="The node's peer address.", show_default=False)],
     output: Output = "table",
     timeout: Timeout = 20.0,
 ) -> None:
-    """Add a node as a learner, without a vote; or change the peer address of a member."""
+    """Add a node as a learner (a non-voting member), or change the peer address of a member."""
     from redan.cluster.v1 import cluster_pb2
 
     request = cluster_pb2.AddMemberRequest(name=checked(parse_member_name, name), peer_address=address)
@@ -101,12 +107,12 @@ def promote(
     output: Output = "table",
     timeout: Timeout = 60.0,
 ) -> None:
-    """Give a learner a vote, once it has caught up."""
+    """Promote a learner to a voter, once it has caught up."""
     from google.protobuf.duration_pb2 import Duration
 
     from redan.cluster.v1 import cluster_pb2
 
-    # The node gives up a little earlier, so that its own words are what is shown.
+    # Let the node time out a little before the client does, so that the user sees the node's explanation.
     catch_up = Duration(nanos=int(timeout * 0.8e9) % 1_000_000_000, seconds=int(timeout * 0.8))
     request = cluster_pb2.PromoteMemberRequest(name=checked(parse_member_name, name), catch_up_timeout=catch_up)
     client = connection.cluster_client(timeout)
@@ -119,12 +125,12 @@ def remove(
     connection: Connection,
     name: NodeName,
     force: Annotated[
-        bool, typer.Option("--force", help="Even if the members that answer would be no majority of the rest.")
+        bool, typer.Option("--force", help="Remove it even if the remaining reachable members are not a majority.")
     ] = False,
     output: Output = "table",
     timeout: Timeout = 20.0,
 ) -> None:
-    """Remove a member; a leader hands over first. Stop its process afterwards."""
+    """Remove a member; a leader transfers leadership first. Stop the member's process afterwards."""
     from redan.cluster.v1 import cluster_pb2
 
     request = cluster_pb2.RemoveMemberRequest(name=checked(parse_member_name, name), force=force)
@@ -137,12 +143,12 @@ def remove(
 def transfer(
     connection: Connection,
     name: Annotated[
-        str, typer.Argument(metavar="[NAME]", help="The next leader; by default the one that is furthest.")
+        str, typer.Argument(metavar="[NAME]", help="The new leader; by default the most up-to-date voter.")
     ] = "",
     output: Output = "table",
     timeout: Timeout = 20.0,
 ) -> None:
-    """Make another voter the leader."""
+    """Transfer leadership to another voter."""
     from redan.cluster.v1 import cluster_pb2
 
     request = cluster_pb2.TransferLeadershipRequest(name=checked(parse_member_name, name) if name else "")
@@ -161,7 +167,7 @@ def snapshot(
     output: Output = "table",
     timeout: Timeout = 600.0,
 ) -> None:
-    """Write a snapshot on the node of each endpoint."""
+    """Take a snapshot on the node at each endpoint."""
     from redan.cluster.v1 import cluster_pb2
 
     taken = []
@@ -176,7 +182,7 @@ def snapshot(
 
 
 def attempt(call: Any) -> Any:
-    """Return what a call returns; print why it failed and end if it does."""
+    """Return the result of a call. If the call fails, print the error and exit."""
     from kvservice.cluster.client import CallFailed
 
     try:
@@ -186,8 +192,8 @@ def attempt(call: Any) -> Any:
         raise typer.Exit(EXIT_FAILURE) from error
 
 
-def _print_members(rows: Any, form: Form) -> None:
-    if form == "json":
+def _print_members(rows: Any, output_format: OutputFormat) -> None:
+    if output_format == "json":
         keys = ("name", "voter", "leader", "peer_address", "resp_address", "grpc_address")
         print(json.dumps([{key: getattr(row, key) for key in keys} for row in rows], indent=2))
         return
@@ -205,7 +211,7 @@ def _print_members(rows: Any, form: Form) -> None:
 
 
 def table(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Return rows under headings, in columns as wide as their longest cell, without what acts on terminals."""
+    """Format rows as a table with aligned columns, and escape terminal control characters."""
     lines = [[printable(cell) for cell in line] for line in (headings, *rows)]
     widths = [max(len(line[column]) for line in lines) for column in range(len(headings))]
     return "\n".join(

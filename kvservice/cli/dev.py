@@ -1,9 +1,9 @@
-"""`redan dev`: a cluster on this machine to try things on, until Ctrl-C.
+"""`redan dev`: runs a local cluster for experiments until Ctrl-C.
 
-Guarantees: exit code 0 after Ctrl-C, SIGTERM or the end of the terminal, 1 when every node has ended by itself, 2 for
-settings that were refused. A node that ends is named, with the last lines of its log, and not started again: that is
-what one wants to see. A directory that was not named is removed at the end.
-Leaves to the caller: the processes (cli/local_cluster).
+Guarantees: the exit code is 0 after Ctrl-C, SIGTERM or SIGHUP, 1 if all nodes have exited on their own, and 2 for
+    invalid settings. A node that exits is reported with the last lines of its log. It is not restarted, so that the
+    user can see how the others react. Without --dir, the data is in a temporary directory that is removed on exit.
+Leaves to the caller: managing the processes (cli/local_cluster).
 """
 
 from __future__ import annotations
@@ -28,21 +28,21 @@ READY_SECONDS: Final = 60.0
 
 
 def dev_command(count: int | None, directory: Path | None, arguments: Sequence[str]) -> int:
-    """Run a cluster of ``count`` nodes, or of what a kept directory holds; return the exit code.
+    """Run a cluster of ``count`` nodes, or the one stored in ``directory``, and return the exit code.
 
-    ``arguments`` are further flags of ``redan serve``.
+    ``arguments`` are extra flags for ``redan serve``.
     """
-    place = directory if directory is not None else Path(tempfile.mkdtemp(prefix="redan-dev-"))
+    cluster_dir = directory if directory is not None else Path(tempfile.mkdtemp(prefix="redan-dev-"))
     try:
-        cluster = LocalCluster(place, count)
+        cluster = LocalCluster(cluster_dir, count)
     except NoCluster as error:
         complain(error)
         return EXIT_FAILURE if isinstance(error, PortsTaken) else EXIT_USAGE
     stopping = threading.Event()
-    ending = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # else it is to outlive its terminal (nohup)
-        ending.append(signal.SIGHUP)
-    for number in ending:
+    stop_signals = [signal.SIGINT, signal.SIGTERM]
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # under nohup, keep running when the terminal closes
+        stop_signals.append(signal.SIGHUP)
+    for number in stop_signals:
         signal.signal(number, lambda _number, _frame: stopping.set())
     try:
         cluster.start(arguments)
@@ -51,27 +51,27 @@ def dev_command(count: int | None, directory: Path | None, arguments: Sequence[s
         _say("stopping")
         cluster.stop()
         if directory is None:
-            shutil.rmtree(place, ignore_errors=True)
+            shutil.rmtree(cluster_dir, ignore_errors=True)
 
 
 def _watch(cluster: LocalCluster, stopping: threading.Event, *, is_kept: bool) -> int:
-    """Say when the cluster is ready, and what happens to its nodes, until all have ended or a stop is asked for."""
+    """Report when the cluster is ready and when a node exits, until all have exited or a signal arrives."""
     count = len(cluster.nodes)
     _say(f"{count} node{'s' * (count > 1)}, data in {cluster.directory}{'' if is_kept else ' (removed at the end)'}")
     running = list(cluster.nodes)
     deadline = monotonic() + READY_SECONDS
-    is_told = False
+    is_announced = False
     while running and not stopping.wait(POLL_SECONDS):
         for node in [node for node in running if node.exit_code() is not None]:
             running.remove(node)
             _say(f"{node.name} has ended with exit code {node.exit_code()}; {node.log_path} ends with")
             for line in node.last_lines():
                 _say(f"  {line}")
-        if not is_told and running and all(node.is_ready() for node in running):
-            is_told = True
-            _introduce(cluster)
-        elif not is_told and monotonic() > deadline:
-            is_told = True
+        if not is_announced and running and all(node.is_ready() for node in running):
+            is_announced = True
+            _print_addresses(cluster)
+        elif not is_announced and monotonic() > deadline:
+            is_announced = True
             _say(f"not all nodes are ready after {READY_SECONDS:.0f} s; their logs are in {cluster.directory}")
     if stopping.is_set():
         return EXIT_CLEAN
@@ -79,7 +79,7 @@ def _watch(cluster: LocalCluster, stopping: threading.Event, *, is_kept: bool) -
     return EXIT_USAGE if codes == {EXIT_USAGE} else EXIT_FAILURE
 
 
-def _introduce(cluster: LocalCluster) -> None:
+def _print_addresses(cluster: LocalCluster) -> None:
     rows = [_row(node) for node in cluster.nodes]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     _say("ready")
@@ -105,5 +105,5 @@ def _row(node: LocalNode) -> tuple[str, ...]:
 
 
 def _say(text: str) -> None:
-    with suppress(OSError):  # who reads it may have gone, and the nodes have to be stopped all the same
+    with suppress(OSError):  # even if the output pipe is closed, the nodes must still be stopped
         print(printable(text), flush=True)

@@ -1,9 +1,9 @@
-"""Why TLS keeps a command from its endpoints, in words that say what to change.
+"""Diagnoses TLS problems that keep a command from its endpoints, and says what to change.
 
-gRPC reports most failed handshakes as a closed socket, and clients retry those until their time is up. So an endpoint
-that gRPC cannot reach gets one more handshake, by the standard library, whose errors name the cause.
+gRPC reports most failed handshakes as a closed socket, which clients retry until they time out. So if gRPC cannot reach
+an endpoint, this module tries one more handshake with the standard library, whose errors name the cause.
 
-Guarantees: no password is sent. A node that is down or slow is not reported: the command waits for it as usual.
+Guarantees: no password is sent. A node that is down or slow is not reported; the command waits for it as usual.
 Leaves to the caller: printing, and the exit code.
 """
 
@@ -27,10 +27,10 @@ from redan_client import Tls
 
 HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\4\0\0\0\0\0"
-"""What a client sends first, with an empty SETTINGS frame (RFC 9113, section 3.4)."""
+"""The HTTP/2 client preface, followed by an empty SETTINGS frame (RFC 9113, section 3.4)."""
 # OpenSSL's X509_V_ERR_ codes.
-OUT_OF_DATE: Final = (9, 10)
-OTHER_NAME: Final = (62, 64)
+OUTSIDE_VALIDITY_PERIOD: Final = (9, 10)
+NAME_MISMATCH: Final = (62, 64)
 
 
 def tls_problems(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel], tls: Tls | None) -> list[str]:
@@ -42,7 +42,7 @@ def tls_problems(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Ch
 
 
 def _are_all_unavailable(endpoints: Sequence[str], open_channel: Callable[[str], grpc.Channel]) -> bool:
-    """Ask all endpoints at once, so that one that hangs delays nothing when another answers."""
+    """Probe all endpoints concurrently, so that a hung endpoint causes no delay if another one responds."""
     ended: SimpleQueue[Any] = SimpleQueue()
     with ExitStack() as channels:
         for endpoint in endpoints:
@@ -53,7 +53,7 @@ def _are_all_unavailable(endpoints: Sequence[str], open_channel: Callable[[str],
 
 def _cause_without_tls(endpoint: str) -> str:
     try:
-        # This context trusts nobody, so every server that speaks TLS fails its verification.
+        # This context trusts no CA, so a verification error shows that the server speaks TLS.
         _handshake(endpoint, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), None).close()
     except ssl.SSLCertVerificationError:
         return "this port speaks TLS; add --tls, or --cacert with the authority of the node's certificate"
@@ -88,7 +88,7 @@ def _handshake(endpoint: str, context: ssl.SSLContext, server_name: str | None) 
 
 
 def _is_closed_by_node(connection: ssl.SSLSocket) -> bool:
-    """Tell whether the node refuses the client, which TLS 1.3 shows only after the handshake."""
+    """Return whether the node rejects the client certificate, which TLS 1.3 reveals only after the handshake."""
     try:
         connection.sendall(HTTP2_PREFACE)
         return not connection.recv(1)
@@ -97,9 +97,9 @@ def _is_closed_by_node(connection: ssl.SSLSocket) -> bool:
 
 
 def _why_not_trusted(error: ssl.SSLCertVerificationError) -> str:
-    if error.verify_code in OUT_OF_DATE:
+    if error.verify_code in OUTSIDE_VALIDITY_PERIOD:
         advice = "renew it, or check the clock of this machine"
-    elif error.verify_code in OTHER_NAME:
+    elif error.verify_code in NAME_MISMATCH:
         advice = "give a name that it has in --endpoint or --server-name"
     else:
         advice = "give the authority that signed it in --cacert"

@@ -1,10 +1,10 @@
-"""The examples at the end of a command's help, in one form for all commands."""
+"""Formats the examples at the end of each command's help."""
 
 import re
 from typing import Final
 
 COLUMNS_MAX: Final = 76
-"""A terminal of 80 columns, less the margins of the help and a backslash."""
+"""An 80-column terminal, minus the margins of the help and a continuation backslash."""
 _WORD: Final = re.compile(r"""(?:'[^']*'|"[^"]*"|\S)+""")
 
 

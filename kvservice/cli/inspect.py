@@ -1,10 +1,10 @@
-"""What `redan verify` and `redan log` print: the state of a data directory and the entries of its log.
+r"""Formats log entries for `redan log` and `redan backups log`.
 
-Guarantees: only reads, takes no lock and changes nothing, so both run beside a node that serves. A command is printed
-    as redis-cli would quote it, one a line; a long argument is cut, and its length said.
-Leaves to the caller: exit codes, and what to do about damage.
-Layout of `--json`: one object a line: index, term, kind, stamp_ms, db, command. Arguments that are not UTF-8 are
-    written with each foreign byte as \\xNN, and such a line has "escaped": true; backslashes are doubled there.
+Guarantees: commands are printed one per line, quoted as redis-cli would quote them. In text output, a long argument is
+    truncated and followed by its length. Password hashes are redacted.
+Leaves to the caller: reading the log, exit codes, and handling damage.
+Format: `--json` prints one object per line, with index, term, kind, stamp_ms, db and command. If an argument is not
+    UTF-8, each invalid byte is written as \xNN, backslashes are doubled, and the object has "escaped": true.
 """
 
 import json
@@ -18,7 +18,7 @@ from kvservice.protocol.encoding import decode_commands
 from kvservice.settings.printable import printable_json
 
 ARGUMENT_BYTES_SHOWN: Final = 128
-# A command of thousands of arguments (MSET) would fill the screen; the rest is counted.
+# A command with thousands of arguments (MSET) would fill the screen, so the rest are only counted.
 ARGUMENTS_SHOWN: Final = 64
 
 _QUOTED: Final = {0x5C: "\\\\", 0x22: '\\"', 0x0A: "\\n", 0x0D: "\\r", 0x09: "\\t", 0x07: "\\a", 0x08: "\\b"}
@@ -32,9 +32,9 @@ class LoggedCommand(NamedTuple):
 
 
 def commands_of(payload: bytes) -> Iterator[LoggedCommand]:
-    """Split an entry's payload into commands; a SELECT is not one of them, it sets the database of those after it.
+    """Split an entry's payload into commands. A SELECT is not yielded; it sets the database of later commands.
 
-    Raises ValueError when the payload is no sequence of commands.
+    Raises ValueError if the payload is not a sequence of commands.
     """
     db = 0
     for arguments in decode_commands(payload):
@@ -45,14 +45,14 @@ def commands_of(payload: bytes) -> Iterator[LoggedCommand]:
 
 
 def _without_passwords(arguments: list[bytes]) -> list[bytes]:
-    """Hide the digests in the rules of users: a short password can be found from its digest."""
+    """Redact the password hashes in ACL rules, because a short password can be recovered from its hash."""
     if arguments[:1] not in ([USER], [USERS]):
         return arguments
     return [re.sub(rb" #[0-9a-f]{64}", b" #(redacted)", argument) for argument in arguments]
 
 
 def quote(argument: bytes) -> str:
-    """Write an argument as redis-cli prints it; cut after ARGUMENT_BYTES_SHOWN, with the length in bytes."""
+    """Quote an argument as redis-cli does. Truncate it after ARGUMENT_BYTES_SHOWN, and append its length."""
     shown = argument[:ARGUMENT_BYTES_SHOWN]
     text = "".join(_QUOTED.get(byte) or (chr(byte) if 0x20 <= byte < 0x7F else f"\\x{byte:02x}") for byte in shown)
     rest = f"…({len(argument)} bytes)" if len(argument) > len(shown) else ""
@@ -60,7 +60,7 @@ def quote(argument: bytes) -> str:
 
 
 def command_line(command: LoggedCommand) -> str:
-    """Write a command on one line: its name bare, its arguments quoted."""
+    """Format a command on one line, with its arguments quoted."""
     name, *arguments = command.arguments or [b""]
     shown = [quote(argument) for argument in arguments[:ARGUMENTS_SHOWN]]
     if len(arguments) > len(shown):
@@ -70,14 +70,14 @@ def command_line(command: LoggedCommand) -> str:
 
 
 def stamp(stamp_ms: int) -> str:
-    """Write a stamp as UTC time with milliseconds; a dash when there is none."""
+    """Format a timestamp as UTC with milliseconds, or as a dash if there is none."""
     if stamp_ms <= 0:
         return "-"
     return datetime.fromtimestamp(stamp_ms / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%S.") + f"{stamp_ms % 1000:03d}Z"
 
 
 def text_lines(kind: str, index: int, term: int, stamp_ms: int, payload: bytes) -> Iterator[str]:
-    """Write a record for people: one head line, then one line a command."""
+    """Format a log record as text: a header line, then one line per command."""
     head = f"{index} term={term} {kind} {stamp(stamp_ms)}"
     if kind != "commands":
         yield f"{head} {quote(payload)}" if payload else head
@@ -91,7 +91,7 @@ def text_lines(kind: str, index: int, term: int, stamp_ms: int, payload: bytes) 
 
 
 def json_lines(kind: str, index: int, term: int, stamp_ms: int, payload: bytes) -> Iterator[str]:
-    """Write a record for programs: one object a command, or one for a record without commands; nothing is cut."""
+    """Format a log record as JSON, untruncated: one object per command, or one for a record without commands."""
     head: dict[str, object] = {"index": index, "term": term, "kind": kind, "stamp_ms": stamp_ms}
     if kind != "commands":
         yield json.dumps({**head, **({"payload": payload.decode(errors="backslashreplace")} if payload else {})})

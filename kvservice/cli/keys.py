@@ -1,10 +1,10 @@
-"""`redan ctl get|put|del|scan|show`: keys from the command line, over the gRPC plane of any node, by the Python client.
+"""`redan ctl get|put|del|scan|show`: reads and writes keys on any node, through the Python gRPC client.
 
-Guarantees: exit codes 0 done, 1 not done (also: a key that get does not find, a put whose condition does not hold), 2
-usage. A write that was repeated runs once. Arguments are bytes as the shell gave them. What `-o json` prints is one
-JSON document that loses nothing: what is not UTF-8 is in base64, and a field beside it says so. A table shows such
-bytes, and what would move the cursor, as escapes.
-Leaves to the caller: finding the leader, repeating (redan_client). grpc is imported when a command runs.
+Guarantees: exit codes are 0 success, 1 failure (including a key that `get` does not find and a `put` whose condition is
+    false), 2 usage. A retried write is applied once. Arguments are the raw bytes that the shell passed. `-o json`
+    prints one lossless JSON document: bytes that are not UTF-8 are in base64, and an `…_encoding` field says so. Tables
+    show such bytes and terminal control characters as escapes.
+Leaves to the caller: leader discovery and retries (redan_client). grpc is imported only when a command runs.
 """
 
 from __future__ import annotations
@@ -36,10 +36,17 @@ __all__ = ["app"]
 
 T = TypeVar("T")
 _LATIN: Final = {code: f"\\u{code:04x}" for code in (*range(0x80, 0xA1), 0xAD)}
-"""Escapes of characters that cannot be printed and whose code would look like that of a byte."""
-Database = Annotated[int, typer.Option("--database", metavar="N", min=0, max=2**31, help="Number of the database.")]
+"""Unprintable characters below U+0100 get a four-digit escape, so that they cannot be mistaken for raw bytes."""
+Database = Annotated[int, typer.Option("--database", metavar="N", min=0, max=2**31, help="Database number.")]
 KeyTimeout = Annotated[
-    float, typer.Option("--timeout", metavar="SECONDS", min=0.1, max=3600, help="For all attempts, and for a leader.")
+    float,
+    typer.Option(
+        "--timeout",
+        metavar="SECONDS",
+        min=0.1,
+        max=3600,
+        help="Total timeout, including retries and waiting for a leader.",
+    ),
 ]
 Keys = Annotated[list[str], typer.Argument(metavar="KEY...", show_default=False)]
 KeysOrNone = Annotated[list[str] | None, typer.Argument(metavar="[KEY...]", show_default=False)]
@@ -47,9 +54,9 @@ TTL_SECONDS_MIN: Final = 0.001
 TTL_SECONDS_MAX: Final = 315_576_000_000
 """10,000 years: the bound that google.protobuf.Duration sets."""
 STEP_KEYS: Final = 10_000
-"""Where not all keys can be removed in one step, steps are short: others are served between them."""
+"""Batch size for a prefix that is too large to delete atomically. Other clients are served between batches."""
 ABSENT: Final = "(none)"
-"""What a table has in the place of a value that is not there."""
+"""What a table shows for a missing value."""
 
 
 @app.command(epilog=examples("redan ctl get greeting", "redan ctl get user:1 user:2 -o json"))
@@ -58,14 +65,14 @@ def get(
     connection: Connection,
     key: Keys,
     with_version: Annotated[
-        bool, typer.Option("--with-version", help="Show versions too, of keys of any type; `txn` compares them.")
+        bool, typer.Option("--with-version", help="Also show each key's version, for any type; `txn` can compare it.")
     ] = False,
     escapes: Escapes = False,
     database: Database = 0,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Show the strings at keys; exit code 1 if one has none."""
+    """Show the string values of keys; exit code 1 if a key has none."""
     keys = [meant(one, escapes) for one in key]
     if with_version:
         if not with_client(connection, timeout, database, lambda client: _show_with_versions(client, keys, output)):
@@ -93,8 +100,8 @@ def get(
 
 
 def _show_with_versions(client: Client, keys: list[bytes], output: str) -> bool:
-    """Print keys with their versions and strings; tell whether all exist."""
-    # Versions are read first, so a transaction that expects them fails if a string that is shown is newer.
+    """Print keys with their versions and string values, and return whether all of them exist."""
+    # Read the versions first. If a value changes in between, a transaction that expects the old version fails safely.
     versions = [client.version(key) for key in keys]
     found = list(zip(keys, versions, client.get_many(*keys), strict=True))
     if output == "json":
@@ -113,13 +120,14 @@ def put(
     key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
     value: Annotated[str | None, typer.Argument(metavar="[VALUE]", show_default=False)] = None,
     file: Annotated[
-        Path | None, typer.Option("--file", metavar="FILE", help="Take the value from a file, - for standard input.")
+        Path | None, typer.Option("--file", metavar="FILE", help="Read the value from a file, - for standard input.")
     ] = None,
     ttl: Annotated[
-        float | None, typer.Option("--ttl", metavar="SECONDS", help="Let the key expire after this; 0.001 at least.")
+        float | None, typer.Option("--ttl", metavar="SECONDS", help="Expire the key after this time; at least 0.001.")
     ] = None,
     lease: Annotated[
-        int | None, typer.Option("--lease", metavar="LEASE", min=1, help="Let the key live as long as a lease.")
+        int | None,
+        typer.Option("--lease", metavar="LEASE", min=1, help="Attach the key to a lease, so that it expires with it."),
     ] = None,
     if_absent: Annotated[bool, typer.Option("--if-absent", help="Only if the key does not exist.")] = False,
     if_present: Annotated[bool, typer.Option("--if-present", help="Only if the key exists.")] = False,
@@ -128,7 +136,7 @@ def put(
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Store a string at a key; exit code 1 if the condition does not hold."""
+    """Set a key to a string; exit code 1 if the condition is not met."""
     if (value is None) == (file is None):
         refuse("either a value or --file is needed")
     if if_absent and if_present:
@@ -166,16 +174,16 @@ def delete(
     key: KeysOrNone = None,
     prefix: Annotated[
         str | None,
-        typer.Option("--prefix", metavar="PREFIX", help="Remove all keys that begin so.", show_default=False),
+        typer.Option("--prefix", metavar="PREFIX", help="Remove all keys with this prefix.", show_default=False),
     ] = None,
     escapes: Escapes = False,
     database: Database = 0,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Remove keys, all in one step; exit code 0 also if there were none.
+    """Remove keys atomically; exit code 0 even if none existed.
 
-    More than 100,000 keys with a prefix go in several steps.
+    A prefix with more than 100,000 keys is removed in several steps.
     """
     if bool(key) == (prefix is not None):
         refuse("either keys or --prefix is needed")
@@ -199,8 +207,8 @@ def scan(
         str,
         typer.Argument(metavar="[PATTERN]", help="Glob that keys must match, such as 'user:*'.", show_default=False),
     ] = "",
-    values: Annotated[bool, typer.Option("--values", help="Show the strings too.")] = False,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="At most so many keys; 0 for all.")] = 1000,
+    values: Annotated[bool, typer.Option("--values", help="Also show string values.")] = False,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Show at most N keys; 0 for all.")] = 1000,
     database: Database = 0,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
@@ -230,14 +238,14 @@ def show(
     connection: Connection,
     key: Annotated[str, typer.Argument(metavar="KEY", show_default=False)],
     limit: Annotated[
-        int, typer.Option("--limit", metavar="N", min=0, help="At most so many elements; 0 for all.")
+        int, typer.Option("--limit", metavar="N", min=0, help="Show at most N elements; 0 for all.")
     ] = 1000,
     escapes: Escapes = False,
     database: Database = 0,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Show what a key holds: a string, hash, list, set, sorted set or stream; exit code 1 if it does not exist."""
+    """Show the value of a key: a string, hash, list, set, sorted set or stream; exit code 1 if it does not exist."""
     name = meant(key, escapes)
     kind, headings, elements = with_client(
         connection, timeout, database, lambda client: _content_of(client, name, limit + 1 if limit else 0)
@@ -245,8 +253,8 @@ def show(
     shown = elements[:limit] if limit else elements
     if output == "json":
         columns = [heading.lower() for heading in headings]
-        told = [_element_as_json(columns, element) for element in shown]
-        print(json.dumps({**as_json("key", name), "type": kind, "elements": told}, indent=2))
+        document = [_element_as_json(columns, element) for element in shown]
+        print(json.dumps({**as_json("key", name), "type": kind, "elements": document}, indent=2))
     else:
         rows = [tuple(repr(part) if isinstance(part, float) else escaped(part) for part in one) for one in shown]
         print(table(headings, rows))
@@ -257,7 +265,7 @@ def show(
 
 
 def _delete_prefix(client: Client, prefix: bytes) -> int:
-    """Remove all keys with a prefix: in one step if there are not too many for that."""
+    """Remove all keys with a prefix, atomically unless there are too many."""
     from redan_client import RequestError
 
     try:
@@ -272,7 +280,7 @@ def _delete_prefix(client: Client, prefix: bytes) -> int:
 
 
 def _content_of(client: Client, key: bytes, count: int) -> tuple[str, tuple[str, ...], list[tuple[Any, ...]]]:
-    """Return the type of a key, what its elements consist of, and up to ``count`` of them, all for 0."""
+    """Return the type of a key, the column headings for that type, and up to ``count`` elements (0 for all)."""
     kind = str(client.execute("TYPE", key))
     match kind:
         case "hash":
@@ -293,15 +301,15 @@ def _content_of(client: Client, key: bytes, count: int) -> tuple[str, tuple[str,
 
 
 def _element_as_json(columns: Sequence[str], element: Sequence[bytes | float | None]) -> dict[str, Any]:
-    told: dict[str, Any] = {}
+    fields: dict[str, Any] = {}
     for column, part in zip(columns, element, strict=True):
         # JSON has no infinite numbers.
-        told |= {column: part if isfinite(part) else str(part)} if isinstance(part, float) else as_json(column, part)
-    return told
+        fields |= {column: part if isfinite(part) else str(part)} if isinstance(part, float) else as_json(column, part)
+    return fields
 
 
 def as_json(name: str, content: bytes | None) -> dict[str, str | None]:
-    """Return bytes as two fields: text, and the encoding that makes bytes of it again."""
+    """Return bytes as two JSON fields: the text, and its encoding (utf-8 or base64)."""
     if content is None:
         return {name: None, f"{name}_encoding": None}
     try:
@@ -311,7 +319,7 @@ def as_json(name: str, content: bytes | None) -> dict[str, str | None]:
 
 
 def escaped(content: bytes | None) -> str:
-    r"""Return bytes for a line of a table: printable text as it is, a backslash twice, all else as \n or \xff."""
+    r"""Format bytes for a table: printable text unchanged, backslashes doubled, anything else as \n or \xff."""
     if content is None:
         return ABSENT
     return printable(content.replace(b"\\", b"\\\\").decode("utf-8", "backslashreplace").translate(_LATIN))
@@ -331,7 +339,7 @@ def with_client(
     database: int,
     call: Callable[[Client], T],
 ) -> T:
-    """Return what a call returns; print why it failed and end if it does."""
+    """Run a call with a connected client and return its result. If the call fails, print the error and exit."""
     from redan_client import RedanError
 
     with connection.client(timeout_seconds, database) as client:
@@ -351,7 +359,7 @@ def read_file(file: Path) -> bytes:
 
 
 def meant(text: str, escapes: bool) -> bytes:
-    """Return the bytes that an argument stands for; end with the exit code for usage if it has a wrong escape."""
+    """Return the bytes of an argument, or exit with a usage error if it has an invalid escape."""
     try:
         return typed(text, escapes)
     except ValueError as error:

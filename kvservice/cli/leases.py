@@ -1,8 +1,8 @@
-"""`redan ctl lease grant|keep-alive|revoke|get|list`, over the gRPC plane of any node, by the Python client.
+"""`redan ctl lease grant|keep-alive|revoke|get|list`: manages leases on any node, through the Python gRPC client.
 
-Guarantees: exit codes 0 done, 1 not done (also: there is no such lease any more), 2 usage. `keep-alive` ends when the
-lease has ended, or it is told to stop; the lease lives on for its ttl then. It prints a line, or with `-o json` a
-document, for each time.
+Guarantees: exit codes are 0 success, 1 failure (including a lease that no longer exists), 2 usage. `keep-alive` runs
+    until the lease has ended or the command is interrupted; after an interrupt, the lease expires after its TTL. It
+    prints one line, or one JSON document, for each renewal.
 Leaves to the caller: attaching keys (`redan ctl put --lease`).
 """
 
@@ -27,16 +27,16 @@ if TYPE_CHECKING:
 __all__ = ["app"]
 
 T = TypeVar("T")
-LeaseNumber = Annotated[int, typer.Argument(metavar="LEASE", min=1, help="Number of the lease.", show_default=False)]
+LeaseNumber = Annotated[int, typer.Argument(metavar="LEASE", min=1, help="ID of the lease.", show_default=False)]
 lease_app = typer.Typer(
-    help="Make leases, keep them alive, and end them.",
+    help="Grant, renew and revoke leases.",
     no_args_is_help=True,
     epilog=examples("redan ctl lease grant 30"),
 )
 app.add_typer(lease_app, name="lease")
 
-KEPT_SHARE: Final = 3
-"""A lease is kept alive so many times in its ttl."""
+RENEWALS_PER_TTL: Final = 3
+"""How often `keep-alive` renews a lease within one TTL."""
 
 
 @lease_app.command(epilog=examples("redan ctl lease grant 30"))
@@ -44,12 +44,12 @@ KEPT_SHARE: Final = 3
 def grant(
     connection: Connection,
     ttl: Annotated[
-        float, typer.Argument(metavar="SECONDS", min=1, max=30 * 86_400, help="How long it lives.", show_default=False)
+        float, typer.Argument(metavar="SECONDS", min=1, max=30 * 86_400, help="TTL of the lease.", show_default=False)
     ],
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Make a lease, and show its number."""
+    """Create a lease, and show its ID."""
     number, seconds = with_client(
         connection, timeout, 0, lambda client: _call(client, client._requests.grant_lease(ttl))
     )
@@ -61,20 +61,20 @@ def grant(
 def keep_alive(
     connection: Connection,
     lease: LeaseNumber,
-    once: Annotated[bool, typer.Option("--once", help="Only now, and not until it is told to stop.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Renew the lease once, and exit.")] = False,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Keep a lease alive until it has ended."""
+    """Keep renewing a lease until interrupted or until the lease is revoked."""
 
     def keep(client: Client) -> None:
         while True:
             seconds = _call(client, client._requests.keep_alive(lease))
-            told = json.dumps({"lease": lease, "ttl": seconds}) if output == "json" else f"{lease} lives {seconds:g} s"
-            print(told, flush=True)
+            line = json.dumps({"lease": lease, "ttl": seconds}) if output == "json" else f"{lease} lives {seconds:g} s"
+            print(line, flush=True)
             if once:
                 return
-            time.sleep(seconds / KEPT_SHARE)
+            time.sleep(seconds / RENEWALS_PER_TTL)
 
     with suppress(KeyboardInterrupt):
         with_client(connection, timeout, 0, keep)
@@ -88,7 +88,7 @@ def revoke(
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """End a lease, with its keys and locks."""
+    """Revoke a lease, which deletes its keys and releases its locks."""
     deleted = with_client(connection, timeout, 0, lambda client: _call(client, client._requests.revoke_lease(lease)))
     print(json.dumps({"lease": lease, "deleted": deleted}) if output == "json" else f"{deleted} deleted")
 
@@ -101,13 +101,13 @@ def get(
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Show how long a lease still lives, and its keys and locks."""
+    """Show a lease's remaining TTL, and its keys and locks."""
     found = with_client(connection, timeout, 0, lambda client: client.get_lease(lease))
     if output == "json":
         keys = [{"database": database, **as_json("key", key)} for database, key in found.keys]
         locks = [as_json("name", name) for name in found.locks]
-        told = {"lease": lease, "remaining": found.remaining, "ttl": found.ttl, "keys": keys, "locks": locks}
-        print(json.dumps(told, indent=2))
+        document = {"lease": lease, "remaining": found.remaining, "ttl": found.ttl, "keys": keys, "locks": locks}
+        print(json.dumps(document, indent=2))
         return
     print(f"{lease} lives for {found.remaining:g} s of {found.ttl:g} s")
     rows = [("key", str(database), escaped(key)) for database, key in found.keys]
@@ -129,5 +129,5 @@ def list_(
 
 
 def _call(client: Client, call: Call[T]) -> T:
-    """Make a call of the client. Its own methods let a lease end with the program that made it."""
+    """Send a raw request. The client's public lease methods would revoke the lease when this command exits."""
     return client._run(call)

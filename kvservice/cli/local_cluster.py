@@ -1,9 +1,9 @@
-"""A cluster on this machine: ``redan serve`` processes, on addresses that are chosen for them.
+"""Runs a cluster of ``redan serve`` processes on this machine, and chooses their ports.
 
-Guarantees: every process that was started has ended when ``stop`` returns: asked first, killed after STOP_SECONDS.
-Nothing is restarted. Ports are the same again for a directory that is kept: the members know each other by them.
-Leaves to the caller: printing, and signals (cli/dev).
-Layout of the directory: cluster.json (ports by node), NAME/data, NAME/node.log.
+Guarantees: all started processes have exited when ``stop`` returns; they get SIGTERM, then SIGKILL after STOP_SECONDS.
+    Nothing is restarted. A reused directory gets the same ports again, because the members have stored them.
+Leaves to the caller: printing, and signal handling (cli/dev).
+Layout: the directory holds cluster.json (the ports of each node), NAME/data and NAME/node.log.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from time import monotonic
 from typing import Final, NamedTuple
 
 HOST: Final = "127.0.0.1"
-PLANES: Final = ("resp", "grpc", "peer", "admin")
+LISTENERS: Final = ("resp", "grpc", "peer", "admin")
 FIRST_PORTS: Final = {"resp": 7001, "grpc": 7101, "peer": 7201, "admin": 7301}
-"""Of the first node, if they and those behind them are free: easy to remember."""
+"""The first node's ports, which are easy to remember. Used if they and the following ones are free."""
 NODES: Final = 3
 STOP_SECONDS: Final = 20.0
 PROBE_SECONDS: Final = 1.0
@@ -29,15 +29,15 @@ LOG_TAIL_BYTES: Final = 4096
 
 
 class NoCluster(Exception):  # noqa: N818 - it says what happened
-    """The directory cannot be used, or not now; the text is for people."""
+    """The directory cannot be used, at least for now. The message is for the user."""
 
 
 class PortsTaken(NoCluster):
-    """Ports that a kept directory needs are in use."""
+    """The ports stored in an existing directory are in use."""
 
 
 class LocalNode:
-    """One process."""
+    """One node process."""
 
     def __init__(self, name: str, directory: Path, ports: Mapping[str, int]) -> None:
         self.name = name
@@ -47,7 +47,7 @@ class LocalNode:
 
     @property
     def log_path(self) -> Path:
-        """Where its log goes."""
+        """The file that receives the node's log messages."""
         return self.directory / "node.log"
 
     @property
@@ -56,23 +56,23 @@ class LocalNode:
         return self._process.pid if self._process is not None else 0
 
     def start(self, arguments: Sequence[str]) -> None:
-        """Start the process, in a session of its own: Ctrl-C in the terminal is not for it."""
+        """Start the process in its own session, so that Ctrl-C in the terminal does not reach it."""
         self.directory.mkdir(parents=True, exist_ok=True)
         command = [sys.executable, "-m", "kvservice", "serve", "--name", self.name]
         command += ["--data-dir", str(self.directory / "data")]
-        for plane in PLANES:
-            command += [f"--{plane}-addr", f"{HOST}:{self.ports[plane]}"]
+        for listener in LISTENERS:
+            command += [f"--{listener}-addr", f"{HOST}:{self.ports[listener]}"]
         with self.log_path.open("ab") as log:
             self._process = subprocess.Popen(
                 [*command, *arguments], stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
 
     def exit_code(self) -> int | None:
-        """Return how it ended; None while it runs."""
+        """Return the exit code, or None while the process runs."""
         return self._process.poll() if self._process is not None else None
 
     def is_ready(self) -> bool:
-        """Ask its probe."""
+        """Return whether the node's /readyz succeeds."""
         connection = http.client.HTTPConnection(HOST, self.ports["admin"], timeout=PROBE_SECONDS)
         try:
             connection.request("GET", "/readyz")
@@ -83,7 +83,7 @@ class LocalNode:
             connection.close()
 
     def last_lines(self) -> list[str]:
-        """Return the end of its log."""
+        """Return the last lines of the node's log."""
         with self.log_path.open("rb") as log:
             log.seek(max(0, log.seek(0, 2) - LOG_TAIL_BYTES))
             return log.read().decode(errors="replace").splitlines()[-5:]
@@ -94,7 +94,7 @@ class LocalNode:
             self._process.terminate()
 
     def wait(self, deadline: float) -> None:
-        """Wait until it has ended; kill it at a moment of ``monotonic``."""
+        """Wait for the process to exit, and kill it at ``deadline`` (a ``monotonic`` time)."""
         if self._process is None:
             return
         try:
@@ -105,24 +105,24 @@ class LocalNode:
 
 
 class LocalCluster:
-    """Several nodes that know each other."""
+    """The node processes of one cluster."""
 
     def __init__(self, directory: Path, count: int | None) -> None:
-        # count: how many nodes; None for those that the directory holds, or NODES. Raises NoCluster.
+        # With count=None, use the number of nodes stored in the directory, or else NODES. Raises NoCluster.
         self.directory = directory
         self.nodes = [
             LocalNode(name, directory / name, ports) for name, ports in _ports_of_all(directory, count).items()
         ]
 
     def start(self, arguments: Sequence[str]) -> None:
-        """Start all; ``arguments`` are further flags of ``redan serve``."""
+        """Start all nodes. ``arguments`` are extra flags for ``redan serve``."""
         members = ",".join(f"{node.name}={HOST}:{node.ports['peer']}" for node in self.nodes)
         for node in self.nodes:
             node.start(["--initial-cluster", members, *arguments])
 
     def stop(self) -> None:
-        """Ask all to stop at once, and wait."""
-        # A node that stops hands its leadership over; all at once there is nobody to take it, and nothing to wait for.
+        """Send SIGTERM to all nodes, and wait for them to exit."""
+        # A stopping leader tries to transfer leadership. If all nodes stop together, there is no transfer to wait for.
         for node in self.nodes:
             node.ask_to_stop()
         deadline = monotonic() + STOP_SECONDS
@@ -131,13 +131,13 @@ class LocalCluster:
 
 
 def _ports_of_all(directory: Path, count: int | None) -> dict[str, dict[str, int]]:
-    """Return the ports of each node, by plane; those of a kept directory, or free ones, which are then kept."""
-    kept = directory / "cluster.json"
-    if kept.exists():
-        ports = _kept_ports(kept)
+    """Return each node's ports: those stored in the directory, or else free ones, which are then stored."""
+    ports_file = directory / "cluster.json"
+    if ports_file.exists():
+        ports = _stored_ports(ports_file)
         if count not in (None, len(ports)):
             raise NoCluster(f"{directory} holds a cluster of {len(ports)}, and --nodes says {count}")
-        taken = [f"{name} {plane} {HOST}:{port}" for name, port, plane in _flat(ports) if not _is_free(port)]
+        taken = [f"{name} {listener} {HOST}:{port}" for name, port, listener in _flat(ports) if not _is_free(port)]
         if taken:
             raise PortsTaken(f"{directory} holds a cluster whose addresses are in use: {', '.join(taken)}")
         return ports
@@ -146,33 +146,35 @@ def _ports_of_all(directory: Path, count: int | None) -> dict[str, dict[str, int
         f"n{number}": {p: first + number - 1 for p, first in FIRST_PORTS.items()} for number in range(1, count + 1)
     }
     if not all(_is_free(port) for _, port, _ in _flat(ports)):
-        free = iter(_free_ports(count * len(PLANES)))
-        ports = {name: {plane: next(free) for plane in PLANES} for name in ports}
+        free = iter(_free_ports(count * len(LISTENERS)))
+        ports = {name: {listener: next(free) for listener in LISTENERS} for name in ports}
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        kept.write_text(json.dumps(ports, indent=2) + "\n")
+        ports_file.write_text(json.dumps(ports, indent=2) + "\n")
     except OSError as error:
         raise NoCluster(f"{directory} cannot be used: {error.strerror}") from error
     return ports
 
 
-def _kept_ports(kept: Path) -> dict[str, dict[str, int]]:
+def _stored_ports(ports_file: Path) -> dict[str, dict[str, int]]:
     """Read what ``_ports_of_all`` wrote. Raises NoCluster."""
     try:
-        ports: dict[str, dict[str, int]] = json.loads(kept.read_text())
-        return {name: {plane: int(planes[plane]) for plane in PLANES} for name, planes in ports.items()}
+        ports: dict[str, dict[str, int]] = json.loads(ports_file.read_text())
+        return {
+            name: {listener: int(listeners[listener]) for listener in LISTENERS} for name, listeners in ports.items()
+        }
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
-        raise NoCluster(f"{kept} cannot be read: {error!r}; name another --dir") from error
+        raise NoCluster(f"{ports_file} cannot be read: {error!r}; name another --dir") from error
 
 
 class _Port(NamedTuple):
     name: str
     port: int
-    plane: str
+    listener: str
 
 
 def _flat(ports: Mapping[str, Mapping[str, int]]) -> list[_Port]:
-    return [_Port(name, port, plane) for name, planes in ports.items() for plane, port in planes.items()]
+    return [_Port(name, port, listener) for name, listeners in ports.items() for listener, port in listeners.items()]
 
 
 def _is_free(port: int) -> bool:
@@ -186,7 +188,7 @@ def _is_free(port: int) -> bool:
 
 
 def _free_ports(count: int) -> list[int]:
-    """Return ports that nobody uses; all are held until all are known, so that they differ."""
+    """Return distinct free ports. All sockets stay open until the end, so that no port is returned twice."""
     sockets = [socket.socket() for _ in range(count)]
     try:
         for probe in sockets:

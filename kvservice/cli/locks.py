@@ -1,12 +1,12 @@
-"""`redan ctl lock NAME [-- COMMAND …]`: hold a lock until told to stop, or while a command runs.
+"""`redan ctl lock NAME [-- COMMAND …]`: holds a lock until interrupted, or while a command runs.
 
-The command gets the token of the lock in REDAN_LOCK_TOKEN, so that it can show it to what the lock protects. When the
-lock is lost, because no node was reached for too long, the command is told to end, and killed some seconds later. What
-it has started itself is its own affair.
+The command gets the lock's fencing token in REDAN_LOCK_TOKEN, to pass to the resource that the lock protects. If the
+lock is lost because no node was reachable for too long, the command gets SIGTERM, and SIGKILL a few seconds later. Its
+own child processes are not signalled.
 
-Guarantees: the exit code is that of the command, or 128 and the number of the signal that ended it; 126 or 127 if it
-cannot be started; 1 if the lock was not got in time, or was lost; 2 for usage. SIGTERM and SIGHUP are passed on, and
-the lock is let go of once the command has ended.
+Guarantees: the exit code is the command's, or 128 plus the number of the signal that ended it; 126 or 127 if it cannot
+    be started; 1 if the lock was not acquired in time or was lost; 2 for usage. SIGTERM and SIGHUP are forwarded to the
+    command, and the lock is released after it exits.
 Leaves to the caller: nothing.
 Reference: etcdctl lock.
 """
@@ -39,13 +39,13 @@ __all__ = ["app"]
 
 TOKEN_NAME: Final = "REDAN_LOCK_TOKEN"
 GRACE_SECONDS: Final = 5.0
-"""What a command gets to end by itself once the lock is lost: others may hold it already."""
+"""Time between SIGTERM and SIGKILL after the lock is lost. It is short, because another client may hold the lock."""
 NOT_STARTED: Final = 126
 NOT_FOUND: Final = 127
 
 
 class Stopped(BaseException):
-    """The program was told to stop."""
+    """The program received SIGTERM or SIGHUP."""
 
 
 @app.command(epilog=examples("redan ctl lock deploy", "redan ctl lock deploy --wait 60 -- ./deploy.sh"))
@@ -55,19 +55,26 @@ def lock(
     name: Annotated[str, typer.Argument(metavar="NAME", help="Name of the lock.", show_default=False)],
     command: Annotated[
         list[str] | None,
-        typer.Argument(metavar="-- COMMAND", help="What runs while it is held.", show_default=False),
+        typer.Argument(metavar="-- COMMAND", help="Command to run while the lock is held.", show_default=False),
     ] = None,
     ttl: Annotated[
         float,
-        typer.Option("--ttl", metavar="SECONDS", min=1, max=30 * 86_400, help="If this program dies, it is free then."),
+        typer.Option(
+            "--ttl",
+            metavar="SECONDS",
+            min=1,
+            max=30 * 86_400,
+            help="If this program dies, the lock is released after this time.",
+        ),
     ] = 10.0,
     wait: Annotated[
-        float | None, typer.Option("--wait", metavar="SECONDS", min=0, help="Give up after this; by default never.")
+        float | None,
+        typer.Option("--wait", metavar="SECONDS", min=0, help="Give up after this time; by default never."),
     ] = None,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Hold a lock until Ctrl-C, or while a command runs that gets the token in REDAN_LOCK_TOKEN."""
+    """Hold a lock until Ctrl-C, or while a command runs. The command gets the fencing token in REDAN_LOCK_TOKEN."""
 
     def hold(client: Client) -> int:
         with client.lock(os.fsencode(name), ttl=ttl, wait=wait) as held:
@@ -104,7 +111,7 @@ def _run(command: Sequence[str], held: Lock) -> int:
         return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_STARTED
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _frame: process.send_signal(number))
-    # Who presses Ctrl-C tells the command too.
+    # The terminal sends Ctrl-C to the command too, so there is nothing to forward.
     signal.signal(signal.SIGINT, lambda _number, _frame: None)
     Thread(target=_end_when_lost, args=(process, held), daemon=True).start()
     code = process.wait()
@@ -112,7 +119,6 @@ def _run(command: Sequence[str], held: Lock) -> int:
 
 
 def _end_when_lost(process: Popen[bytes], held: Lock) -> None:
-    """End a command whose lock is lost."""
     if not held.wait_lost():
         return
     process.terminate()

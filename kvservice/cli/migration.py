@@ -1,6 +1,7 @@
-"""`redan import` and `redan export`: data from Redis into a running cluster, and back.
+"""`redan import` and `redan export`: copy data from Redis into a running cluster, and back.
 
-Guarantees: exit codes 0 complete, 1 failed or interrupted, 2 usage, 4 complete but for what standard output lists.
+Guarantees: exit codes are 0 complete, 1 failed or interrupted, 2 usage, 4 complete except for the keys that are listed
+    on standard output.
 Leaves to the caller: mounting ``app``. kvservice.migration is imported only when a command runs.
 """
 
@@ -28,17 +29,19 @@ if TYPE_CHECKING:
 EXIT_PARTIAL: Final = 4
 SOURCE_PASSWORD_VARIABLE: Final = "REDANCTL_SOURCE_PASSWORD"
 ATTEMPT_SECONDS: Final = 10.0
-"""A node that hangs is left after so long."""
+"""Timeout of one attempt, after which the client tries another node."""
 
 app = typer.Typer()
 
 Timeout = Annotated[
     float,
-    typer.Option("--timeout", metavar="SECONDS", min=0.1, max=3600, help="Give up if the cluster is away so long."),
+    typer.Option(
+        "--timeout", metavar="SECONDS", min=0.1, max=3600, help="Give up if the cluster is unavailable this long."
+    ),
 ]
 
 
-def _of_server(name: str, text: str, metavar: str | None = "FILE") -> Any:
+def _source_option(name: str, text: str, metavar: str | None = "FILE") -> Any:
     return typer.Option(name, metavar=metavar, help=text, show_default=False, rich_help_panel="Running server")
 
 
@@ -61,25 +64,31 @@ def import_(
             show_default=False,
         ),
     ] = "",
-    replace: Annotated[bool, typer.Option("--replace", help="Overwrite keys and libraries that exist.")] = False,
+    replace: Annotated[bool, typer.Option("--replace", help="Overwrite existing keys and libraries.")] = False,
     flush: Annotated[bool, typer.Option("--flush", help="First remove ALL keys and libraries of the cluster.")] = False,
     release: Annotated[
-        bool, typer.Option("--release-deadlines", help="Only let the keys of an import that was killed expire again.")
+        bool,
+        typer.Option(
+            "--release-deadlines", help="Import nothing; only restore the expiry times after an import was killed."
+        ),
     ] = False,
     timeout: Timeout = 30.0,
-    no_follow: Annotated[bool, _of_server("--no-follow", "Copy its snapshot, and end.", None)] = False,
+    no_follow: Annotated[bool, _source_option("--no-follow", "Copy the server's snapshot, and exit.", None)] = False,
     password_file: Annotated[
-        Path | None, _of_server("--source-password-file", f"Its password; or set {SOURCE_PASSWORD_VARIABLE}.")
+        Path | None,
+        _source_option(
+            "--source-password-file", f"File with the server's password; or set {SOURCE_PASSWORD_VARIABLE}."
+        ),
     ] = None,
-    cacert: Annotated[Path | None, _of_server("--source-cacert", "Authorities (PEM) to trust for it.")] = None,
-    cert: Annotated[Path | None, _of_server("--source-cert", "Client certificate (PEM) for it.")] = None,
-    key: Annotated[Path | None, _of_server("--source-key", "Private key (PEM) of that certificate.")] = None,
+    cacert: Annotated[Path | None, _source_option("--source-cacert", "CA certificates (PEM) to trust.")] = None,
+    cert: Annotated[Path | None, _source_option("--source-cert", "Client certificate (PEM).")] = None,
+    key: Annotated[Path | None, _source_option("--source-key", "Private key (PEM) for --source-cert.")] = None,
 ) -> None:
     """Copy the data of Redis or Valkey into a running cluster.
 
-    A running server is followed until you stop its writers and press Ctrl-C.
+    A running server is replicated continuously until you stop its writers and press Ctrl-C.
 
-    What cannot be taken is listed by key, and the exit code is then 4.
+    Keys that cannot be imported are listed, and the exit code is then 4.
     """
     if bool(source) == release or (release and (flush or replace)):
         refuse("name a SOURCE, such as dump.rdb or redis://HOST:PORT; or give --release-deadlines alone")
@@ -117,7 +126,7 @@ def export(
     force: Annotated[bool, typer.Option("--force", help="Overwrite the file if it exists.")] = False,
     timeout: Timeout = 30.0,
 ) -> None:
-    """Write all keys and functions of one moment to a file that Redis 7 or Valkey loads."""
+    """Write a point-in-time copy of all keys and functions to an RDB file that Redis 7 or Valkey can load."""
     if str(rdb) == "-" or os.path.islink(rdb) or (os.path.exists(rdb) and not os.path.isfile(rdb)):
         refuse(f"{rdb} is not a regular file; name one, such as dump.rdb")
     if os.path.exists(rdb) and not force:

@@ -1,9 +1,9 @@
-"""The command line `redan`, all but what a server needs to start (kvservice.cli.settings).
+"""The `redan` command line, except for the part that starts a server (kvservice.cli.settings).
 
-Guarantees: exit codes 0 clean, 1 failure, 2 usage or settings, 3 data directory damaged or in use, 4 an import that
-    left keys out. `restore` makes a data directory, and only `recover` changes one: with `--yes`; without, it cuts a
-    torn tail. A reader that goes away (`redan log DIR | head`) ends a command quietly.
-Leaves to the caller: kvservice.__main__ sends `redan serve` elsewhere, to spare it this module's imports.
+Guarantees: exit codes are 0 success, 1 failure, 2 invalid usage or settings, 3 data directory damaged or in use, 4 an
+    import that skipped keys. `restore` creates a data directory, and only `recover` modifies one; without `--yes` it
+    only truncates a torn tail. A closed output pipe (`redan log DIR | head`) ends a command quietly.
+Leaves to the caller: kvservice.__main__ dispatches `redan serve` itself, to avoid this module's imports.
 """
 
 import os
@@ -40,7 +40,7 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 config_app = typer.Typer(
-    help="Show settings and examples of them.",
+    help="Show the effective settings, or an example config file.",
     no_args_is_help=True,
     epilog=examples("redan config print --origin", "redan config example"),
 )
@@ -49,14 +49,14 @@ app.add_typer(ctl_app, name="ctl")
 app.add_typer(backup_app)
 app.add_typer(migration_app)
 
-# The commands that take every setting as a flag have a parser of their own, also for --help.
+# The commands that accept every setting as a flag have their own parser, which also handles --help.
 _TAKES_SETTINGS = {"ignore_unknown_options": True, "allow_extra_args": True, "help_option_names": []}
 
 DataDirectory = Annotated[Path, typer.Argument(metavar="DIR", help="Data directory of a node.", show_default=False)]
 
 
 def run_command(arguments: Sequence[str]) -> int:
-    """Run one command line without the program's name; return its exit code."""
+    """Run a command line, given without the program's name, and return its exit code."""
     if COMPLETE_VARIABLE in os.environ:
         from kvservice.cli.settings_parser import config_print_parser, serve_parser
 
@@ -82,12 +82,12 @@ def _options(
         typer.Option("--version", "-v", help="Print the version and exit.", callback=_print_version, is_eager=True),
     ] = False,
 ) -> None:
-    """Declare the options that stand before a command."""
+    """Declare the global options, which precede the command."""
 
 
 @app.command(context_settings=_TAKES_SETTINGS, add_help_option=False)
 def serve(context: typer.Context) -> None:
-    """Serve one node until SIGTERM or SIGINT; `redan serve --help` lists every setting."""
+    """Run one node until SIGTERM or SIGINT; `redan serve --help` lists every setting."""
     raise typer.Exit(serve_command(context.args, os.environ))
 
 
@@ -99,13 +99,13 @@ def dev(
     context: typer.Context,
     nodes: Annotated[
         int | None,
-        typer.Option("--nodes", metavar="N", min=1, max=9, help="How many; by default 3, or what DIR holds."),
+        typer.Option("--nodes", metavar="N", min=1, max=9, help="Number of nodes; by default 3, or as stored in DIR."),
     ] = None,
     directory: Annotated[
         Path | None, typer.Option("--dir", metavar="DIR", help="Keep the data here; by default it is temporary.")
     ] = None,
 ) -> None:
-    """Run a cluster on this machine until Ctrl-C; further flags go to every `redan serve`."""
+    """Run a cluster on this machine until Ctrl-C. Other flags are passed to each `redan serve`."""
     from kvservice.cli.dev import dev_command
 
     raise typer.Exit(dev_command(nodes, directory, context.args))
@@ -115,9 +115,9 @@ def dev(
 def recover(
     directory: DataDirectory,
     name: Annotated[str, typer.Option("--name", metavar="NAME", help="Name of the node.", show_default=False)],
-    yes: Annotated[bool, typer.Option("--yes", help="Do it; without this, only say what would be done.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Perform the recovery; otherwise only describe it.")] = False,
 ) -> None:
-    """Make a cluster of one out of a node that is stopped, when the majority is lost for good: writes may be lost."""
+    """Turn a stopped node into a single-node cluster after the majority is permanently lost. Writes may be lost."""
     from kvservice.cli.recover import recover_command
 
     _require_directory(directory)
@@ -127,17 +127,17 @@ def recover(
 @app.command(epilog=examples("redan simulate --seed 7", "redan simulate --seed 1000 --runs 100"))
 def simulate(
     seed: Annotated[
-        int | None, typer.Option("--seed", metavar="N", min=0, help="What the run follows from; by default any.")
+        int | None, typer.Option("--seed", metavar="N", min=0, help="Seed that determines the run; by default random.")
     ] = None,
     hours: Annotated[
-        float, typer.Option("--hours", metavar="H", min=0.001, max=100_000, help="Virtual hours of each run.")
+        float, typer.Option("--hours", metavar="H", min=0.001, max=100_000, help="Simulated hours per run.")
     ] = 0.1,
-    runs: Annotated[int, typer.Option("--runs", metavar="COUNT", min=1, help="Run so many seeds, from N on.")] = 1,
+    runs: Annotated[int, typer.Option("--runs", metavar="COUNT", min=1, help="Number of seeds to run, from N on.")] = 1,
     trace: Annotated[
-        int, typer.Option("--trace", metavar="LINES", min=0, max=300, help="Events shown of a run that failed.")
+        int, typer.Option("--trace", metavar="LINES", min=0, max=300, help="Number of events to show for a failed run.")
     ] = 60,
 ) -> None:
-    """Run a cluster on simulated time, disks and network, where anything may fail; exit code 1 if it did wrong."""
+    """Run a cluster with simulated time, disks, network and faults; exit code 1 if it violates a guarantee."""
     from kvservice.cli.simulate import simulate_command
 
     raise typer.Exit(simulate_command(seed, hours, runs, trace))
@@ -153,12 +153,12 @@ def config_print(context: typer.Context) -> None:
     "example", epilog=examples("redan config example > redan.toml", "redan config example --format env > .env")
 )
 def config_example(
-    form: Annotated[Literal["env", "toml"], typer.Option("--format", help="Form of the example.")] = "toml",
+    file_format: Annotated[Literal["env", "toml"], typer.Option("--format", help="Format of the example.")] = "toml",
 ) -> None:
-    """Write every setting with its meaning and default, commented out."""
+    """Print a config file with every setting, its description and its default, commented out."""
     from kvservice.settings.examples import example_environment, example_toml
 
-    sys.stdout.write(example_environment() if form == "env" else example_toml())
+    sys.stdout.write(example_environment() if file_format == "env" else example_toml())
 
 
 @app.command(epilog=examples("redan version"))
@@ -171,7 +171,7 @@ def version() -> None:
 
 @app.command(epilog=examples("redan verify ./data"))
 def verify(directory: DataDirectory) -> None:
-    """Check every byte of a data directory; exit code 3 when something is damaged."""
+    """Verify the checksums of a data directory; exit code 3 if something is damaged."""
     from kvservice.cli.verify import verify_directory
     from persistence.errors import DiskFailed
 
@@ -194,10 +194,10 @@ def log(
     directory: DataDirectory,
     first_index: Annotated[int, typer.Option("--from", metavar="INDEX", min=0, help="First index to print.")] = 0,
     as_json: Annotated[
-        bool, typer.Option("--json", help="One JSON object a line; bytes that are no UTF-8 as \\xNN.")
+        bool, typer.Option("--json", help="One JSON object per line; non-UTF-8 bytes as \\xNN.")
     ] = False,
 ) -> None:
-    """Print the log: every entry with its commands as redis-cli would quote them."""
+    """Print the Raft log: every entry with its commands, quoted as in redis-cli."""
     from kvservice.cli.inspect import json_lines, text_lines
     from persistence.disk import RealDisk
     from persistence.errors import DiskFailed, StorageError
@@ -214,7 +214,7 @@ def log(
                     print(line)
         sys.stdout.flush()
     except BrokenPipeError:
-        # `| head` has seen enough. What is still buffered has no reader, and the interpreter would complain at exit.
+        # The reader, such as `head`, has exited. Discard buffered output, or the flush at exit would print an error.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     except StorageError as error:
         sys.stdout.flush()
@@ -227,7 +227,7 @@ def help_of(
     command: Annotated[list[str] | None, typer.Argument(help="The command, in one or more words.")] = None,
 ) -> None:
     """Show the help of a command."""
-    # Only names are passed on. Behind `--` or an option, --help would be a value, and the command would run.
+    # Pass on only command names. After `--` or an option, --help would be taken as a value and the command would run.
     names = takewhile(lambda word: not word.startswith("-"), command or ())
     raise typer.Exit(run_command([*names, "--help"]))
 
@@ -240,7 +240,7 @@ def help_of(
     )
 )
 def completion(shell: Annotated[Literal["bash", "zsh", "fish"], typer.Argument(help="The shell.")]) -> None:
-    """Print a script with which a shell completes commands, flags and their values."""
+    """Print a shell completion script for commands, flags and their values."""
     from typer.completion import get_completion_script  # type: ignore[attr-defined]
 
     print(get_completion_script(prog_name="redan", complete_var=COMPLETE_VARIABLE, shell=shell))

@@ -1,6 +1,6 @@
-"""`redan ctl range`: keys in the order of their bytes, over the gRPC plane of any node, by the Python client.
+"""`redan ctl range`: lists keys in byte order from any node, through the Python gRPC client.
 
-Guarantees and what is left to the caller: as kvservice.cli.keys.
+Guarantees: the same as kvservice.cli.keys, which also says what is left to the caller.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 __all__ = ["app"]
 
-From = Annotated[str | None, typer.Option("--from", metavar="KEY", help="From this key on.", show_default=False)]
-To = Annotated[str | None, typer.Option("--to", metavar="KEY", help="Before this key.", show_default=False)]
+From = Annotated[str | None, typer.Option("--from", metavar="KEY", help="Range start, inclusive.", show_default=False)]
+To = Annotated[str | None, typer.Option("--to", metavar="KEY", help="Range end, exclusive.", show_default=False)]
 
 
 @app.command("range", epilog=examples("redan ctl range config/", "redan ctl range --from a --to m --keys-only"))
@@ -34,13 +34,13 @@ def range_(
     connection: Connection,
     prefix: Annotated[
         str | None,
-        typer.Argument(metavar="PREFIX", help="What keys begin with; all if left out.", show_default=False),
+        typer.Argument(metavar="PREFIX", help="Key prefix; by default all keys.", show_default=False),
     ] = None,
     start: From = None,
     end: To = None,
-    reverse: Annotated[bool, typer.Option("--reverse", help="Begin with the last key.")] = False,
-    keys_only: Annotated[bool, typer.Option("--keys-only", help="Leave out what the keys hold.")] = False,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="At most so many keys; 0 for all.")] = 1000,
+    reverse: Annotated[bool, typer.Option("--reverse", help="List in descending order.")] = False,
+    keys_only: Annotated[bool, typer.Option("--keys-only", help="Do not show values.")] = False,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Show at most N keys; 0 for all.")] = 1000,
     escapes: Escapes = False,
     database: Database = 0,
     output: Output = "table",
@@ -68,7 +68,7 @@ def range_(
 
 
 def between(prefix: str | None, start: str | None, end: str | None, escapes: bool) -> dict[str, Any]:
-    """Return which keys are meant as the client takes it; end with the exit code for usage if that cannot be."""
+    """Convert the range options to the client's keyword arguments, or exit with a usage error."""
     if prefix is not None and (start is not None or end is not None):
         refuse("a prefix excludes --from and --to")
     given = {"prefix": prefix, "start": start, "end": end}
@@ -79,7 +79,7 @@ def between(prefix: str | None, start: str | None, end: str | None, escapes: boo
 
 
 def held(type_name: str, value: bytes | None) -> str:
-    """Return what a key holds for a line: its string, or the type of what is not shown."""
+    """Format a value for a table: the string itself, or a placeholder that names the type."""
     if value is not None:
         return escaped(value)
     return "(too long)" if type_name == "string" else f"({printable(type_name)})"

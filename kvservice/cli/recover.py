@@ -1,12 +1,13 @@
-"""`redan recover`: when a majority is lost for good, make a cluster of one out of a node that is left.
+"""`redan recover`: turns a surviving node into a single-node cluster after the majority is permanently lost.
 
-Order: directory locked → log and snapshots checked → what is there is shown → a configuration with this node alone is
-appended, in a term of its own → the directory gets a new cluster identity.
+Order: lock the directory, check the log and snapshots, and print what was found. Then append a configuration with only
+    this node, in a new term, and give the directory a new cluster id.
 
-Guarantees: nothing is changed without ``--yes``, nor when anything is damaged; but a torn tail is cut, as by any start.
-What this node has of the log stays, also what was not known to be committed. The new identity keeps the lost members
-from coming back into this cluster: they would bring another past with them.
-Leaves to the caller: being sure that the others are gone. What was acknowledged and never reached this node is lost.
+Guarantees: nothing changes without ``--yes`` or if anything is damaged, except that a torn tail is truncated, as at any
+    start. The node's whole log is kept, including entries not known to be committed. The new cluster id keeps the lost
+    members out if they come back.
+Leaves to the caller: making sure that the other members are gone. Acknowledged writes that never reached this node are
+    lost.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ TOKEN: Final = 1
 
 
 class Found(NamedTuple):
-    """What the directory holds."""
+    """The state found in the data directory."""
 
     wal: Wal
     storage: Storage
@@ -90,7 +91,7 @@ def _recover(directory: DataDir, disk: RealDisk, name: str, *, is_confirmed: boo
 
 
 def _read(directory: DataDir, disk: RealDisk, cluster_meta: ClusterMeta) -> Found:
-    """Open the log and find the newest snapshot, as a start does. Raises StorageError."""
+    """Open the log and find the newest snapshot, as a starting node does. Raises StorageError."""
     wal, _ = Wal.open(directory.wal, disk, WalOptions(), salt=directory.salt, must_exist=directory.log_created)
     try:
         choice = newest_valid(directory.snapshots, disk, log_first_index=wal.first_index)
@@ -127,7 +128,7 @@ def _describe(found: Found, cluster_meta: ClusterMeta, name: str) -> None:
 
 
 def _append(found: Found, name: str, alone: Configuration) -> None:
-    """Append the configuration, committed by its one voter. Raises StorageError."""
+    """Append the new configuration as committed, since this node is its only voter. Raises StorageError."""
     end = found.end
     term = max(end.hard_state.term, end.last_term) + 1
     entry = Entry(term, end.last_index + 1, EntryKind.CONFIGURATION, found.stamp_ms, membership.encode(alone))

@@ -1,8 +1,8 @@
-"""Takes a node's settings from a redis.conf.
+"""Translates a redis.conf into a node's settings.
 
-Guarantees: every directive is taken, named in a note, or refused. A directive that restricts access and cannot be
-    followed is refused, and so is a misspelt one. The last line of a name wins, as in Redis. No password is shown.
-Leaves to the caller: printing the notes. Values are checked like those of any other source (settings/sources).
+Guarantees: every directive is applied, listed in a warning, or rejected. A directive that restricts access but cannot
+    be honoured is rejected, and so is a misspelt one. The last occurrence wins, as in Redis. No password is shown.
+Leaves to the caller: printing the warnings. Values are validated like those of any other source (settings/sources).
 """
 
 import difflib
@@ -23,9 +23,9 @@ from kvservice.settings.written_text import bare
 
 REDIS_PORT: Final = 6379
 MISSPELT_SIMILARITY_MIN: Final = 0.75
-"""Two swapped letters of the shortest name, `bind`."""
+"""The similarity of the shortest name, `bind`, to itself with two letters swapped."""
 MISSPELT_LETTERS_MAX: Final = 4
-"""How much longer or shorter a misspelt name is: `requirepassword`."""
+"""The largest length difference that counts as a misspelling, as in `requirepassword`."""
 _OUTPUT_LIMITS: Final = "client-output-buffer-limit"
 _WORDS: Final[Mapping[str, Mapping[str, str]]] = {
     "loglevel": {"verbose": "info", "notice": "info", "nothing": "error"},
@@ -49,7 +49,7 @@ _REFUSED: Final[Mapping[str, str]] = {
 }
 _PEER_TLS: Final = "nodes talk TLS to each other only with --peer-tls-cert, --peer-tls-key and --peer-tls-ca"
 _MAJORITY: Final = "a write is answered when a majority of the members has it, so one node alone answers too"
-_NOTED: Final[Mapping[str, str]] = {
+_WARNINGS: Final[Mapping[str, str]] = {
     "daemonize": "the node stays in the foreground",
     "logfile": "the log goes to standard error",
     "loadmodule": "there are no modules",
@@ -59,18 +59,18 @@ _NOTED: Final[Mapping[str, str]] = {
     "min-replicas-to-write": _MAJORITY,
     "min-slaves-to-write": _MAJORITY,
 }
-"""Directives that are not taken and that their author would miss."""
+"""Unsupported directives that the user would expect to have an effect, each with its warning."""
 
 
 def load_redis_conf(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> tuple[Loaded, list[str]]:
-    """Return the settings, and notes on what is not as the file says. Raises ConfigError."""
+    """Return the settings, and warnings about where they differ from the file. Raises ConfigError."""
     translation = _Translation(path, has_resp_flag="resp_addr" in flags)
     loaded = load_sources(flags, environ, translation.settings.values(), translation.problems)
     return loaded, list(translation.notes(loaded))
 
 
 class _Translation:
-    """The directives of one file, sorted into settings, problems and the rest."""
+    """The directives of one file, sorted into settings, errors, warnings and unused directives."""
 
     def __init__(self, path: Path, *, has_resp_flag: bool) -> None:
         self.settings: dict[str, Given] = {}
@@ -88,10 +88,10 @@ class _Translation:
                 self._sort(name, directive)
             except ConfigError as error:
                 self.problems += error.problems
-        self._fit_longest_value()
+        self._fit_output_buffer()
 
     def notes(self, loaded: Loaded) -> Iterator[str]:
-        """Yield what the file's author should know about the node that these settings make."""
+        """Yield the warnings about how the node will behave differently from Redis with this file."""
         config = loaded.config
         if self._unused:
             yield f"{self._path}: not taken: {', '.join(dict.fromkeys(self._unused))}"
@@ -128,20 +128,20 @@ class _Translation:
                 if line.name == name:
                     self._take_output_limits(line)
         elif name in REDIS_SETTINGS:
-            if name != "bind":  # taken with the ports
+            if name != "bind":  # `bind` is applied together with the ports
                 self._take(REDIS_SETTINGS[name].field, directive)
         elif name in _REFUSED and _has_effect(directive):
             raise directive.refusal(_REFUSED[name])
-        elif name in _NOTED and _has_effect(directive):
-            self._notes.append(f"{directive.where}: not taken: {_NOTED[name]}")
+        elif name in _WARNINGS and _has_effect(directive):
+            self._notes.append(f"{directive.where}: not taken: {_WARNINGS[name]}")
         else:
             self._unused.append(directive.name)
 
     def _is_switched_off(self, name: str) -> bool:
-        """Tell whether another directive leaves this one without effect in Redis."""
+        """Return whether Redis would ignore this directive because of another one."""
         if name == "appendfsync":
             return self._text("appendonly", "no").lower() != "yes"
-        return name.startswith("tls-") and name not in _NOTED and self._text("tls-port", "0") == "0"
+        return name.startswith("tls-") and name not in _WARNINGS and self._text("tls-port", "0") == "0"
 
     def _take(self, field: str, directive: Directive) -> None:
         setting, value = SETTINGS[field], directive.value
@@ -162,7 +162,8 @@ class _Translation:
         port = int(text)
         if not port and directive.name == "tls-port":
             return
-        # A variable is not consent enough: the image sets one that opens the port on every address.
+        # `port 0` needs an explicit flag. A variable is not enough, because the image sets one that listens on every
+        # address.
         if not port and not self._has_resp_flag:
             raise directive.refusal(
                 "the port without TLS cannot be closed; --resp-addr 127.0.0.1:PORT opens it to this machine only"
@@ -176,7 +177,7 @@ class _Translation:
             return ["::"]
         hosts = []
         for word in bind.arguments:
-            host = word.removeprefix("-")  # the dash marks an address that the machine need not have
+            host = word.removeprefix("-")  # the dash marks an optional address
             host = _ANY_HOSTS.get(host, host)
             if host and (not word.startswith("-") or _is_local(host)):
                 hosts.append(host)
@@ -204,18 +205,18 @@ class _Translation:
             else:
                 self._unused.append(f"{_OUTPUT_LIMITS} {clients}")
 
-    def _fit_longest_value(self) -> None:
-        """Make room for a reply of proto-max-bulk-len, whose usual 512mb is more than our buffer's default."""
+    def _fit_output_buffer(self) -> None:
+        """Raise the output buffer limit to fit proto-max-bulk-len, whose usual 512mb exceeds the default limit."""
         if longest := self.settings.get("value_bytes_max"):
-            with suppress(ValueError):  # the setting itself is refused
+            with suppress(ValueError):  # an invalid size is reported when the setting is loaded
                 if parse_size(longest.value) > Config().output_buffer_bytes_max:
                     buffer = longest._replace(name="output_buffer_bytes_max")
                     self.settings.setdefault(buffer.name, buffer)
 
 
 def _refuse_misspelt(directive: Directive) -> None:
-    """Refuse a near miss of a name that matters. Other unknown names may be those of a newer Redis."""
-    if any(directive.name in known for known in (TUNING, FIXED, _REFUSED, _NOTED)):
+    """Reject a near miss of a significant name. Other unknown names are allowed; they may be from a newer Redis."""
+    if any(directive.name in known for known in (TUNING, FIXED, _REFUSED, _WARNINGS)):
         return
     names = [*REDIS_SETTINGS, *_REFUSED, "include"]
     names = [name for name in names if abs(len(name) - len(directive.name)) <= MISSPELT_LETTERS_MAX]
@@ -224,7 +225,7 @@ def _refuse_misspelt(directive: Directive) -> None:
 
 
 def _has_effect(directive: Directive) -> bool:
-    """Tell whether a directive asks for something that is not the case anyway."""
+    """Return whether a directive asks for anything other than what the node does anyway."""
     text = " ".join(directive.arguments).lower()
     if directive.name == "tls-protocols" and text:
         return not {"tlsv1.2", "tlsv1.3"} <= set(text.split())

@@ -1,8 +1,8 @@
-"""Reads a redis.conf into directives, with the files that it includes.
+"""Parses a redis.conf, and the files that it includes, into directives.
 
-Guarantees: quoting, letter case, `include` and paths relative to `dir` are as in Redis. A line that cannot be read is
-    refused by file and number, without its text: it may hold a password.
-Leaves to the caller: what the directives mean (cli/redis_conf).
+Guarantees: quoting, letter case, `include` and paths relative to `dir` work as in Redis. A syntax error names the file
+    and line number but not the text, which may contain a password.
+Leaves to the caller: interpreting the directives (cli/redis_conf).
 """
 
 import glob
@@ -16,7 +16,7 @@ from kvservice.settings.sources import ConfigError
 from kvservice.settings.written_text import BYTE_ORDER_MARK, CONFIG_FILE_BYTES_MAX, read_lines
 
 FILES_MAX: Final = 256
-"""Far above any conf.d, and below the depth of Python's stack when a file includes itself."""
+"""Far more than any conf.d holds, and small enough to stop a recursive include before Python's stack overflows."""
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9._-]{0,99}")
 
 
@@ -29,7 +29,7 @@ class Directive(NamedTuple):
 
     @property
     def where(self) -> str:
-        """How messages name it."""
+        """The location and name of the directive, for messages."""
         return f"{self.place}: {self.name}"
 
     @property
@@ -40,7 +40,7 @@ class Directive(NamedTuple):
         return self.arguments[0]
 
     def refusal(self, reason: str) -> ConfigError:
-        """Return the error that refuses this line."""
+        """Return a ConfigError about this line."""
         return ConfigError([f"{self.where}: {reason}"])
 
 
@@ -50,10 +50,10 @@ class RedisConf:
     def __init__(self, path: Path) -> None:
         self.directives: list[Directive] = []
         self.directory = Path()
-        """Where relative paths begin: Redis changes its working directory at each `dir`."""
+        """The base of relative paths. Redis changes its working directory at each `dir`."""
         self._file_count = 0
         self._read(path)
-        if not self.directives:  # most likely a failed copy of a file that had a password
+        if not self.directives:  # probably a failed copy, and starting without the file's password would be unsafe
             raise ConfigError([f"{path}: the file has no directive"])
 
     def _read(self, path: Path) -> None:
@@ -84,7 +84,7 @@ def _directives(path: Path) -> Iterator[Directive]:
     except ValueError as error:
         raise ConfigError([f"{path}: cannot be read: {error}"]) from None
     for number, written in enumerate(lines, start=1):
-        # Files that were joined have a byte-order mark in the middle.
+        # Concatenated files can have a byte-order mark in the middle.
         line = written.removeprefix(BYTE_ORDER_MARK).strip()
         if line and not line.startswith("#"):
             yield _directive(line, f"{path}:{number}")

@@ -1,7 +1,7 @@
-"""`redan ctl diff` and `redan ctl repair`: in which keys the members differ, and whose state is to count.
+"""`redan ctl diff` shows the keys on which members differ, and `redan ctl repair` copies a trusted member's state.
 
-Guarantees: exit codes 0 (diff: all members were compared and are equal; repair: all have the trusted state), 1
-otherwise, 2 usage. What is printed with `-o json` is one JSON document.
+Guarantees: the exit code is 0 if all members were compared and are equal (diff) or all have the trusted state (repair),
+    1 otherwise, and 2 for usage. `-o json` prints one JSON document.
 Leaves to the caller: deciding which member is right (docs/trouble.md).
 """
 
@@ -25,11 +25,11 @@ from kvservice.settings.values import parse_member_name
 
 __all__ = ["app"]
 
-LAST_DEADLINE_MS: Final = 253_402_300_799_000
-"""The end of the year 9999: a later one has no date."""
+EXPIRY_TIME_MAX_MS: Final = 253_402_300_799_000
+"""The end of the year 9999, the latest time that `datetime` can represent."""
 
 LongTimeout = Annotated[
-    float, typer.Option("--timeout", metavar="SECONDS", min=0.1, max=86_400, help="For the whole command.")
+    float, typer.Option("--timeout", metavar="SECONDS", min=0.1, max=86_400, help="Timeout of the whole command.")
 ]
 
 
@@ -37,11 +37,11 @@ LongTimeout = Annotated[
 @connects
 def diff(
     connection: Connection,
-    limit: Annotated[int, typer.Option("--limit", min=1, max=1000, help="Keys to show at most.")] = 100,
+    limit: Annotated[int, typer.Option("--limit", min=1, max=1000, help="Maximum number of keys to show.")] = 100,
     output: Output = "table",
     timeout: LongTimeout = 3600.0,
 ) -> None:
-    """Show the keys in which the members differ; exit code 1 if there are any."""
+    """Show the keys on which the members differ; exit code 1 if there are any."""
     from redan.repair.v1 import repair_pb2
 
     client = connection.cluster_client(timeout)
@@ -61,7 +61,7 @@ def diff(
 def repair(
     connection: Connection,
     trust: Annotated[
-        str, typer.Option("--trust", metavar="NAME", help="The member whose data is right.", show_default=False)
+        str, typer.Option("--trust", metavar="NAME", help="The member whose data is correct.", show_default=False)
     ],
     output: Output = "table",
     timeout: LongTimeout = 3600.0,
@@ -128,7 +128,7 @@ def _print_differences(found: Any) -> None:
 
 
 def _described(value: Any) -> str:
-    """Return a value in few words; where they do not say all, the digest tells which members hold the same."""
+    """Summarize a value. If it is not shown in full, add its digest, which shows which members agree."""
     digest = f"#{value.digest >> 40:06x}"
     if value.type != "string":
         text = f"{value.type} of {value.length} {digest}"
@@ -137,6 +137,6 @@ def _described(value: Any) -> str:
     else:
         text = f'"{escaped(value.beginning)}"'
     if value.deadline_ms:
-        ends = datetime.fromtimestamp(min(value.deadline_ms, LAST_DEADLINE_MS) / 1000, UTC)
+        ends = datetime.fromtimestamp(min(value.deadline_ms, EXPIRY_TIME_MAX_MS) / 1000, UTC)
         text += f" until {ends.isoformat(timespec='milliseconds')}"
     return text

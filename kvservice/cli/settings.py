@@ -1,9 +1,9 @@
-"""The commands that take every setting as a flag: `redan serve` and `redan config print`.
+"""The commands that accept every setting as a flag: `redan serve` and `redan config print`.
 
-Guarantees: usage and settings that are refused end with exit code 2 and one line each. The settings, and pydantic with
-    them, are imported only when one of the two commands runs: all others import this module for its exit codes.
-Leaves to the caller: all other commands (kvservice.cli.program). They import typer, which a server does not need:
-    this module stands apart so that neither its start nor its memory pays for it.
+Guarantees: invalid usage or settings cause exit code 2, with one line per error. The settings and pydantic are imported
+    only when one of these two commands runs, because all other commands import this module for its exit codes.
+Leaves to the caller: all other commands (kvservice.cli.program). They import typer, which would cost a server startup
+    time and memory.
 """
 
 import os
@@ -23,7 +23,7 @@ EXIT_DATA_DIRECTORY: Final = 3
 def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     """Run `redan serve`; return the exit code."""
     from kvservice.cli.settings_parser import parse, serve_parser
-    from kvservice.security.certificates import check_certificates  # with OpenSSL, which no other command needs
+    from kvservice.security.certificates import check_certificates  # loads OpenSSL, so it is imported late
     from kvservice.settings.sources import ConfigError
 
     try:
@@ -36,7 +36,7 @@ def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
     from kvservice.observability.log_stream import free_standard_error
 
     free_standard_error()
-    from kvservice.process.server import run  # after the settings are known to be lawful: a refusal should be instant
+    from kvservice.process.server import run  # imported after validation, so that errors appear immediately
 
     return run(loaded.config)
 

@@ -1,7 +1,6 @@
-"""The flags of `redan serve` and `redan config print`, and the file that they name.
+"""Parses the flags of `redan serve` and `redan config print`, and loads the config file that they name.
 
-Guarantees: there is one flag for each setting, and its help is the setting's own documentation, so that
-    `redan serve --help` is the reference.
+Guarantees: each setting has one flag, whose help is the setting's description, so `redan serve --help` is complete.
 Leaves to the caller: reporting a ConfigError, and the exit code (kvservice.cli.settings).
 """
 
@@ -29,9 +28,9 @@ COMMON_SETTINGS: Final = (
     *("data_dir", "resp_addr", "grpc_addr", "admin_addr", "requirepass"),
     *("maxmemory", "maxmemory_policy", "name", "peer_addr", "initial_cluster"),
 )
-"""The settings with which the help begins."""
+"""The settings that the help lists first."""
 _SERVE: Final = """\
-Serve one node of a cluster until SIGTERM or SIGINT.
+Run one node of a cluster until SIGTERM or SIGINT.
 
 Examples:
   redan serve --data-dir ./data --maxmemory 1gb
@@ -67,7 +66,7 @@ _METAVARS: Final[Mapping[str, str]] = {
 
 
 class _SettingsParser(argparse.ArgumentParser):
-    """A parser that reports misuse as the loader does, instead of printing its usage of forty lines."""
+    """A parser that raises ConfigError for bad usage, instead of printing a forty-line usage message."""
 
     def error(self, message: str) -> NoReturn:
         raise ConfigError([message])
@@ -81,8 +80,8 @@ def serve_parser() -> argparse.ArgumentParser:
 def config_print_parser() -> argparse.ArgumentParser:
     """Return the parser of `redan config print`."""
     parser = _parser("redan config print", _CONFIG_PRINT)
-    parser.add_argument("--origin", action="store_true", default=False, help="also say where each value came from")
-    parser.add_argument("-o", "--output", choices=("toml", "json"), default="toml", help="form (default: toml)")
+    parser.add_argument("--origin", action="store_true", default=False, help="also show the source of each value")
+    parser.add_argument("-o", "--output", choices=("toml", "json"), default="toml", help="format (default: toml)")
     return parser
 
 
@@ -100,10 +99,10 @@ def _parser(program: str, description: str) -> argparse.ArgumentParser:
     common = parser.add_argument_group("The ten settings that most nodes need")
     for field in COMMON_SETTINGS:
         _add_flags(common, SETTINGS[field])
-    files = parser.add_argument_group("Files of settings, and help")
+    files = parser.add_argument_group("Config files and help")
     files.add_argument("file", nargs="?", default=None, metavar="FILE", help="a redis.conf, a *.toml, or a .env")
-    files.add_argument("--config", metavar="FILE", help=f"TOML file of settings, or a .env (also: {CONFIG_VARIABLE})")
-    files.add_argument("-h", "--help", action="help", help="show this and exit")
+    files.add_argument("--config", metavar="FILE", help=f"TOML or .env config file (also: {CONFIG_VARIABLE})")
+    files.add_argument("-h", "--help", action="help", help="show this help and exit")
     for section, title in SECTIONS.items():
         group = parser.add_argument_group(title)
         for setting in SETTINGS.values():
@@ -121,14 +120,16 @@ def _add_flags(group: argparse._ArgumentGroup, setting: Setting) -> None:
     if setting.secret:
         file_flag = f"{setting.flag}-file"
         group.add_argument(
-            file_flag, metavar="FILE", help=f"A file that holds it; unlike {setting.flag}, not seen by ps."
+            file_flag,
+            metavar="FILE",
+            help=f"Read the secret from a file. Unlike {setting.flag}, this hides it from ps.",
         )
 
 
 def parse(
     parser: argparse.ArgumentParser, arguments: Sequence[str], environ: Mapping[str, str]
 ) -> tuple[Loaded, argparse.Namespace]:
-    """Split the arguments, load the settings and print the notes on them. Raise ConfigError."""
+    """Parse the arguments, load the settings and print any warnings. Raises ConfigError."""
     chosen, rest = parser.parse_known_args(arguments)
     flags = {name: value for name, value in vars(chosen).items() if name in NAMES}
     problems: list[str] = []
@@ -148,15 +149,17 @@ def parse(
         raise ConfigError([f"unexpected argument '{chosen.file}': --config names the file of settings already"])
     else:
         loaded = _load_file(file_of_settings("FILE", chosen.file), flags, environ)
-    # A variable is not missed if its setting has a value from anywhere.
-    given = [ENVIRONMENT_PREFIX + name.upper() for name, (row, _) in NAMES.items() if row.field in loaded.places]
+    # Do not warn about a lost .env variable if another source has set the same setting.
+    given = [
+        ENVIRONMENT_PREFIX + name.upper() for name, (setting, _) in NAMES.items() if setting.field in loaded.places
+    ]
     for note in filter(None, (*loaded.notes, note_on_lost_variables({*environ, *given}))):
         complain(note)
     return loaded, chosen
 
 
 def _load_file(path: Path, flags: Mapping[str, str], environ: Mapping[str, str]) -> Loaded:
-    """Load the settings with the file that was given without a flag."""
+    """Load the settings from a config file given as a positional argument; its name determines the format."""
     if not (path.suffix or is_env_file(path) or os.path.exists(path)):
         raise ConfigError([f"unexpected argument '{path}'"])
     if environ.get(CONFIG_VARIABLE):

@@ -1,8 +1,8 @@
-"""`redan simulate`: whole clusters on simulated time, disks and network, with faults, judged by what clients were told.
+"""`redan simulate`: runs clusters with simulated time, disks, network and faults, and checks what clients observe.
 
-Guarantees: one line a run on standard output, and one for all if they are several. The first run that fails ends the
-    command, with the newest events and the command that replays it on standard error; exit code 1.
-Leaves to the caller: reading the flags (kvservice.cli.program).
+Guarantees: each run prints one line to standard output, and several runs add a total. The first failed run ends the
+    command with exit code 1, and prints its last events and the command that replays it to standard error.
+Leaves to the caller: parsing the flags (kvservice.cli.program).
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from kvservice.cli.settings import EXIT_CLEAN, EXIT_FAILURE
 from kvservice.simulation.report import HOUR_SECONDS, Failure, Report, simulate, total_line
 
 SEED_MAX: Final = 1_000_000_000
-"""Seeds chosen by chance are below this, short enough to be typed."""
+"""Upper bound of random seeds, which keeps them short enough to type."""
 
 
 def simulate_command(seed: int | None, hours: float, runs: int, trace_lines: int) -> int:
-    """Run seeds from ``seed`` on, each for so many virtual hours; return the exit code."""
+    """Run consecutive seeds from ``seed``, each for ``hours`` simulated hours, and return the exit code."""
     first = randbelow(SEED_MAX) if seed is None else seed
     reports: list[Report] = []
     for number in range(first, first + runs):

@@ -1,19 +1,19 @@
-"""`redan ctl txn`: commands that run together, depending on what keys hold, as lines that people type.
+"""`redan ctl txn`: runs a conditional transaction that is written as lines of text.
 
-A line says what it is for by its first word::
+The first word of a line says whether it is a condition or a command::
 
-    if greeting = hello              the string at a key; also != < > in the order of bytes
+    if greeting = hello              compares the key's string value; also != < > (byte order)
     if counter exists                or: missing
     if version greeting = 17         the key has this version, as `get --with-version` shows it; also !=
     if lock jobs = 17                the lock is held with this token
-    then SET greeting "good bye"     run if all of that holds: any command of the Redis API
-    else GET greeting                run if any of it does not
+    then SET greeting "good bye"     runs if all conditions hold: any command of the Redis API
+    else GET greeting                runs if any condition fails
 
-Words are cut and read as cli/typed says. Empty lines and those that begin with # are left out.
+cli/typed splits a line into words. Empty lines and lines that begin with # are ignored.
 
-Guarantees: exit codes 0 all held and every command succeeded, 1 not, 2 usage; nothing is sent before every line is
-understood.
-Leaves to the caller: as kvservice.cli.keys.
+Guarantees: the exit code is 0 if all conditions held and every command succeeded, 1 otherwise, and 2 for usage.
+    Nothing is sent until every line has been parsed.
+Leaves to the caller: the same as kvservice.cli.keys.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ if TYPE_CHECKING:
 __all__ = ["app"]
 
 COMPARISONS: Final = {b"=": "equal", b"!=": "not_equal", b">": "greater", b"<": "less"}
-HOW: Final = "a line begins with if, then or else"
+SYNTAX_HINT: Final = "a line begins with if, then or else"
 
 
 class Statement(NamedTuple):
-    """A line."""
+    """One parsed line."""
 
-    is_for: bytes
+    keyword: bytes
     """if, then or else."""
     words: list[bytes]
 
@@ -66,17 +66,17 @@ def txn(
     file: Annotated[
         Path | None,
         typer.Option(
-            "--file", metavar="FILE", help="Take the lines from a file; - is standard input.", show_default=False
+            "--file", metavar="FILE", help="Read the lines from a file; - is standard input.", show_default=False
         ),
     ] = None,
     database: Database = 0,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
-    """Run commands together if keys are as expected, and others if not; exit code 1 if they are not.
+    """Atomically run the `then` commands if all conditions hold, or else the `else` commands with exit code 1.
 
-    Lines are `if KEY = VALUE` (or != < >), `if KEY exists`, `if KEY missing`, `if version KEY = VERSION` (or !=),
-    `if lock NAME = TOKEN`, `then COMMAND` and `else COMMAND`. Without arguments they come from standard input.
+    Lines are `if KEY = VALUE` (or != < >), `if KEY exists`, `if KEY missing`, `if version KEY = VERSION` (or !=), `if
+    lock NAME = TOKEN`, `then COMMAND` and `else COMMAND`. Without arguments they are read from standard input.
     """
     if line and file is not None:
         refuse("lines exclude --file")
@@ -85,8 +85,8 @@ def txn(
     lines = list(map(os.fsencode, line)) if line else read_file(file or Path("-")).splitlines()
     statements = _statements_in(lines)
     result = with_client(connection, timeout, database, lambda client: _run(client, statements))
-    ran = [one for one in statements if one.is_for == (b"then" if result.succeeded else b"else")]
-    replies = [_plain(reply) for reply in result.results]
+    ran = [one for one in statements if one.keyword == (b"then" if result.succeeded else b"else")]
+    replies = [_json_reply(reply) for reply in result.results]
     if output == "json":
         print(printable_json({"succeeded": result.succeeded, "replies": replies}, indent=2))
     else:
@@ -99,7 +99,7 @@ def txn(
 
 
 def _statements_in(lines: list[bytes]) -> list[Statement]:
-    """Return what lines say; end with the exit code for usage if one says nothing."""
+    """Parse the lines, or exit with a usage error if one is invalid or there are none."""
     statements: list[Statement] = []
     for number, line in enumerate(lines, 1):
         try:
@@ -109,28 +109,28 @@ def _statements_in(lines: list[bytes]) -> list[Statement]:
         except ValueError as error:
             refuse(f"line {number}: {error}")
     if not statements:
-        refuse(f"there is nothing to do: {HOW}")
+        refuse(f"there is nothing to do: {SYNTAX_HINT}")
     return statements
 
 
 def _statement_of(words: list[bytes]) -> Statement:
-    is_for, *rest = words
-    is_for = is_for.lower()
-    if is_for not in (b"if", b"then", b"else"):
+    keyword, *rest = words
+    keyword = keyword.lower()
+    if keyword not in (b"if", b"then", b"else"):
         raise ValueError(f"{escaped(words[0])} is none of if, then and else")
-    if is_for != b"if":
+    if keyword != b"if":
         if not rest:
-            raise ValueError(f"a command is missing behind {is_for.decode()}")
-        return Statement(is_for, rest)
+            raise ValueError(f"a command is missing behind {keyword.decode()}")
+        return Statement(keyword, rest)
     match rest:
         case [_, b"exists" | b"missing"]:
-            return Statement(is_for, rest)
+            return Statement(keyword, rest)
         case [_, comparison, _] if comparison in COMPARISONS:
-            return Statement(is_for, rest)
+            return Statement(keyword, rest)
         case [b"lock", _, b"=", number] | [b"version", _, b"=" | b"!=", number] if (
             number.isdigit() and int(number) < 1 << 64
         ):
-            return Statement(is_for, rest)
+            return Statement(keyword, rest)
     raise ValueError(
         "if takes KEY = VALUE (or != < >), KEY exists, KEY missing, version KEY = VERSION (or !=), or lock NAME = TOKEN"
     )
@@ -138,9 +138,9 @@ def _statement_of(words: list[bytes]) -> Statement:
 
 def _run(client: Client, statements: list[Statement]) -> TransactionResult:
     transaction = client.transaction()
-    for is_for, words in statements:
-        if is_for != b"if":
-            (transaction.success if is_for == b"then" else transaction.failure).command(*words)
+    for keyword, words in statements:
+        if keyword != b"if":
+            (transaction.success if keyword == b"then" else transaction.failure).command(*words)
         elif len(words) == 4 and words[0] == b"version":
             transaction.expect_version(words[1], int(words[3]), "equal" if words[2] == b"=" else "not_equal")
         elif len(words) == 4:
@@ -152,8 +152,8 @@ def _run(client: Client, statements: list[Statement]) -> TransactionResult:
     return transaction.execute(raise_errors=False)
 
 
-def _plain(reply: Any) -> Any:
-    """Return a reply for JSON: what is no text as {"base64": …}, an error as {"error": …}, a map as pairs."""
+def _json_reply(reply: Any) -> Any:
+    """Convert a reply to JSON data: non-UTF-8 bytes as {"base64": …}, an error as {"error": …}, a map as pairs."""
     if isinstance(reply, bytes):
         from base64 import b64encode
 
@@ -164,9 +164,9 @@ def _plain(reply: Any) -> Any:
     if isinstance(reply, Exception):
         return {"error": str(reply)}
     if isinstance(reply, dict):
-        return [[_plain(key), _plain(value)] for key, value in reply.items()]
+        return [[_json_reply(key), _json_reply(value)] for key, value in reply.items()]
     if isinstance(reply, (list, tuple)):
-        return [_plain(one) for one in reply]
+        return [_json_reply(one) for one in reply]
     return str(reply) if isinstance(reply, float) and not isfinite(reply) else reply
 
 
@@ -178,4 +178,4 @@ def _cell(reply: Any) -> str:
         return escaped(reply)
     if isinstance(reply, Exception):
         return f"error: {reply}"
-    return reply if isinstance(reply, str) else printable_json(_plain(reply))
+    return reply if isinstance(reply, str) else printable_json(_json_reply(reply))

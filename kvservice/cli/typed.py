@@ -1,8 +1,7 @@
-r"""Keys and values as people type them: with the escapes that tables show (``\n``, ``\x00``), and words in quotes.
+r"""Parses keys and values that a user types: the escapes that tables show (``\n``, ``\x00``), and quoted words.
 
-Guarantees: what ``escaped`` (cli/keys) made of bytes becomes these bytes again. What is no escape is refused, with the
-text that is wrong.
-Leaves to the caller: whether escapes are meant; an argument of a shell is taken as it is without them.
+Guarantees: ``unescaped`` reverses ``escaped`` (cli/keys). An invalid escape is rejected and named in the error.
+Leaves to the caller: deciding whether to interpret escapes. Without --escapes, a shell argument is taken literally.
 """
 
 from __future__ import annotations
@@ -13,9 +12,7 @@ from typing import Annotated, Final
 
 import typer
 
-Escapes = Annotated[
-    bool, typer.Option("--escapes", help=r"Read \n, \x00, \\ and the like in arguments, as tables show them.")
-]
+Escapes = Annotated[bool, typer.Option("--escapes", help=r"Interpret escapes such as \n, \x00 and \\ in arguments.")]
 
 _NAMED: Final = {b"\\": b"\\", b'"': b'"', b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 _ESCAPE: Final = re.compile(rb'\\(x[0-9a-fA-F]{2}|u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8}|[\\"nrt]|.?)', re.DOTALL)
@@ -30,10 +27,10 @@ def typed(text: str, escapes: bool) -> bytes:
 
 def unescaped(text: bytes) -> bytes:
     """Return text with its escapes replaced by what they stand for. Raise ValueError."""
-    return _ESCAPE.sub(_meaning, text)
+    return _ESCAPE.sub(_decode_escape, text)
 
 
-def _meaning(found: re.Match[bytes]) -> bytes:
+def _decode_escape(found: re.Match[bytes]) -> bytes:
     code = found[1]
     if code in _NAMED:
         return _NAMED[code]
@@ -45,9 +42,9 @@ def _meaning(found: re.Match[bytes]) -> bytes:
 
 
 def words_of(line: bytes) -> list[bytes]:
-    """Return the words of a line: between blanks, in "double quotes" with escapes, or in 'single quotes' as it is.
+    """Split a line into words: unquoted, in "double quotes" with escapes, or literal in 'single quotes'.
 
-    Raise ValueError.
+    Raises ValueError.
     """
     words: list[bytes] = []
     line, at = line.rstrip(), 0

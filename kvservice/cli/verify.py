@@ -1,8 +1,8 @@
-"""What `redan verify` finds in a data directory: META, every segment of the log, every snapshot, and whether they join.
+"""`redan verify`: checks META, every log segment and every snapshot, and that the log continues from a snapshot.
 
-Guarantees: every byte of log and snapshots is read and checked; it goes on after damage, so that one run shows its
-    extent. It takes no lock and changes nothing. A torn tail is not damage: the next start cuts what was never
-    acknowledged.
+Guarantees: every byte of the log and the snapshots is read and checked. Checking continues after damage, so one run
+    shows all of it. It takes no lock and changes nothing, so it can run beside a live node. A torn tail is not damage:
+    it was never acknowledged, and the next start truncates it.
 Leaves to the caller: printing, and the exit code.
 """
 
@@ -23,7 +23,7 @@ SOUND: Final = "sound"
 
 
 class Finding(NamedTuple):
-    """One line of the report. state is `damaged`, or what the file is."""
+    """One line of the report. `state` is `damaged`, or else the condition of the file, such as `sound` or `torn`."""
 
     file: str
     state: str
@@ -50,7 +50,7 @@ def verify_directory(directory: Path, disk: Disk | None = None) -> Verification:
     findings = [meta, *map(_segment_finding, segments), *snapshots]
     if log_is_expected and not segments:
         findings.append(Finding("wal", DAMAGED, "the log was created and is missing"))
-    findings += _verify_join(segments, newest_index)
+    findings += _verify_no_gap(segments, newest_index)
     return Verification(tuple(findings))
 
 
@@ -85,7 +85,7 @@ def _segment_finding(segment: SegmentFinding) -> Finding:
 
 
 def _verify_snapshots(directory: Path, disk: Disk) -> tuple[list[Finding], int]:
-    """Check every snapshot; also return the index that the newest sound one reaches, 0 without one."""
+    """Check every snapshot; also return the last index of the newest intact one, or 0 if there is none."""
     findings: list[Finding] = []
     newest_index = 0
     for snapshot in list_snapshots(directory, disk):
@@ -102,8 +102,8 @@ def _verify_snapshots(directory: Path, disk: Disk) -> tuple[list[Finding], int]:
     return findings, newest_index
 
 
-def _verify_join(segments: list[SegmentFinding], newest_index: int) -> Iterator[Finding]:
-    """Check that the log begins no later than the entry after the newest sound snapshot."""
+def _verify_no_gap(segments: list[SegmentFinding], newest_index: int) -> Iterator[Finding]:
+    """Check that there is no gap between the newest intact snapshot and the start of the log."""
     begins = next((segment.first_index for segment in segments if segment.first_index), 0)
     if begins > newest_index + 1:
         behind = (

@@ -1,15 +1,15 @@
-"""Every setting of a node, each declared once: its type, bounds, default, unit and meaning.
+"""Every setting of a node, declared once with its type, bounds, default, unit and description.
 
-Guarantees: a `Config` that exists is valid, each field alone and all together, also after `change`. All else about
-    settings is derived from here: flags of `redan serve`, REDAN_… variables, TOML keys, `.env.example`, `redan.toml`,
+Guarantees: a `Config` is always valid, field by field and as a whole, also after `change`. Everything else is derived
+    from these declarations: the flags of `redan serve`, REDAN_… variables, TOML keys, `.env.example`, `redan.toml`,
     CONFIG GET and CONFIG SET.
-Leaves to the caller: where values come from and which source wins (kvservice.settings.sources), Redis's names for them
-    (kvservice.settings.redis_names), and acting on a setting that changed while the node runs (`Setting.mutable`).
-Layout: a unit stands last in a name (`_bytes_max`, `_ms`, `_seconds`), except where Redis has named the setting:
-    those keep Redis's name, and their unit stands in `Setting.unit`.
+Leaves to the caller: loading values and their precedence (kvservice.settings.sources), their Redis names
+    (kvservice.settings.redis_names), and acting on a setting that changes at run time (`Setting.mutable`).
+Naming: a name ends with its unit (`_bytes_max`, `_ms`, `_seconds`). Settings that Redis also has keep Redis's name, and
+    their unit is in `Setting.unit`.
 
-pydantic checks, and pydantic-settings is left out: it would take 0.17 s more at each start (measured), and keeps
-neither the origin of a value nor the names it does not know, which are what kvservice.settings.sources is for.
+Validation uses pydantic but not pydantic-settings, which would add 0.17 s to every start and records neither the source
+of a value nor unknown names. kvservice.settings.sources needs both.
 """
 
 from collections.abc import Mapping
@@ -43,9 +43,9 @@ KB: Final = 1024
 MB: Final = 1024 * KB
 GB: Final = 1024 * MB
 CLUSTER_MEMBERS_MAX: Final = 64
-"""As replication/core has it, which is not imported here: every command of `redan` would pay for it."""
+"""Repeats the limit in replication/core, because importing that package would slow down every `redan` command."""
 SECRET_CHARACTERS_MIN: Final = 16
-"""Of the secret of nodes: what a stranger makes them say of it can be compared with guesses for as long as he likes."""
+"""Minimum length of cluster_secret. An attacker who obtains one HMAC from a node can test guesses offline."""
 
 Listening = Annotated[HostPort, PlainValidator(parse_listening)]
 OptionalListening = Annotated[HostPort | None, PlainValidator(parse_optional_listening)]
@@ -82,7 +82,7 @@ LogFormat = Literal["auto", "text", "json"]
 
 
 def parse_directory(value: object) -> Path:
-    """Read the path of a directory; an empty one is refused, because it would mean the current directory."""
+    """Parse the path of a directory. An empty path is rejected, because it would mean the current directory."""
     if isinstance(value, (str, Path)) and str(value).strip():
         return Path(value)
     raise ValueError("empty; name a directory")
@@ -100,7 +100,7 @@ def _setting(
     ge: int | None = None,
     le: int | None = None,
 ) -> Any:
-    """Declare one setting; the result is what pydantic wants on the right of the `=`."""
+    """Declare one setting, and return its pydantic field."""
     traits = SettingTraits(section, unit, mutable, secret, aliases)
     return Field(default, description=doc, ge=ge, le=le, json_schema_extra={"traits": traits})  # type: ignore[dict-item]
 
@@ -110,7 +110,7 @@ _cluster = partial(_setting, "cluster")
 _disk = partial(_setting, "disk")
 _memory = partial(_setting, "memory")
 _clients = partial(_setting, "clients")
-_watching = partial(_setting, "observability")
+_observability = partial(_setting, "observability")
 
 SECTIONS: Final[Mapping[str, str]] = {
     "node": "The node and its addresses",
@@ -123,248 +123,242 @@ SECTIONS: Final[Mapping[str, str]] = {
 
 
 class Config(BaseModel):
-    """The settings of one node; attributes are read, and only `change` writes them."""
+    """The settings of one node. Read the attributes directly, and write them only through `change`."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
-    name: NodeName = _node("n1", "Name of this node, unique in the cluster and kept for its life.")
-    data_dir: Directory = _node(Path("./data"), "Directory of log and snapshots, used by one process at a time.")
-    resp_addr: Listening = _node(HostPort("127.0.0.1", 6379), "Where Redis clients connect.")
+    name: NodeName = _node("n1", "Name of this node. It must be unique in the cluster and cannot be changed later.")
+    data_dir: Directory = _node(Path("./data"), "Directory for the log and snapshots; only one process may use it.")
+    resp_addr: Listening = _node(HostPort("127.0.0.1", 6379), "Listen address for Redis clients.")
     unixsocket: OptionalFile = _node(
-        None, "Path of a socket where Redis clients on this machine connect too; protected mode lets them in."
+        None, "Path of a Unix socket for Redis clients on this machine. Protected mode allows these clients."
     )
-    unixsocketperm: Permissions = _node("0", "Permissions of that socket; 0 = as the umask says.")
-    grpc_addr: Listening = _node(HostPort("127.0.0.1", 7400), "Where gRPC clients connect.")
-    peer_addr: Listening = _node(HostPort("127.0.0.1", 7401), "Where the other nodes connect; never for clients.")
-    admin_addr: Listening = _node(HostPort("127.0.0.1", 7402), "Where console, HTTP API, metrics and probes answer.")
-    admin_hosts: HostNames = _node((), "Host names under which console and HTTP API answer, besides localhost.")
-    resp_tls_addr: OptionalListening = _node(None, "Where Redis clients connect by TLS, beside resp_addr.")
-    grpc_tls_addr: OptionalListening = _node(None, "Where gRPC clients connect by TLS, beside grpc_addr.")
-    admin_tls_addr: OptionalListening = _node(None, "Where the admin port answers by TLS, beside admin_addr.")
-    tls_cert: OptionalFile = _node(None, "Certificate (PEM) of this node for clients; with tls_key.")
-    tls_key: OptionalFile = _node(None, "Private key (PEM) of that certificate.")
-    tls_ca: OptionalFile = _node(None, "Authorities (PEM) that certificates of clients are checked against.")
+    unixsocketperm: Permissions = _node("0", "Permissions of the Unix socket; 0 = use the umask.")
+    grpc_addr: Listening = _node(HostPort("127.0.0.1", 7400), "Listen address for gRPC clients.")
+    peer_addr: Listening = _node(HostPort("127.0.0.1", 7401), "Listen address for the other nodes, not for clients.")
+    admin_addr: Listening = _node(HostPort("127.0.0.1", 7402), "Listen address for console, HTTP API, metrics, probes.")
+    admin_hosts: HostNames = _node((), "Host names that the console and the HTTP API accept, besides localhost.")
+    resp_tls_addr: OptionalListening = _node(None, "TLS listen address for Redis clients, in addition to resp_addr.")
+    grpc_tls_addr: OptionalListening = _node(None, "TLS listen address for gRPC clients, in addition to grpc_addr.")
+    admin_tls_addr: OptionalListening = _node(None, "TLS listen address of the admin port, in addition to admin_addr.")
+    tls_cert: OptionalFile = _node(None, "Certificate (PEM) that this node presents to clients; needs tls_key.")
+    tls_key: OptionalFile = _node(None, "Private key (PEM) for tls_cert.")
+    tls_ca: OptionalFile = _node(None, "CA certificates (PEM) used to verify client certificates.")
     tls_auth_clients: TlsAuthClients = _node(
-        "yes",
-        "Whether clients have to show a certificate: yes = always, which needs tls_ca; optional = one that is shown is "
-        "checked, and gRPC asks for none; no = never.",
-    )
+        "yes", "Whether clients must present a certificate: yes = always, which needs tls_ca; optional = a "
+        "certificate is verified if presented, and gRPC requests none; no = never.",
+    )  # fmt: skip
     read_mode: ReadMode = _node(
-        "linearizable",
-        "What a read promises: linearizable = the latest write of anybody; lease = the same, as long as no clock runs "
-        "a seventh faster than another, and without asking a majority while all nodes have this mode and the same "
-        "election_timeout_ms; stale = what this node has applied. With one voter all three are linearizable.",
-    )
+        "linearizable", "Consistency of reads: linearizable = a read sees every acknowledged write, confirmed by a "
+        "majority (ReadIndex); lease = the same unless one clock runs a seventh faster than another, and the leader "
+        "skips the confirmation while all nodes have this mode and the same election_timeout_ms; stale = read this "
+        "node's local state, which may be out of date. With a single voter, all three are linearizable.",
+    )  # fmt: skip
     shutdown_delay_seconds: Whole = _node(
-        0,
-        "How long a stop serves on while /readyz says no, for load balancers to look elsewhere first.",
-        unit="seconds",
-        ge=0,
-        le=300,
-    )
+        0, "How long a stopping node keeps serving while /readyz fails, so that load balancers can drain it.",
+        unit="seconds", ge=0, le=300,
+    )  # fmt: skip
     shutdown_timeout_seconds: Whole = _node(
-        10,
-        "How long a stop waits for running commands before it closes connections.",
-        unit="seconds",
-        mutable=True,
-        aliases=("shutdown-timeout",),
-        ge=0,
-        le=3600,
-    )
+        10, "How long a stopping node waits for running commands before it closes connections.", unit="seconds",
+        mutable=True, aliases=("shutdown-timeout",), ge=0, le=3600,
+    )  # fmt: skip
 
     cluster_enabled: Switch = _node(
-        False,
-        "Whether a node that is alone answers clients as a cluster does, so that they need no other settings than for "
-        "several members. Those always do.",
-    )
-    cluster_name: Label = _cluster("", "Name of the cluster that the console shows; the same on each node.")
+        False, "Whether a single node presents itself as a Redis Cluster, so that clients can use the same "
+        "configuration as with several members. A cluster of several members always does.",
+    )  # fmt: skip
+    cluster_name: Label = _cluster("", "Cluster name shown in the console; use the same on every node.")
     initial_cluster: Members = _cluster(
-        (),
-        "Members of a new cluster, this node among them, as name=host:port,… with their peer addresses; the same on "
-        "each. Empty means a cluster of this node alone. Who the members are is read from it when the data directory "
-        "is empty, the address of this node at every start.",
-    )
+        (), "Members of a new cluster, including this node, as name=host:port,… with their peer addresses; use the "
+        "same list on every node. Empty means a single-node cluster. The membership is read only when the data "
+        "directory is empty, but this node's address is read at every start.",
+    )  # fmt: skip
     join: Addresses = _cluster(
-        (),
-        "Peer addresses of members of a running cluster that this node joins, as host:port,…. Read when the data "
-        "directory is empty or damaged.",
-    )
+        (), "Peer addresses of members of a running cluster for this node to join, as host:port,…. Used only when the "
+        "data directory is empty or damaged.",
+    )  # fmt: skip
     advertise_peer_addr: OptionalAddress = _cluster(
-        None, "Where the other nodes reach this one, if that is not peer_addr. A host name is resolved at each connect."
-    )
+        None, "Address at which other nodes reach this one, if it differs from peer_addr. A host name is resolved "
+        "again for each connection.",
+    )  # fmt: skip
     advertise_resp_addr: OptionalAddress = _cluster(
-        None, "Where Redis clients reach this node, if that is not resp_addr; CLUSTER NODES and the like tell it."
-    )
+        None, "Address at which Redis clients reach this node, if it differs from resp_addr. CLUSTER NODES and "
+        "similar commands report it.",
+    )  # fmt: skip
     advertise_grpc_addr: OptionalAddress = _cluster(
-        None, "Where gRPC clients reach this node, if that is not grpc_addr; `redan ctl` follows it to the leader."
-    )
+        None, "Address at which gRPC clients reach this node, if it differs from grpc_addr. `redan ctl` uses it to "
+        "reach the leader.",
+    )  # fmt: skip
     advertise_resp_tls_addr: OptionalAddress = _cluster(
-        None, "Where Redis clients reach this node by TLS, if not at its advertised host and the port of resp_tls_addr."
-    )
-    advertise_grpc_tls_addr: OptionalAddress = _cluster(None, "The same for gRPC clients and grpc_tls_addr.")
+        None, "Address at which Redis clients reach this node over TLS, if it is not the advertised host with the "
+        "port of resp_tls_addr.",
+    )  # fmt: skip
+    advertise_grpc_tls_addr: OptionalAddress = _cluster(
+        None, "Address at which gRPC clients reach this node over TLS, if it is not the advertised host with the port "
+        "of grpc_tls_addr.",
+    )  # fmt: skip
     heartbeat_interval_ms: Whole = _cluster(
-        100, "Time between two signs of life of the leader.", unit="milliseconds", ge=10, le=10_000
+        100, "Interval between the leader's heartbeats.", unit="milliseconds", ge=10, le=10_000
     )
     election_timeout_ms: Whole = _cluster(
-        400,
-        "Silence of the leader after which a node stands for election, at the earliest; at the latest after half as "
-        "much again. The same on each node.",
-        unit="milliseconds",
-        ge=50,
-        le=60_000,
-    )
+        400, "How long a node waits without a message from the leader before it starts an election. The actual wait "
+        "is random, between this value and 1.5 times this value. Use the same value on every node.",
+        unit="milliseconds", ge=50, le=60_000,
+    )  # fmt: skip
     leader_wait_ms: Whole = _cluster(
-        2000, "How long a command waits while no leader is known, before it is refused. Below what clients wait for "
-        "an answer, or they send it again.", unit="milliseconds", mutable=True, ge=0, le=600_000,
+        2000, "How long a command waits for a leader before it fails with CLUSTERDOWN. Keep it below the clients' "
+        "timeout, or they will retry the command themselves.", unit="milliseconds", mutable=True, ge=0, le=600_000,
     )  # fmt: skip
     outcome_timeout_ms: Whole = _cluster(
-        2000, "How long a write waits to learn what became of it after its leader was lost, before the answer is "
-        "UNKNOWN. Below what clients wait for an answer, or they send it again.", unit="milliseconds", ge=100,
-        le=600_000,
+        2000, "How long a write waits for its outcome after the leader is lost, before it fails with UNKNOWN. Keep it "
+        "below the clients' timeout, or they will retry the write themselves.", unit="milliseconds", ge=100, le=600_000,
     )  # fmt: skip
     snapshot_transfer_bytes_per_second: Size = _cluster(
-        100 * MB, "Most bytes a second of a snapshot that is sent to another node; 0 = no limit.", unit="bytes", ge=0
-    )
+        100 * MB, "Rate limit for sending a snapshot to another node, in bytes per second; 0 = no limit.", unit="bytes",
+        ge=0,
+    )  # fmt: skip
     cluster_secret: Secret = _cluster(
-        "",
-        f"Secret that nodes prove to each other, the same on each, {SECRET_CHARACTERS_MIN} characters or more; empty = "
-        "none. It keeps out who does not know it, and encrypts nothing: that is what peer_tls_… are for.",
-        secret=True,
-    )
+        "", "Shared secret with which nodes authenticate each other, at least {SECRET_CHARACTERS_MIN} characters long "
+        "and the same on every node; empty = none. It does not encrypt traffic; use peer_tls_… for that.", secret=True,
+    )  # fmt: skip
     peer_tls_cert: OptionalFile = _cluster(
-        None, "Certificate (PEM) of this node for the other nodes; with peer_tls_key and peer_tls_ca, or none of them."
+        None, "Certificate (PEM) that this node presents to other nodes; needs peer_tls_key and peer_tls_ca."
     )
-    peer_tls_key: OptionalFile = _cluster(None, "Private key (PEM) of that certificate.")
+    peer_tls_key: OptionalFile = _cluster(None, "Private key (PEM) for peer_tls_cert.")
     peer_tls_ca: OptionalFile = _cluster(
-        None, "Authorities (PEM) that certificates of the other nodes are checked against, in both directions."
+        None, "CA certificates (PEM) used to verify other nodes, on both incoming and outgoing connections."
     )
 
     fsync: FsyncMode = _disk(
-        "always",
-        "When a write is on disk: always = before it is acknowledged; interval and os acknowledge earlier, and a power "
-        "failure can lose what they acknowledged.",
-    )
+        "always", "When the log is synced to disk: always = before a write is acknowledged; interval = every "
+        "fsync_interval_ms; os = when the operating system decides. With interval and os, a power failure can lose "
+        "acknowledged writes.",
+    )  # fmt: skip
     fsync_interval_ms: Whole = _disk(
-        1000, "Time between two syncs with fsync = interval.", unit="milliseconds", ge=1, le=60_000
+        1000, "Interval between syncs with fsync = interval.", unit="milliseconds", ge=1, le=60_000
     )
-    wal_segment_bytes: Size = _disk(16 * MB, "Size of one file of the log.", unit="bytes", ge=64 * KB, le=GB)
+    wal_segment_bytes: Size = _disk(16 * MB, "Size of one log segment file.", unit="bytes", ge=64 * KB, le=GB)
     snapshot_every_bytes: Size = _disk(
-        256 * MB, "Take a snapshot when the log grew by this much; 0 = never for this reason.", unit="bytes", ge=0
+        256 * MB, "Take a snapshot when the log has grown by this much; 0 disables this trigger.", unit="bytes", ge=0
     )
     snapshot_every_seconds: Whole = _disk(
-        3600, "Take a snapshot when the last is this old and keys have changed; 0 = never for this reason.",
+        3600, "Take a snapshot when the last one is this old and keys have changed; 0 disables this trigger.",
         unit="seconds", ge=0, le=31_536_000,
     )  # fmt: skip
 
     databases: Whole = _memory(16, "Number of databases that SELECT can choose from.", ge=1, le=1024)
     maxmemory: Size = _memory(
-        0, "Memory for keys and values at which maxmemory_policy starts to act; 0 = no limit.",
-        unit="bytes", mutable=True, ge=0,
+        0, "Memory limit for keys and values, at which maxmemory_policy applies; 0 = no limit.", unit="bytes",
+        mutable=True, ge=0,
     )  # fmt: skip
     maxmemory_policy: EvictionPolicy = _memory(
-        "noeviction",
-        "What gives way at maxmemory: nothing (writes are refused), or keys chosen this way.",
-        mutable=True,
-    )
+        "noeviction", "Which keys are evicted at maxmemory, as in Redis. With noeviction, writes that need memory are "
+        "refused.", mutable=True,
+    )  # fmt: skip
     maxmemory_samples: Whole = _memory(
-        5, "Keys looked at for each key that is evicted; more is more exact and slower.", mutable=True, ge=1, le=64
+        5, "Keys sampled for each eviction; a higher value is more accurate but slower.", mutable=True, ge=1, le=64
     )
     lfu_log_factor: Whole = _memory(
-        10, "How slowly the counter of a key's use rises under an lfu policy.", mutable=True, ge=0, le=2**31 - 1
+        10, "How slowly a key's access counter grows under an LFU policy.", mutable=True, ge=0, le=2**31 - 1
     )
     lfu_decay_time: Whole = _memory(
-        1, "Minutes without use after which that counter falls by one; 0 = it never falls.",
-        unit="minutes", mutable=True, ge=0, le=2**31 - 1,
+        1, "Idle minutes after which a key's LFU counter is decremented; 0 = never.", unit="minutes", mutable=True,
+        ge=0, le=2**31 - 1,
     )  # fmt: skip
     watch_history_bytes: Size = _memory(
-        64 * MB, "Memory for the last changes of keys, to which clients that watch by gRPC can go back; taken only "
-        "while somebody watches, and for an hour after.", unit="bytes", ge=MB, le=16 * GB,
+        64 * MB, "Memory for the history of key changes from which a gRPC Watch can resume. Used only while a client "
+        "is watching, and for an hour afterwards.", unit="bytes", ge=MB, le=16 * GB,
     )  # fmt: skip
 
-    maxclients: Whole = _clients(10_000, "Most Redis connections at one time.", mutable=True, ge=1, le=1_000_000)
+    maxclients: Whole = _clients(10_000, "Maximum number of Redis connections.", mutable=True, ge=1, le=1_000_000)
     timeout: Whole = _clients(
-        0, "Close a connection that was idle for so long; 0 = never.", unit="seconds", mutable=True, ge=0, le=2**31 - 1
-    )
+        0, "Close a connection after it has been idle this long; 0 = never.", unit="seconds", mutable=True, ge=0,
+        le=2**31 - 1,
+    )  # fmt: skip
     tcp_keepalive: Whole = _clients(
         300, "Idle time before TCP keep-alive probes are sent; 0 = no probes.", unit="seconds", mutable=True,
         ge=0, le=32_767,
     )  # fmt: skip
-    key_bytes_max: Size = _clients(64 * KB, "Longest key.", unit="bytes", mutable=True, ge=1, le=512 * MB)
+    key_bytes_max: Size = _clients(64 * KB, "Maximum size of a key.", unit="bytes", mutable=True, ge=1, le=512 * MB)
     value_bytes_max: Size = _clients(
-        16 * MB, "Longest value that a command may make, and longest argument. A cluster carries 32mb at most.",
-        unit="bytes", mutable=True, aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
+        16 * MB, "Maximum size of a command argument and of a value that a command creates. A cluster supports at "
+        "most 32mb.", unit="bytes", mutable=True, aliases=("proto-max-bulk-len",), ge=KB, le=512 * MB,
     )  # fmt: skip
     query_buffer_bytes_max: Size = _clients(
-        GB, "Most bytes received and not yet executed, of one connection; beyond, it is closed. All clients together "
-        "may hold twice the larger of this and output_buffer_bytes_max.", unit="bytes",
-        mutable=True, aliases=("client-query-buffer-limit",), ge=MB, le=16 * GB,
+        GB, "Maximum bytes of commands that one connection has sent but the node has not executed; above it, the "
+        "connection is closed. All clients together may use twice the larger of this and output_buffer_bytes_max.",
+        unit="bytes", mutable=True, aliases=("client-query-buffer-limit",), ge=MB, le=16 * GB,
     )  # fmt: skip
     output_buffer_bytes_max: Size = _clients(
-        256 * MB, "Most bytes of replies not yet read, of one connection; beyond, it is closed once it stops reading, "
-        "or its gRPC calls are refused. Also the longest reply over HTTP or through a follower.",
-        unit="bytes", mutable=True, ge=MB, le=16 * GB,
+        256 * MB, "Maximum bytes of unread replies for one connection. Above it, the connection is closed once it "
+        "stops reading, or its gRPC calls are refused. Also limits the size of a reply over HTTP or through a "
+        "follower.", unit="bytes", mutable=True, ge=MB, le=16 * GB,
     )  # fmt: skip
     pubsub_buffer_bytes_max: Size = _clients(
-        32 * MB, "Most bytes of messages not yet read, of one subscriber; beyond, it is closed. 0 = no limit.",
+        32 * MB, "Hard limit on one subscriber's unread messages; above it, the connection is closed. 0 = no limit.",
         unit="bytes", mutable=True, ge=0, le=16 * GB,
     )  # fmt: skip
     pubsub_buffer_bytes_soft: Size = _clients(
-        8 * MB, "The same, for a subscriber that stays above it for pubsub_buffer_seconds; 0 = no limit.", unit="bytes",
-        mutable=True, ge=0, le=16 * GB,
+        8 * MB, "Soft limit on one subscriber's unread messages; the connection is closed if it stays above it for "
+        "pubsub_buffer_seconds. 0 = no limit.", unit="bytes", mutable=True, ge=0, le=16 * GB,
     )  # fmt: skip
     pubsub_buffer_seconds: Whole = _clients(
         60, "How long a subscriber may stay above pubsub_buffer_bytes_soft.", unit="seconds", mutable=True, ge=0,
         le=2**31 - 1,
     )  # fmt: skip
-    requirepass: Secret = _clients("", "Password that clients must give; empty = none.", mutable=True, secret=True)
+    requirepass: Secret = _clients("", "Password that clients must send; empty = none.", mutable=True, secret=True)
     aclfile: OptionalFile = _clients(
-        None, "Users, as in Redis's aclfile; the same on each node. They replace those of the cluster whenever the "
-        "file changes, and at ACL LOAD.",
+        None, "File of ACL users in Redis's format; use the same on every node. Its users replace the cluster's "
+        "whenever the file changes, and on ACL LOAD.",
     )  # fmt: skip
     protected_mode: Switch = _clients(
-        True, "Whether only callers on this machine are served while there is no password.", mutable=True
+        True, "Whether to serve only clients on this machine while no password is set.", mutable=True
     )
     enable_debug_command: DebugMode = _clients(
-        "no", "Who may use DEBUG: no = nobody, local = connections from this machine, yes = everybody."
+        "no", "Who may run DEBUG: no = nobody, local = connections from this machine, yes = everybody."
     )
     busy_reply_threshold: Whole = _clients(
-        5000, "How long a script may run before others are told that the server is busy.", unit="milliseconds",
-        mutable=True, aliases=("lua-time-limit",), ge=1, le=2**31 - 1,
+        5000, "How long a script may run before other clients get a BUSY error.", unit="milliseconds", mutable=True,
+        aliases=("lua-time-limit",), ge=1, le=2**31 - 1,
     )  # fmt: skip
     script_time_max: Whole = _clients(
-        60_000, "How long a script may run before it is ended; nothing of it is done then.", unit="milliseconds",
+        60_000, "How long a script may run before it is aborted and all its writes are discarded.", unit="milliseconds",
         mutable=True, ge=1, le=2**31 - 1,
     )  # fmt: skip
     script_memory_max: Size = _clients(
-        256 * MB, "Most memory that a script may take for its own values.", unit="bytes", ge=16 * MB, le=16 * GB
+        256 * MB, "Maximum memory for a script's Lua values.", unit="bytes", ge=16 * MB, le=16 * GB
     )
     grpc_max_message_bytes: Size = _clients(
-        64 * MB, "Longest gRPC message in each direction.", unit="bytes", ge=64 * KB, le=2**31 - 1
+        64 * MB, "Maximum size of a gRPC message, sent or received.", unit="bytes", ge=64 * KB, le=2**31 - 1
     )
-    grpc_reflection: Switch = _clients(True, "Whether gRPC clients can list services and types (reflection).")
+    grpc_reflection: Switch = _clients(
+        True, "Whether to enable gRPC server reflection, which lists services and types."
+    )
     grpc_front: Switch = _clients(
-        True,
-        "Whether the compiled server, where it was built, serves gRPC clients; no = grpc.aio does, which is slower.",
-    )
+        True, "Whether to serve gRPC clients with the compiled server, if it was built; no = use grpc.aio, which is "
+        "slower.",
+    )  # fmt: skip
 
-    slowlog_log_slower_than: Whole = _watching(
-        10_000, "Commands that run longer go to the slow log; 0 = all, -1 = none.", unit="microseconds", mutable=True,
-        ge=-1, le=2**63 - 1,
+    slowlog_log_slower_than: Whole = _observability(
+        10_000, "Record commands that run longer than this in the slow log; 0 = all, -1 = none.", unit="microseconds",
+        mutable=True, ge=-1, le=2**63 - 1,
     )  # fmt: skip
-    slowlog_max_len: Whole = _watching(
-        128, "Entries that the slow log keeps.", unit="entries", mutable=True, ge=0, le=1_000_000
+    slowlog_max_len: Whole = _observability(
+        128, "Maximum number of entries in the slow log.", unit="entries", mutable=True, ge=0, le=1_000_000
     )
-    latency_tracking: Switch = _watching(True, "Whether latencies are counted by command.", mutable=True)
-    latency_monitor_threshold: Whole = _watching(
-        0, "Events that take at least this long are kept for LATENCY; 0 = none.", unit="milliseconds", mutable=True,
-        ge=0, le=2**63 - 1,
+    latency_tracking: Switch = _observability(
+        True, "Whether to record latency statistics for each command.", mutable=True
+    )
+    latency_monitor_threshold: Whole = _observability(
+        0, "Record events that take at least this long for the LATENCY command; 0 = none.", unit="milliseconds",
+        mutable=True, ge=0, le=2**63 - 1,
     )  # fmt: skip
-    log_level: LogLevel = _watching("info", "Least level that is logged.", mutable=True)
-    log_format: LogFormat = _watching("auto", "Form of the log; auto = text on a terminal, JSON elsewhere.")
+    log_level: LogLevel = _observability("info", "Minimum level of log messages.", mutable=True)
+    log_format: LogFormat = _observability("auto", "Log format; auto = text on a terminal, otherwise JSON.")
 
     @model_validator(mode="after")
     def _check_settings_together(self) -> Self:
-        """Refuse settings that are lawful alone and cannot hold together."""
+        """Reject settings that are valid on their own but conflict with each other."""
         self._check_cluster()
         self._check_client_tls()
         if self.key_bytes_max > self.value_bytes_max:
@@ -418,9 +412,9 @@ class Config(BaseModel):
             )
 
     def change(self, changes: Mapping[str, object]) -> None:
-        """Set mutable fields, all of them or none; raise pydantic.ValidationError when the outcome would be unlawful.
+        """Set mutable fields atomically. Raises pydantic.ValidationError if the result would be invalid.
 
-        Readers hold this object and not copies of its values, so a change reaches them at their next look.
+        Other modules keep this object rather than copies of its values, so they see a change on their next read.
         """
         assert changes.keys() <= MUTABLE_FIELDS, f"not mutable: {changes.keys() - MUTABLE_FIELDS}"
         changed = Config.model_validate({**self.__dict__, **changes})
@@ -428,7 +422,7 @@ class Config(BaseModel):
 
     @property
     def members(self) -> tuple[ClusterMember, ...]:
-        """Members of the first configuration; this node alone where none are named."""
+        """The members of the initial Raft configuration, by default only this node."""
         return self.initial_cluster or (ClusterMember(self.name, self.advertise_peer_addr or self.peer_addr.first),)
 
 

@@ -1,9 +1,9 @@
-"""Files of variables, such as `.env`.
+"""Reads environment files such as `.env`.
 
-Format: lines of NAME=value, with or without `export`. A value may stand in quotes, and a comment may follow it.
-Guarantees: a byte-order mark and the kind of line ends make no difference. A value that shells, systemd and Docker read
-    in different ways is refused. No message shows a value.
-Leaves to the caller: what the variables mean.
+Format: NAME=value lines, with or without `export`. A value may be quoted, and may be followed by a comment.
+Guarantees: a byte-order mark and the line ending style are ignored. A value that shells, systemd and Docker would parse
+    differently is rejected. Error messages never include a value, which may be a secret.
+Leaves to the caller: interpreting the variables.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from typing import Final
 from kvservice.settings.rows import ENVIRONMENT_PREFIX
 from kvservice.settings.written_text import BYTE_ORDER_MARK, CONFIG_FILE_BYTES_MAX, read_lines
 
-USUAL_FILE: Final = Path(".env")
+DEFAULT_FILE: Final = Path(".env")
 _ASSIGNMENT: Final = re.compile(r"(?:export\s+)?(\w+)\s*=(.*)")
 _VALUE: Final = re.compile(r"""(?:\s+(?=[^#\s]))?(?:'([^']*)'|"([^"$\\`]*)"|([^'"$\\`]*?))(?:\s+#.*)?""")
 
 
 def is_env_file(path: Path) -> bool:
-    """Tell by its name whether a file holds variables: `.env`, `.env.production` or `redan.env`."""
+    """Return whether the name is that of an environment file: `.env`, `.env.production` or `redan.env`."""
     return "env" in path.name.lower().split(".")[1:] and path.suffix.lower() not in (".toml", ".conf")
 
 
 def read_variables(path: Path) -> dict[str, str]:
-    """Return the REDAN_… variables of a file; of two with one name, the last. Raise OSError, ValueError."""
+    """Return the REDAN_… variables of a file; the last assignment of a name wins. Raises OSError, ValueError."""
     variables: dict[str, str] = {}
     for number, line in enumerate(map(str.strip, read_lines(path, CONFIG_FILE_BYTES_MAX)), start=1):
         if not line or line.startswith("#"):
@@ -47,12 +47,12 @@ def read_variables(path: Path) -> dict[str, str]:
 
 
 def note_on_lost_variables(arrived: Container[str]) -> str:
-    """Name the variables of ./.env that a shell has lost if it has sourced the file; return "" if there are none."""
+    """Return a warning that lists the variables of ./.env that a shell would have failed to source, or ""."""
     try:
-        if not os.path.isfile(USUAL_FILE):
+        if not os.path.isfile(DEFAULT_FILE):
             return ""
-        lines = read_lines(USUAL_FILE, CONFIG_FILE_BYTES_MAX)
-        text = USUAL_FILE.read_bytes().decode()
+        lines = read_lines(DEFAULT_FILE, CONFIG_FILE_BYTES_MAX)
+        text = DEFAULT_FILE.read_bytes().decode()
     except (OSError, ValueError):  # The file may belong to another program.
         return ""
     if "\r" in text.replace("\r\n", ""):
@@ -64,7 +64,7 @@ def note_on_lost_variables(arrived: Container[str]) -> str:
     names = [assignment[1] for line in lines if (assignment := _ASSIGNMENT.match(line.strip()))]
     if lost := [name for name in names if name.startswith(ENVIRONMENT_PREFIX) and name not in arrived]:
         return (
-            f"{USUAL_FILE}: not in effect: {', '.join(lost)}. A shell cannot read the file, because {cause}; "
-            f"`redan serve {USUAL_FILE}` can"
+            f"{DEFAULT_FILE}: not in effect: {', '.join(lost)}. A shell cannot read the file, because {cause}; "
+            f"`redan serve {DEFAULT_FILE}` can"
         )
     return ""

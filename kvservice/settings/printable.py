@@ -1,8 +1,8 @@
-"""Text of others, such as keys, errors of a server or names of files, for a terminal or a line.
+"""Escapes untrusted text, such as keys, server errors and file names, for a terminal or a log line.
 
-Guarantees: what acts on a terminal, turns the direction of writing or ends a line comes out as an escape, and all else
-    as it is. JSON stays the same document.
-Leaves to the caller: doubling backslashes where the text has to be read back.
+Guarantees: terminal control characters, bidirectional overrides and line breaks are escaped, and printable characters
+    are unchanged. Escaped JSON parses to the same document.
+Leaves to the caller: doubling backslashes if the text must be parsed again.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ import json
 
 
 def printable(text: str) -> str:
-    r"""Return text with escapes such as \x1b and \u202e for what cannot be printed."""
+    r"""Return the text with unprintable characters replaced by escapes such as \x1b and \u202e."""
     if text.isprintable():
         return text
     return "".join(one if one.isprintable() else one.encode("unicode_escape").decode("ascii") for one in text)
 
 
 def printable_json(document: object, *, indent: int | None = None) -> str:
-    """Return a document as JSON; it has line ends only where it is indented."""
+    """Return a document as JSON with unprintable characters escaped. Only indentation adds line breaks."""
     text = json.dumps(document, indent=indent, ensure_ascii=False)
     if text.isprintable():
         return text

@@ -1,10 +1,10 @@
-"""Redis's names for our settings, and CONFIG GET and CONFIG SET on them.
+"""Maps Redis's configuration parameters to Redan's settings, for CONFIG GET and CONFIG SET.
 
-Guarantees: a value is printed as Redis prints it (bytes as a number, yes and no); CONFIG SET changes all that it was
-    given or nothing; a refusal carries the text of Redis 7.
-Leaves to the caller: names that answer with a fixed value, globs, the reply's form, and acting on the fields that
-    `change_redis_settings` says have changed.
-Reference: Redis `config.c`; texts and forms taken from the answers of a redis-server 7.0.15.
+Guarantees: values are formatted as in Redis (sizes in bytes, yes and no). CONFIG SET applies all of its arguments or
+    none, and its errors have the text of Redis 7.
+Leaves to the caller: parameters with a fixed value, glob patterns, encoding the reply, and acting on the changed fields
+    that `change_redis_settings` returns.
+Reference: Redis `config.c`; the texts and formats are those that redis-server 7.0.15 replies with.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -17,8 +17,8 @@ from kvservice.settings.config import SETTINGS, Config
 from kvservice.settings.rows import SECRET_CHARACTERS_MAX
 from kvservice.settings.values import format_switch, parse_integer, parse_size, parse_switch
 
-# Redis has four levels, we have four others; a level of theirs sets ours, and ours prints as the nearest of theirs.
-_LEVELS_OF_REDIS: Final[Mapping[str, str]] = {
+# Redis and Redan each have four log levels, but not the same four. Each direction maps to the nearest level.
+_REDIS_LOG_LEVELS: Final[Mapping[str, str]] = {
     "debug": "debug", "verbose": "info", "notice": "info", "warning": "warning"
 }  # fmt: skip
 _LEVELS_PRINTED: Final[Mapping[object, str]] = {
@@ -29,11 +29,11 @@ _WORDS: Final = frozenset({"yes", "no", "local", *_FSYNC_PRINTED.values()})
 
 
 class ConfigSetError(Exception):
-    """CONFIG SET was refused and changed nothing; `str` of it is the text of Redis without the ERR in front."""
+    """CONFIG SET failed and changed nothing. The message is Redis's error text without the ERR prefix."""
 
 
 class RedisSetting(NamedTuple):
-    """One row of the table: a name of Redis, our field, and how the value is printed."""
+    """A Redis parameter, the `Config` field behind it, and the function that formats its value."""
 
     name: str
     field: str
@@ -53,16 +53,17 @@ def _plain(name: str, field: str = "") -> RedisSetting:
     return RedisSetting(name, field, lambda config: str(getattr(config, field)))
 
 
-_OF_SUBSCRIBERS: Final = ("pubsub_buffer_bytes_max", "pubsub_buffer_bytes_soft", "pubsub_buffer_seconds")
+_PUBSUB_LIMIT_FIELDS: Final = ("pubsub_buffer_bytes_max", "pubsub_buffer_bytes_soft", "pubsub_buffer_seconds")
 
 
 def _write_output_limit(config: Config) -> str:
-    # There are no replicas that clients could be. The bound of the others stops reading from them before it is passed.
-    hard, limits = config.output_buffer_bytes_max, [getattr(config, field) for field in _OF_SUBSCRIBERS]
+    # Replicas never connect as clients, so their class repeats the limit of normal clients. A node stops reading from a
+    # normal client before its replies exceed that limit.
+    hard, limits = config.output_buffer_bytes_max, [getattr(config, field) for field in _PUBSUB_LIMIT_FIELDS]
     return f"normal {hard} 0 0 slave {hard} 0 0 pubsub {' '.join(map(str, limits))}"
 
 
-_ROWS: Final = (
+_PARAMETERS: Final = (
     _plain("databases"),
     _plain("enable-debug-command"),
     _plain("lfu-decay-time"),
@@ -102,22 +103,22 @@ _ROWS: Final = (
     RedisSetting("aclfile", "aclfile", lambda config: str(config.aclfile or "")),
 )
 NO_NAMES: Final[Mapping[str, str]] = {}
-REDIS_SETTINGS: Final[Mapping[str, RedisSetting]] = {row.name: row for row in _ROWS}
-MUTABLE_REDIS_NAMES: Final = frozenset(row.name for row in _ROWS if row.mutable)
+REDIS_SETTINGS: Final[Mapping[str, RedisSetting]] = {row.name: row for row in _PARAMETERS}
+MUTABLE_REDIS_NAMES: Final = frozenset(row.name for row in _PARAMETERS if row.mutable)
 
 
 def redis_settings(config: Config) -> dict[str, str]:
-    """Return every name of Redis that stands for a setting of ours, with its value as Redis prints it."""
-    return {row.name: row.write(config) for row in _ROWS}
+    """Return every Redis parameter that maps to a setting, with its value formatted as in Redis."""
+    return {row.name: row.write(config) for row in _PARAMETERS}
 
 
 def change_redis_settings(
     config: Config, pairs: Sequence[tuple[str, str]], kept: Mapping[str, str] = NO_NAMES
 ) -> frozenset[str]:
-    """Do CONFIG SET with names and values as the client sent them; return the fields whose value is another now.
+    """Apply the name-value pairs of CONFIG SET, and return the fields whose value changed.
 
-    Raises ConfigSetError and changes nothing when a name is unknown, stands twice, cannot change while the node runs,
-    or its value is refused. ``kept`` has names that may only be given the value they have, with what is said otherwise.
+    Raises ConfigSetError and changes nothing if a name is unknown, repeated or immutable, or a value is invalid.
+    ``kept`` maps parameters that must keep their current value to the error text for an attempt to change them.
     """
     rows: list[tuple[RedisSetting, str]] = []
     for name, value in pairs:
@@ -143,14 +144,14 @@ def change_redis_settings(
     try:
         config.change(changes)
     except ValidationError as refused:
-        # Every value was lawful alone: what is left is that they do not fit together.
+        # Each value was valid on its own, so the values must conflict with each other.
         reason = str(refused.errors()[0].get("ctx", {}).get("error", refused.errors()[0]["msg"]))
         raise _refusal(rows[0][0].name, reason) from refused
     return frozenset(field for field, old in before.items() if getattr(config, field) != old)
 
 
 def is_same(value: str, present: str) -> bool:
-    """Tell whether a value asks for what is the case: words in any letter case, sizes with any unit."""
+    """Return whether a value equals the current one, ignoring the case of keywords and the unit of sizes."""
     if present.isdigit():
         try:
             return parse_size(value) == int(present)
@@ -160,17 +161,17 @@ def is_same(value: str, present: str) -> bool:
 
 
 def _read_output_limits(text: str, present: str) -> dict[str, object]:
-    """Read ``class hard soft seconds …`` and return what changes: subscribers have limits of their own.
+    """Parse ``class hard soft seconds …`` and return the changed fields. Only the pubsub class can be changed.
 
-    Replicas may have any, as there are none; that of other clients is a setting of the node (output_buffer_bytes_max).
+    Limits for replicas are ignored. The limit for normal clients is the node's output_buffer_bytes_max.
     """
     asked, known = text.lower().split(), present.split()
     if len(asked) % 4:
         raise _refusal(_OUTPUT_LIMITS, "Wrong number of arguments in buffer limit configuration.")
     changes: dict[str, object] = {}
     for at in range(0, len(asked), 4):
-        its_class, limits = asked[at], asked[at + 1 : at + 4]
-        if its_class not in ("normal", "slave", "replica", "pubsub"):
+        client_class, limits = asked[at], asked[at + 1 : at + 4]
+        if client_class not in ("normal", "slave", "replica", "pubsub"):
             raise _refusal(_OUTPUT_LIMITS, "Invalid client class specified in buffer limit configuration.")
         try:
             hard, soft, seconds = parse_size(limits[0]), parse_size(limits[1]), parse_integer(limits[2])
@@ -178,9 +179,9 @@ def _read_output_limits(text: str, present: str) -> dict[str, object]:
             raise _refusal(
                 _OUTPUT_LIMITS, "Error in hard, soft or soft_seconds setting in buffer limit configuration."
             ) from error
-        if its_class == "pubsub":
-            changes |= dict(zip(_OF_SUBSCRIBERS, (hard, soft, seconds), strict=True))
-        elif its_class == "normal" and [hard, soft, seconds] != list(map(int, known[1:4])):
+        if client_class == "pubsub":
+            changes |= dict(zip(_PUBSUB_LIMIT_FIELDS, (hard, soft, seconds), strict=True))
+        elif client_class == "normal" and [hard, soft, seconds] != list(map(int, known[1:4])):
             raise _refusal(_OUTPUT_LIMITS, "the limit of normal clients is output_buffer_bytes_max of the node")
     return changes
 
@@ -190,12 +191,12 @@ def _refusal(name: str, reason: str) -> ConfigSetError:
 
 
 def _read(row: RedisSetting, text: str) -> object:
-    """Read one value, or raise what Redis says of such a value."""
+    """Parse one value, or raise ConfigSetError with Redis's error text."""
     setting = SETTINGS[row.field]
     if setting.field == "log_level":
-        if text.lower() not in _LEVELS_OF_REDIS:
-            raise _refusal(row.name, "argument(s) must be one of the following: " + ", ".join(_LEVELS_OF_REDIS))
-        return _LEVELS_OF_REDIS[text.lower()]
+        if text.lower() not in _REDIS_LOG_LEVELS:
+            raise _refusal(row.name, "argument(s) must be one of the following: " + ", ".join(_REDIS_LOG_LEVELS))
+        return _REDIS_LOG_LEVELS[text.lower()]
     if setting.kind == "choice":
         if text.lower() not in setting.choices:
             raise _refusal(row.name, "argument(s) must be one of the following: " + ", ".join(setting.choices))

@@ -1,7 +1,7 @@
-"""What readers of a setting see of it: its row, made from the declaration in kvservice.settings.config.
+"""The metadata of a setting (`Setting`), derived from its declaration in kvservice.settings.config.
 
-Guarantees: everything that names, documents, parses or prints a setting is in its row; nothing is declared twice.
-Leaves to the caller: which settings there are (kvservice.settings.config).
+Guarantees: `Setting` holds everything needed to name, document and format a setting, so nothing is declared twice.
+Leaves to the caller: declaring the settings (kvservice.settings.config).
 """
 
 from collections.abc import Mapping
@@ -33,11 +33,11 @@ from kvservice.settings.values import (
 )
 
 ENVIRONMENT_PREFIX: Final = "REDAN_"
-SECRET_CHARACTERS_MAX: Final = 512  # what Redis takes as a password; enough for any generated one
+SECRET_CHARACTERS_MAX: Final = 512  # Redis's limit for a password, and enough for any generated one
 
 
 class SettingTraits(NamedTuple):
-    """What pydantic does not keep of a setting."""
+    """The attributes of a setting that a pydantic field has no place for."""
 
     section: str
     unit: str
@@ -47,7 +47,7 @@ class SettingTraits(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """One setting as its readers see it; the rows of `kvservice.settings.config.SETTINGS`."""
+    """The metadata of one setting, as listed in `kvservice.settings.config.SETTINGS`."""
 
     field: str
     kind: str  # size, whole, switch, choice, address, …: see _kind_of
@@ -74,7 +74,7 @@ class Setting(NamedTuple):
 
     @property
     def allowed(self) -> str:
-        """What the setting takes, in words."""
+        """A description of the allowed values, for help texts and error messages."""
         if self.choices:
             return "one of " + ", ".join(self.choices)
         if self.kind in ("size", "whole"):
@@ -87,7 +87,7 @@ class Setting(NamedTuple):
         return _ALLOWED_BY_KIND[self.kind]
 
     def format(self, value: object) -> str:
-        """Write a value of this setting as text that parses back to it."""
+        """Format a value of this setting as text that parses back to the same value."""
         match self.kind:
             case "size":
                 return format_size(int(str(value)))
@@ -120,7 +120,7 @@ _ALLOWED_BY_KIND: Final[Mapping[str, str]] = {
 
 
 def _kind_of(annotation: object, parser: object) -> str:
-    """Name the kind of a field by the parser that stands in its annotation."""
+    """Return the type name of a setting, which follows from the parser in its annotation."""
     if get_origin(annotation) is Literal:
         return "choice"
     kinds: dict[object, str] = {
@@ -142,7 +142,7 @@ def _kind_of(annotation: object, parser: object) -> str:
 
 
 def row_of(field: str, declared: FieldInfo) -> Setting:
-    """Make a setting's row from its declaration."""
+    """Build the metadata of a setting from its pydantic field."""
     extra = declared.json_schema_extra
     assert isinstance(extra, dict), f"{field} was not declared with _setting"
     traits: Any = extra["traits"]

@@ -1,11 +1,11 @@
-"""Where the values of settings come from: flags, environment, a file, defaults; the first that has one wins.
+"""Loads settings from flags, the environment and a file, and falls back to the defaults.
 
-Guarantees: a name that is no setting is refused, never passed over, with the nearest name that is one; a value that is
-    refused is named with its source and what is allowed; all problems are told at once. A secret is never shown.
-    Blanks and line ends around a value are no part of it, wherever it comes from. Nor are quotes around it,
-    unless it is a secret. Paths are read by settings/written_paths.
+Guarantees: an unknown name is an error that suggests the closest known name. The error for an invalid value names its
+    source and the allowed values. All problems are reported together, and secrets are never shown. Whitespace around a
+    value is stripped in every source, and so are quotes, except around a secret. Paths are interpreted by
+    settings/written_paths.
 Leaves to the caller: splitting a command line into flags (kvservice.cli.settings) and printing `ConfigError.problems`.
-Order: flag, then REDAN_… variable, then TOML file or file of variables (`--config` or REDAN_CONFIG), then default.
+Precedence: flag, then REDAN_… variable, then TOML or environment file (`--config` or REDAN_CONFIG), then default.
 """
 
 import re
@@ -23,29 +23,29 @@ from kvservice.settings.written_paths import path_of
 from kvservice.settings.written_text import BYTE_ORDER_MARK, SECRET_FILE_BYTES_MAX, bare, read_written, unquoted
 
 CONFIG_VARIABLE: Final = "REDAN_CONFIG"
-# Read elsewhere, and by tests alone: kvservice.process.server kills itself at the named point.
+# For tests only: kvservice.process.server reads it, and kills the process at the named crash point.
 CRASH_POINT_VARIABLE: Final = "REDAN_CRASH_POINT"
-# Read when the program is imported, before there are settings: persistence.compiled.
+# persistence.compiled reads it at import time, before the settings are loaded.
 COMPILED_VARIABLE: Final = "REDAN_COMPILED"
-NO_SETTINGS: Final = frozenset({CONFIG_VARIABLE, CRASH_POINT_VARIABLE, COMPILED_VARIABLE})
-# Their parsers say what is wrong, and not only that something is.
+NON_SETTING_VARIABLES: Final = frozenset({CONFIG_VARIABLE, CRASH_POINT_VARIABLE, COMPILED_VARIABLE})
+# The parsers of these types explain what is wrong, so their own message is shown.
 EXPLAINED_KINDS: Final = frozenset(
     {"listening", "optional listening", "optional address", "addresses", "host names", "members"}
     | {"name", "label", "directory", "file", "permissions"}
 )
 
-# How Python hands over bytes of flags and variables that it could not decode.
+# Python represents undecodable bytes in arguments and variables as these surrogates.
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")
-# A shell takes a file whose lines end with CR alone for one line, so the first variable gets all the others.
+# A shell reads a file with CR-only line endings as one line, so the first variable's value contains all the others.
 _SWALLOWED_LINE = re.compile(r"\r(#|(export )?[A-Z][A-Z0-9_]*=)")
-# Kubernetes puts variables of this form into each pod for a Service named "redan…"; they are not meant for us.
+# Kubernetes injects variables of this form into each pod for a Service named "redan…". They are not settings.
 _SERVICE_LINK = re.compile(
     r"REDAN_([A-Z0-9_]+_)?(SERVICE_HOST|SERVICE_PORT(_[A-Z0-9_]+)?|PORT(_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)?)"
 )
 
 
 class ConfigError(Exception):
-    """The settings were refused; `problems` has one line for each reason."""
+    """The settings are invalid; `problems` has one line for each error."""
 
     def __init__(self, problems: list[str]) -> None:
         super().__init__("; ".join(problems))
@@ -53,28 +53,28 @@ class ConfigError(Exception):
 
 
 class Given(NamedTuple):
-    """One value as a source gave it."""
+    """One raw value, and the source that it came from."""
 
     name: str  # of the setting, with '_' for '-'
     value: object
     where: str  # for messages: "--maxmemory", "REDAN_MAXMEMORY", "redan.toml: maxmemory"
     origin: str  # for `config print --origin`: "flag --maxmemory", "environment REDAN_MAXMEMORY", "file redan.toml"
-    spell: Callable[[str], str]  # writes the name of a setting as this source writes names
+    spell: Callable[[str], str]  # formats a setting's name in the style of this source
 
 
 class Loaded(NamedTuple):
-    """A config and, by field, where each value came from: as `config print` and as messages name it."""
+    """A config, and the source of each field: `origins` for `config print`, `places` for messages."""
 
     config: Config
     origins: Mapping[str, str]
     places: Mapping[str, str]
-    """Without those that have their default."""
+    """Omits the fields that have their default value."""
     notes: tuple[str, ...]
-    """Values that are used although they look like a mistake."""
+    """Warnings about values that are used although they look like a mistake."""
 
 
 def _names() -> Mapping[str, tuple[Setting, bool]]:
-    """Map every name that a source may write to its setting and to whether it names a file with the value."""
+    """Map every accepted name to its setting, and to whether the name is the `…_file` variant of a secret."""
     names: dict[str, tuple[Setting, bool]] = {}
     for setting in SETTINGS.values():
         for name in (setting.field, *(alias.replace("-", "_") for alias in setting.aliases)):
@@ -93,13 +93,13 @@ def load_config(flags: Mapping[str, str], environ: Mapping[str, str], config_fil
     `flags` maps names with '_' for '-' and without the leading dashes to text.
     """
     problems: list[str] = []
-    if config_file is None and unquoted(bare(named := _unmarked(environ).get(CONFIG_VARIABLE, ""))):
+    if config_file is None and unquoted(bare(named := _without_bom(environ).get(CONFIG_VARIABLE, ""))):
         config_file = file_of_settings(CONFIG_VARIABLE, named)
     return load_sources(flags, environ, _from_file(config_file, problems), problems)
 
 
 def file_of_settings(where: str, written: str) -> Path:
-    """Return the path of the file that a flag or a variable names. Raise ConfigError."""
+    """Return the path of the config file that a flag or a variable names. Raises ConfigError."""
     try:
         return Path(path_of(written)[0])
     except ValueError as error:
@@ -109,16 +109,16 @@ def file_of_settings(where: str, written: str) -> Path:
 def load_sources(
     flags: Mapping[str, str], environ: Mapping[str, str], from_file: Iterable[Given], problems: list[str]
 ) -> Loaded:
-    """Build the config with the values of a file in any format; `problems` has those of the file, and is added to."""
+    """Build the config, given the values of a file in any format. Appends to `problems`, the file's own errors."""
     chosen: dict[str, Given] = {}
     notes: list[str] = []
-    for source in (_from_flags(flags), _from_environment(_unmarked(environ), problems), from_file):
+    for source in (_from_flags(flags), _from_environment(_without_bom(environ), problems), from_file):
         for field, given in _resolve(source, problems).items():
             chosen.setdefault(field, given)
     values: dict[str, object] = {}
     for field, given in chosen.items():
         try:
-            values[field], note = _meaning(SETTINGS[field], given)
+            values[field], note = _normalize(SETTINGS[field], given)
         except ValueError as error:
             problems.append(f"{given.where}: {error}")
         else:
@@ -127,7 +127,7 @@ def load_sources(
     try:
         config = Config.model_validate(values)
     except ValidationError as refused:
-        # A value that is missing because it was refused would not fit together with the others either.
+        # If a value was rejected above, its default took its place, so cross-field errors would be misleading.
         details = [detail for detail in refused.errors(include_url=False) if detail["loc"] or is_complete]
         problems.extend(_explain(detail, chosen) for detail in details)
     if problems:
@@ -137,20 +137,20 @@ def load_sources(
 
 
 def unknown_name(where: str, name: str, known: Iterable[str]) -> str:
-    """Say that a name is no setting, and which known name is nearest."""
-    import difflib  # only a refusal needs it
+    """Return the error message for an unknown setting, with the closest known name as a suggestion."""
+    import difflib  # imported late, because only this error needs it
 
     near = difflib.get_close_matches(name, list(known), n=1, cutoff=0.6)
     return f"{where}: no such setting" + (f"; did you mean {near[0]}?" if near else "")
 
 
 def flag_of(name: str) -> str:
-    """Write the flag for a name of a setting."""
+    """Return the command-line flag for the name of a setting."""
     return "--" + name.replace("_", "-")
 
 
-def _unmarked(environ: Mapping[str, str]) -> Mapping[str, str]:
-    # What reads a file of variables may take its byte-order mark for the beginning of the first name.
+def _without_bom(environ: Mapping[str, str]) -> Mapping[str, str]:
+    # A program that loads an environment file may treat its byte-order mark as part of the first name.
     return {variable.removeprefix(BYTE_ORDER_MARK): value for variable, value in environ.items()}
 
 
@@ -165,7 +165,7 @@ def _from_flags(flags: Mapping[str, str]) -> Iterator[Given]:
 
 def _from_environment(environ: Mapping[str, str], problems: list[str]) -> Iterator[Given]:
     for variable, value in environ.items():
-        if not variable.startswith(ENVIRONMENT_PREFIX) or variable in NO_SETTINGS:
+        if not variable.startswith(ENVIRONMENT_PREFIX) or variable in NON_SETTING_VARIABLES:
             continue
         name = variable.removeprefix(ENVIRONMENT_PREFIX)
         if name == name.upper() and name.lower() in NAMES:
@@ -202,7 +202,7 @@ def _from_toml_file(path: Path) -> Iterator[Given]:
 def _from_env_file(path: Path, problems: list[str]) -> Iterator[Given]:
     variables = read_variables(path)
     for name in variables:
-        if name in NO_SETTINGS:
+        if name in NON_SETTING_VARIABLES:
             problems.append(f"{path}: {name}: it is read before this file; set it in the environment")
         elif not name.startswith(ENVIRONMENT_PREFIX):
             problems.append(f"{path}: {name}: no such setting; did you mean {name.upper()}?")
@@ -211,7 +211,7 @@ def _from_env_file(path: Path, problems: list[str]) -> Iterator[Given]:
 
 
 def _resolve(source: Iterable[Given], problems: list[str]) -> dict[str, Given]:
-    """Map one source's values to fields; report names that are no setting and settings that stand twice."""
+    """Map one source's values to fields, and report unknown names and settings that are given twice."""
     found: dict[str, Given] = {}
     for given in source:
         known = NAMES.get(given.name)
@@ -231,8 +231,8 @@ def _resolve(source: Iterable[Given], problems: list[str]) -> dict[str, Given]:
     return found
 
 
-def _meaning(setting: Setting, given: Given) -> tuple[object, str]:
-    """Return a value without what stands around it, and a note if it looks like a mistake. Raise ValueError."""
+def _normalize(setting: Setting, given: Given) -> tuple[object, str]:
+    """Strip whitespace and quotes from a value; also return a warning if it looks wrong. Raises ValueError."""
     if not isinstance(given.value, str):
         return given.value, ""
     if setting.kind in ("directory", "file"):
@@ -247,7 +247,7 @@ def _meaning(setting: Setting, given: Given) -> tuple[object, str]:
 
 
 def _read_secret(given: Given, problems: list[str]) -> str | None:
-    """Read a secret from the file that was named."""
+    """Read a secret from the file that a `…_file` setting names, or append the error to `problems`."""
     path = str(given.value)
     try:
         path = path_of(path)[0]
@@ -263,7 +263,7 @@ def _read_secret(given: Given, problems: list[str]) -> str | None:
 
 
 def _explain(detail: Mapping[str, Any], chosen: Mapping[str, Given]) -> str:
-    """Say in one line what pydantic refused: the source, the value, and what is allowed."""
+    """Turn a pydantic error into one line that names the source, the value, and the allowed values."""
     reason = str(detail.get("ctx", {}).get("error", detail["msg"]))
     if not detail["loc"]:
         return f"settings do not fit together: {reason}"

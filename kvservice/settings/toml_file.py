@@ -1,7 +1,7 @@
-"""TOML files of settings, with errors that name the cause where an editor does not show it.
+"""Reads TOML config files, and adds hints to syntax errors whose cause is hard to see in an editor.
 
-Guarantees: a message shows no part of a value, because that may be a secret.
-Leaves to the caller: what the names and values mean.
+Guarantees: error messages never include any part of a value, which may be a secret.
+Leaves to the caller: interpreting the names and values.
 """
 
 from __future__ import annotations
@@ -14,25 +14,25 @@ from typing import Any, Final
 
 from kvservice.settings.written_text import CONFIG_FILE_BYTES_MAX, read_lines
 
-_PLACE: Final = re.compile(r"\(at line (\d+), column (\d+)\)")
+_POSITION: Final = re.compile(r"\(at line (\d+), column (\d+)\)")
 _TYPOGRAPHIC_QUOTE: Final = re.compile("[\u2018-\u201f\u00ab\u00bb]")
 
 
 def read_table(path: Path) -> dict[str, Any]:
-    """Return what a file holds. Raise OSError, ValueError."""
+    """Parse a TOML file. Raises OSError, ValueError."""
     lines = read_lines(path, CONFIG_FILE_BYTES_MAX)
     try:
-        # With a last line end, the error of a quote that is not closed has a line too.
+        # The final newline makes the parser report a line number for an unclosed quote too.
         return tomllib.loads("\n".join(lines).rstrip() + "\n")
     except tomllib.TOMLDecodeError as error:
         raise ValueError(f"{error}{_hint(str(error), lines)}") from None
 
 
 def _hint(message: str, lines: list[str]) -> str:
-    if place := _PLACE.search(message):
+    if place := _POSITION.search(message):
         line = lines[int(place[1]) - 1]
         letter = line[int(place[2]) - 1 :][:1]
-    else:  # The parser has looked for a closing single quote up to the end of the file.
+    else:  # The parser searched for a closing single quote up to the end of the file.
         line, letter = "".join(each for each in lines if not each.lstrip().startswith("#")), ""
     if not letter.isascii() and unicodedata.category(letter) in ("Zs", "Cf"):
         return f"; an invisible {unicodedata.name(letter).lower()} (U+{ord(letter):04X}) stands there: delete it"

@@ -1,9 +1,9 @@
-"""The values that settings take: how each is read from text, refused, and printed.
+"""Parsers and formatters for the value types of settings.
 
-Guarantees: a parser takes what TOML, an environment variable or a flag can hold (`str`, `int`, `bool`) and returns the
-    typed value, or raises `ValueError` whose text says what is allowed. `str(value)` or `format_*` of a value parses
+Guarantees: a parser accepts what TOML, an environment variable or a flag can hold (`str`, `int`, `bool`). It returns
+    the typed value, or raises a `ValueError` that says what is allowed. The output of `str(value)` or `format_*` parses
     back to the same value.
-Leaves to the caller: bounds of a particular setting (kvservice.settings.config) and where the text came from.
+Leaves to the caller: the bounds of a particular setting (kvservice.settings.config), and naming the source in errors.
 Reference: Redis `memtoull` for sizes ("64mb" = 64 * 1024 * 1024, "64m" = 64 * 1000 * 1000).
 """
 
@@ -39,7 +39,7 @@ class HostPort(NamedTuple):
     host: str
     port: int
     others: tuple[str, ...] = ()
-    """Further hosts with the same port, where something listens."""
+    """Additional hosts that a listener binds to, with the same port."""
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -48,7 +48,7 @@ class HostPort(NamedTuple):
 
     @property
     def first(self) -> "HostPort":
-        """The address that others are told."""
+        """The first address, which is the one advertised to others."""
         return HostPort(self.host, self.port)
 
     def __str__(self) -> str:
@@ -115,7 +115,7 @@ ANY_HOSTS = ("0.0.0.0", "::")
 
 
 def parse_address(value: object) -> HostPort:
-    """Read host:port; an IPv6 host stands in brackets, an empty host is refused rather than taken as "all"."""
+    """Parse host:port, with an IPv6 host in brackets. An empty host is an error; it does not mean "all"."""
     if isinstance(value, HostPort):
         return value
     text = value.strip() if isinstance(value, str) else ""
@@ -134,7 +134,7 @@ def parse_address(value: object) -> HostPort:
 
 
 def parse_listening(value: object) -> HostPort:
-    """Read host:port,… of one port that is open at several addresses."""
+    """Parse the addresses of a listener, host:port,…, which must all have the same port."""
     if isinstance(value, HostPort):
         return value
     addresses = [parse_address(part) for part in str(value).split(",")]
@@ -145,17 +145,17 @@ def parse_listening(value: object) -> HostPort:
 
 
 def parse_optional_listening(value: object) -> HostPort | None:
-    """Read the same; nothing means that the port is not open."""
+    """Parse the addresses of a listener that an empty value disables."""
     return None if value is None or value == "" else parse_listening(value)
 
 
 def is_reachable(address: HostPort) -> bool:
-    """Tell whether others can connect to an address: not to any host, nor to a port that the system chooses."""
+    """Return whether others can connect to an address, which excludes wildcard hosts and port 0."""
     return bool(address.port) and address.host not in ANY_HOSTS
 
 
 def parse_reachable_address(value: object) -> HostPort:
-    """Read host:port of something that others connect to."""
+    """Parse a host:port that others connect to."""
     address = parse_address(value)
     if not is_reachable(address):
         raise ValueError("an address that others cannot connect to; name a host, and a port of 1 to 65535")
@@ -163,14 +163,14 @@ def parse_reachable_address(value: object) -> HostPort:
 
 
 def parse_optional_address(value: object) -> HostPort | None:
-    """Read host:port that others connect to, or nothing."""
+    """Parse a host:port that others connect to; return None for an empty value."""
     if value is None or (isinstance(value, str) and not value.strip()):
         return None
     return parse_reachable_address(value)
 
 
 def parse_addresses(value: object) -> tuple[HostPort, ...]:
-    """Read host:port,… that others connect to; what stands twice counts once."""
+    """Parse host:port,… that others connect to, and drop duplicates."""
     if isinstance(value, tuple):
         return tuple(parse_reachable_address(part) for part in value)
     if not isinstance(value, str):
@@ -184,7 +184,7 @@ def format_addresses(addresses: tuple[HostPort, ...]) -> str:
 
 
 def parse_host_names(value: object) -> tuple[str, ...]:
-    """Read name,… in lower case; what stands twice counts once."""
+    """Parse name,… into lower case, and drop duplicates."""
     parts = value if isinstance(value, (tuple, list)) else str(value).split(",")
     names = [name for part in parts if (name := str(part).strip().lower().removesuffix("."))]
     if not all(map(_HOST_NAME.fullmatch, names)):
@@ -201,7 +201,7 @@ def parse_label(value: object) -> str:
 
 
 def parse_optional_file(value: object) -> Path | None:
-    """Read the path of a file, or nothing; whether it is there shows when it is read."""
+    """Parse a file path, or return None for an empty value. Does not check that the file exists."""
     if value is None or (isinstance(value, str) and not value.strip()):
         return None
     if isinstance(value, (str, Path)):
@@ -218,14 +218,14 @@ def parse_permissions(value: object) -> str:
 
 
 def parse_member_name(value: object) -> str:
-    """Read a node name: what fits a DNS label, a file name and a metric label alike."""
+    """Parse a node name, which must be usable in a DNS name, a file name and a metric label."""
     if isinstance(value, str) and _MEMBER_NAME.fullmatch(value):
         return value
     raise ValueError("not a node name; use 1 to 63 letters, digits, '.', '_' or '-', the first a letter or a digit")
 
 
 def parse_members(value: object) -> tuple[ClusterMember, ...]:
-    """Read name=host:port,…; each name and each address once."""
+    """Parse name=host:port,…; names and addresses must be unique."""
     if isinstance(value, tuple) and all(isinstance(member, ClusterMember) for member in value):
         return value
     if not isinstance(value, str):

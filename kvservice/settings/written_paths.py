@@ -1,9 +1,9 @@
-"""Paths that no shell has read: those in a file of settings, in a variable of a container, or behind `--flag=`.
+"""Interprets paths that no shell has expanded: in a config file, a container's variable, or after `--flag=`.
 
-Guarantees: quotes around a path and a leading `~` mean what they mean in a shell. A path that is most likely a mistake
-    is refused with the cause. What exists under the literal name is still found, because earlier versions made data
+Guarantees: quotes around a path and a leading `~` have the same meaning as in a shell. A path that is most likely a
+    mistake is rejected with the reason. If the literal path exists it is used, because earlier versions created data
     directories under such names.
-Leaves to the caller: showing the note, and opening the path.
+Leaves to the caller: showing the warning, and opening the path.
 """
 
 from __future__ import annotations
@@ -28,20 +28,20 @@ _MISTAKES: Final = (
 
 
 def path_of(written: str) -> tuple[str, str]:
-    """Return the path that a text means, and a note if it is taken literally against all looks. Raise ValueError."""
+    """Return the expanded path, or the literal one with a warning if that exists. Raises ValueError."""
     try:
-        meant = _meant(written)
+        expanded = _expand(written)
     except ValueError as error:
         if not os.path.lexists(written):
             raise
         return written, f"{written!r} exists and is used, but {error}"
-    if meant != written and os.path.lexists(written):
-        return written, f"{written!r} exists under this very name, so it is used instead of {meant!r}"
-    return meant, ""
+    if expanded != written and os.path.lexists(written):
+        return written, f"{written!r} exists under this very name, so it is used instead of {expanded!r}"
+    return expanded, ""
 
 
-def _meant(written: str) -> str:
-    # A tab at the start is no blank around the path, but what TOML makes of "\temp".
+def _expand(written: str) -> str:
+    # A leading tab is not padding: it is what TOML makes of "\temp". Keep it, so that the path is rejected below.
     path = os.path.expanduser(written if re.match(r"\t\w", written) else unquoted(bare(written)))
     for pattern, cause in _MISTAKES:
         if pattern.search(path):

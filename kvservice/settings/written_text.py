@@ -1,8 +1,8 @@
-"""Text that people write for the program, as editors and shells of every system leave it.
+"""Reads hand-written text, allowing for the quirks of editors and shells on all operating systems.
 
-Guarantees: a byte-order mark, the kind of line ends, and blanks around the text make no difference. A file in another
-    encoding than UTF-8 is refused with the name of the encoding or the line, and none of its content.
-Leaves to the caller: what the text means.
+Guarantees: a byte-order mark, the line ending style, and surrounding whitespace are ignored. A file that is not UTF-8
+    is rejected with its encoding or the offending line number, and without showing its content.
+Leaves to the caller: interpreting the text.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from os import PathLike
 from typing import Final
 
 BYTE_ORDER_MARK: Final = "\ufeff"
-# A file that holds a password needs no more.
+# Enough for any password file.
 SECRET_FILE_BYTES_MAX: Final = 4096
-# Far above a file with every setting and its comments (ours has about 10 KiB, that of Redis 100).
+# Far more than a file with every setting and its comments needs (Redan's has about 10 KiB, Redis's about 100 KiB).
 CONFIG_FILE_BYTES_MAX: Final = 1024 * 1024
 _QUOTES: Final = ('""', "''", "\u201c\u201d", "\u2018\u2019", "\u201e\u201c")
-_MARKS: Final = (
-    (codecs.BOM_UTF32_LE, "UTF-32"),  # before the mark of UTF-16, with which it begins
+_BYTE_ORDER_MARKS: Final = (
+    (codecs.BOM_UTF32_LE, "UTF-32"),  # must precede UTF-16, whose mark is a prefix of this one
     (codecs.BOM_UTF32_BE, "UTF-32"),
     (codecs.BOM_UTF16_LE, "UTF-16"),
     (codecs.BOM_UTF16_BE, "UTF-16"),
@@ -26,7 +26,7 @@ _MARKS: Final = (
 
 
 def read_written(path: str | PathLike[str], bytes_max: int) -> str:
-    """Return the text of a file; raise OSError, or ValueError if it is longer than that or no UTF-8."""
+    """Return the stripped text of a file. Raises OSError, or ValueError if it is too long or not UTF-8."""
     return bare(_read(path, bytes_max))
 
 
@@ -45,18 +45,18 @@ def _read(path: str | PathLike[str], bytes_max: int) -> str:
 
 
 def bare(text: str) -> str:
-    """Return text without what stands around it unseen."""
+    """Strip a byte-order mark and surrounding whitespace."""
     return text.removeprefix(BYTE_ORDER_MARK).strip()
 
 
 def unquoted(text: str) -> str:
-    """Return text without the pair of quotes that `docker run --env-file` or `set` of Windows leaves around it."""
+    """Strip the pair of quotes that `docker run --env-file` or the Windows `set` command leaves in a value."""
     return text[1:-1] if len(text) > 1 and text[0] + text[-1] in _QUOTES else text
 
 
 def _decoded(raw: bytes) -> str:
-    encoding = next((name for mark, name in _MARKS if raw.startswith(mark)), "")
-    if not encoding and b"\0" in raw[:2]:  # one of the first two bytes is zero where ASCII stands in UTF-16
+    encoding = next((name for mark, name in _BYTE_ORDER_MARKS if raw.startswith(mark)), "")
+    if not encoding and b"\0" in raw[:2]:  # ASCII text in UTF-16 has a zero in one of its first two bytes
         encoding = "UTF-16"
     if encoding:
         raise ValueError(f"it is in {encoding}; save it as UTF-8")

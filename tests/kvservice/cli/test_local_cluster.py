@@ -8,17 +8,17 @@ from pathlib import Path
 import pytest
 
 from kvservice.cli.dev import dev_command
-from kvservice.cli.local_cluster import HOST, NODES, PLANES, LocalCluster, NoCluster, PortsTaken
+from kvservice.cli.local_cluster import HOST, LISTENERS, NODES, LocalCluster, NoCluster, PortsTaken
 
 
 def ports(cluster: LocalCluster) -> list[int]:
-    return [node.ports[plane] for node in cluster.nodes for plane in PLANES]
+    return [node.ports[listener] for node in cluster.nodes for listener in LISTENERS]
 
 
 def test_a_cluster_has_three_nodes_unless_more_are_wanted_and_ports_of_their_own(tmp_path: Path) -> None:
     assert [node.name for node in LocalCluster(tmp_path / "a", None).nodes] == ["n1", "n2", "n3"]
     five = ports(LocalCluster(tmp_path / "b", 5))
-    assert len(set(five)) == 5 * len(PLANES)
+    assert len(set(five)) == 5 * len(LISTENERS)
 
 
 def test_a_directory_that_is_kept_says_how_many_nodes_there_are_and_where(tmp_path: Path) -> None:
