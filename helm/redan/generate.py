@@ -71,7 +71,7 @@ def rows_of(text: str) -> Iterator[tuple[str, str]]:
 def table(text: str) -> str:
     """Return the values as a table of Markdown."""
     values = yaml.safe_load(text)
-    lines = ["| value | default | means |", "|---|---|---|"]
+    lines = ["| value | default | description |", "|---|---|---|"]
     for path, comment in rows_of(text):
         value: Any = values
         for name in path.split("."):

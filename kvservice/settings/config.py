@@ -218,7 +218,7 @@ class Config(BaseModel):
         ge=0,
     )  # fmt: skip
     cluster_secret: Secret = _cluster(
-        "", "Shared secret with which nodes authenticate each other, at least {SECRET_CHARACTERS_MIN} characters long "
+        "", f"Shared secret with which nodes authenticate each other, at least {SECRET_CHARACTERS_MIN} characters long "
         "and the same on every node; empty = none. It does not encrypt traffic; use peer_tls_… for that.", secret=True,
     )  # fmt: skip
     peer_tls_cert: OptionalFile = _cluster(

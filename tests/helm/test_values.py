@@ -148,8 +148,8 @@ def test_the_notes_say_how_to_reach_it() -> None:
     assert "get secret keys-redan-auth -o go-template='{{index .data \"password\" | base64decode}}'" in text
     alone = notes(*ci_options("one-node-values.yaml"))
     assert "There is no password" in alone
-    assert "whoever reaches the port between them can join" in alone
+    assert "anyone who can reach the peer port can join" in alone
     assert "can join" not in text
     assert "can join" not in notes("--set", "clusterSecret.enabled=false,peerTls.existingSecret=pems")
-    assert "when the pod goes, the data is gone" in alone
+    assert "the data is lost when the pod is deleted" in alone
     assert "get secret" not in alone
