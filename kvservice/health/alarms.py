@@ -37,19 +37,19 @@ class Kind(NamedTuple):
 
 
 KINDS: Final = {
-    "no_majority": Kind(2, "the-majority-is-lost", "This node reaches too few voters."),
-    "no_leader": Kind(8, "what-you-see", "Enough voters answer, and none is elected."),
-    "removed": Kind(8, "a-node-is-not-ready", "This node is no member any more."),
-    "member_down": Kind(8, "one-node-is-down", "A member does not answer."),
-    "member_not_ready": Kind(60, "a-node-is-not-ready", "A member answers, and is not ready for clients."),
-    "diverged": Kind(0, "divergence", "A member holds other data than the rest."),
+    "no_majority": Kind(2, "the-majority-is-lost", "This node cannot reach a majority of the voters."),
+    "no_leader": Kind(8, "what-you-see", "A majority is reachable, but no leader is elected."),
+    "removed": Kind(8, "a-node-is-not-ready", "This node was removed from the cluster."),
+    "member_down": Kind(8, "one-node-is-down", "A member is not responding."),
+    "member_not_ready": Kind(60, "a-node-is-not-ready", "A member responds, but is not ready for clients."),
+    "diverged": Kind(0, "divergence", "A member's data differs from the other members'."),
     "slow": Kind(30, "it-is-slow", "Commands are [slow](#is-anything-slow)."),
-    "memory": Kind(0, "clients-see-oom", "90 % of `maxmemory` are used, keys are evicted, or writes refused."),
+    "memory": Kind(0, "clients-see-oom", "Memory use has reached 90 % of `maxmemory`."),
     "disk": Kind(0, "disk-full", "Free space is below twice `redan_disk_needed_bytes`."),
     "snapshot_failed": Kind(0, "disk-full", "A member could not write its last snapshot."),
-    "client_certificate": Kind(0, "a-certificate-ends", "A certificate for clients ends within 30 days."),
-    "peer_certificate": Kind(0, "a-certificate-ends", "A certificate between nodes ends within 30 days."),
-    "backup_old": Kind(0, "the-last-backup-is-old", "There was a backup, and none in the last 26 hours."),
+    "client_certificate": Kind(0, "a-certificate-ends", "The certificate for clients expires within 30 days."),
+    "peer_certificate": Kind(0, "a-certificate-ends", "The peer certificate expires within 30 days."),
+    "backup_old": Kind(0, "the-last-backup-is-old", "The last backup is more than 26 hours old."),
 }
 _CERTIFICATES: Final = {
     "clients": ("client_certificate", "tls_cert and tls_key"),
@@ -84,7 +84,7 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         yield from _of_members(facts)
         yield from _of_service(facts)
     elif "not a member" in facts.own.not_ready:
-        text = "Stop it, and send its clients to a member."
+        text = "Stop this node, and point its clients at a member of the cluster."
         yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, "systemctl disable --now redan")
     for name, report in facts.reports.items():
         yield from _of_files(name, report, facts)
@@ -99,20 +99,20 @@ def _of_members(facts: Facts) -> Iterator[Alarm]:
     if may_fail < 0:
         yield _no_majority(facts)
     elif facts.leader is None:
-        text = "Enough nodes answer. Look for a network that works one way only, a stalled disk or a lack of CPU."
-        yield _alarm("no_leader", "", "No leader: nothing is written", text, status, level="down")
+        text = "A majority is reachable. Check for a one-way network failure, a stalled disk or CPU starvation."
+        yield _alarm("no_leader", "", "No leader: writes fail", text, status, level="down")
     for member in facts.members:
         name = member.name
         if not member.is_up and may_fail >= 0:
             text = (
-                "The others serve. Start it again as it was, and it catches up by itself. If its machine is lost for "
-                "good, remove it and add another."
+                "The other nodes are still serving. Restart it with the same settings and data, and it will catch up. "
+                "If its machine is permanently lost, remove the member and add a new one."
             )
             remove = f"redan ctl remove {name} {facts.ctl_options}"
-            alarm = _alarm("member_down", name, f"{name} does not answer", text, START, remove)
+            alarm = _alarm("member_down", name, f"{name} is not responding", text, START, remove)
             yield replace(alarm, since=int(facts.now_s - member.silent_s))
         elif member.not_ready and facts.leader is not None and name not in facts.diverged:
-            text = f"It says: {', '.join(member.not_ready)}. If it makes no progress, look at its disk and its network."
+            text = f"It reports: {', '.join(member.not_ready)}. If it makes no progress, check its disk and network."
             yield _alarm("member_not_ready", name, f"{name} is not ready", text, status)
     for name in facts.diverged:
         yield _diverged(name, facts)
@@ -120,17 +120,17 @@ def _of_members(facts: Facts) -> Iterator[Alarm]:
 
 def _diverged(name: str, facts: Facts) -> Alarm:
     report = facts.reports.get(name, Report())
-    text = "It applied the same log as the others and holds other data. "
+    text = "It applied the same log as the other nodes, but its data differs. "
     if "diverged" in report.not_ready:
         text += "It has stopped serving. "
-        text += f"It does not repair itself: {report.repair_obstacle}. " if report.repair_obstacle else ""
+        text += f"It cannot repair itself: {report.repair_obstacle}. " if report.repair_obstacle else ""
     if "diverged" in report.not_ready and not report.repair_obstacle:
-        text += "It loads the data of another member. If that does not end, "
+        text += "It is loading another member's data. If that does not finish, "
     else:
         text += "A majority can be wrong too, so "
-    text += "look at the keys that differ, and name the member to trust. Delete nothing."
+    text += "inspect the keys that differ and choose the member to trust. Do not delete any data."
     commands = f"redan ctl diff {facts.ctl_options}", f"redan ctl repair --trust NAME {facts.ctl_options}"
-    return _alarm("diverged", name, f"The data of {name} differs", text, *commands, level="down")
+    return _alarm("diverged", name, f"{name} has diverged", text, *commands, level="down")
 
 
 def _no_majority(facts: Facts) -> Alarm:
@@ -139,12 +139,13 @@ def _no_majority(facts: Facts) -> Alarm:
     text = f"{facts.majority} of {len(facts.voters)} nodes are needed. "
     if len(gone) >= missing:
         which = " or ".join(gone) if missing == 1 else f"{missing} of {', '.join(gone)}"
-        text += f"Start {which} with the old data, and delete nothing. If they run, {facts.node} is cut off from them."
+        text += f"Start {which} with the existing data, and do not delete any. "
+        text += f"If they are already running, {facts.node} cannot reach them."
         commands = [START]
     else:
-        text += "Too many have lost their data and cannot vote. Bring their old disks back, or recover from one node."
+        text += "Too many have lost their data and cannot vote. Reattach their old disks, or recover from one node."
         commands = ["redan recover --help"]
-    return _alarm("no_majority", "", "No majority: nothing is written", text, *commands, level="down")
+    return _alarm("no_majority", "", "No majority: writes fail", text, *commands, level="down")
 
 
 def _of_service(facts: Facts) -> Iterator[Alarm]:
@@ -153,7 +154,7 @@ def _of_service(facts: Facts) -> Iterator[Alarm]:
     if (memory := _of_memory(facts)) is not None:
         yield memory
     if facts.backup_s is not None and (age_s := facts.now_s - facts.backup_s) >= BACKUP_SECONDS:
-        text = "If all disks are lost, so is what was written since. See why the job that makes backups fails."
+        text = "Writes since that backup would be lost if all disks fail. Check why the backup job is failing."
         backup = f"redan backup TARGET {facts.ctl_options}"
         alarm = _alarm("backup_old", "", f"The last backup is {_span(age_s)} old", text, backup)
         yield replace(alarm, since=int(facts.backup_s + BACKUP_SECONDS))
@@ -166,8 +167,8 @@ def _of_memory(facts: Facts) -> Alarm | None:
     if not limit or used < MEMORY_SHARE * limit:
         return None
     text = (
-        f"{human_size(used)} of {human_size(limit)} are used (policy {report.policy}). Delete keys, give more of them "
-        "a time to live, or raise maxmemory if the machines have room."
+        f"{human_size(used)} of {human_size(limit)} are used (policy {report.policy}). Delete keys, set a TTL on more "
+        "of them, or raise maxmemory if the machines have enough memory."
     )
     command = f"redis-cli {facts.cli_options} CONFIG SET maxmemory {(max(used, limit) * 5 // 4 >> 20) + 1}mb"
     if facts.recent.refused:
@@ -179,21 +180,22 @@ def _of_memory(facts: Facts) -> Alarm | None:
 def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:
     if (disk := report.disk) is not None and disk.free_bytes < DISK_MARGIN * disk.needed_bytes:
         text = (
-            f"{human_size(disk.free_bytes)} are free, and log and next snapshot need {human_size(disk.needed_bytes)}. "
-            "A full disk stops the node. Make room, but delete nothing in wal/ or snapshots/."
+            f"{human_size(disk.free_bytes)} are free, and the log and the next snapshot need "
+            f"{human_size(disk.needed_bytes)}. A full disk stops the node. Free up space, but do not delete anything "
+            "in wal/ or snapshots/."
         )
         yield _alarm("disk", name, f"The disk of {name} is nearly full", text, "df -h")
     if report.snapshot_failed:
-        text = "Nothing is lost, but the log grows until one succeeds. The line snapshot_failed in its log says why."
+        text = "No data is lost, but the Raft log grows until one succeeds. The snapshot_failed message says why."
         yield _alarm("snapshot_failed", name, f"{name} cannot write snapshots", text, "journalctl -u redan -g snapshot")
     for purpose, end_s in report.certificate_ends.items():
         left_s = end_s - facts.now_s
         if purpose in _CERTIFICATES and left_s < CERTIFICATE_SECONDS:
             kind, settings = _CERTIFICATES[purpose]
             title = f"The certificate of {name} for {purpose} " + (
-                f"ends in {_span(left_s)}" if left_s > 0 else "has ended"
+                f"expires in {_span(left_s)}" if left_s > 0 else "has expired"
             )
-            text = f"After its end no new connection succeeds. Replace the files of {settings}; no restart is needed."
+            text = f"Once it has expired, new connections fail. Replace the {settings} files; no restart is needed."
             yield _alarm(kind, name, title, text, level="attention" if left_s > 0 else "down")
 
 

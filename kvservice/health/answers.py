@@ -17,7 +17,7 @@ State: TypeAlias = Literal["well", "attention", "down"]
 
 
 class ClusterName(Struct, frozen=True):
-    """Which cluster this is."""
+    """The identity of the cluster."""
 
     id: str
     name: str
@@ -25,7 +25,7 @@ class ClusterName(Struct, frozen=True):
 
 
 class MemberState(Struct, frozen=True):
-    """One member, as the node that answers knows it."""
+    """The state of one member, as seen by the responding node."""
 
     name: str
     voter: bool
@@ -49,7 +49,7 @@ class MemberState(Struct, frozen=True):
 
 
 class Alarm(Struct, frozen=True):
-    """Something that an operator should act on."""
+    """A problem that needs an operator's attention."""
 
     id: str
     """The related section of docs/trouble.md."""
@@ -66,14 +66,14 @@ class Alarm(Struct, frozen=True):
 
 
 class ClusterEvent(Struct, frozen=True):
-    """Something that happened."""
+    """An event in the cluster, such as an election or a restart."""
 
     time: int
     text: str
 
 
 class ClusterState(Struct, frozen=True):
-    """The cluster, as one node judges it now."""
+    """The current health of the cluster, as seen by the responding node."""
 
     cluster: ClusterName
     node: str
@@ -98,7 +98,7 @@ class ClusterState(Struct, frozen=True):
 
 
 class Series(Struct, frozen=True):
-    """Figures of the whole cluster, oldest first; null where the node did not run."""
+    """Time series for the whole cluster, oldest first; null where the responding node was not running."""
 
     reads: list[float | None]
     """Per second, as are writes and evicted."""

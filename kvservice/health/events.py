@@ -36,7 +36,7 @@ class Events:
             for text in _member_changes(before, facts):
                 self.add(facts.now_s, text)
         if facts.leader and (before is None or (before.leader, before.own.term) != (facts.leader, facts.own.term)):
-            self.add(facts.now_s, f"{facts.leader} leads in term {facts.own.term}")
+            self.add(facts.now_s, f"{facts.leader} became leader in term {facts.own.term}")
 
 
 def _member_changes(before: Facts, facts: Facts) -> Iterator[str]:
@@ -54,13 +54,13 @@ def _member_changes(before: Facts, facts: Facts) -> Iterator[str]:
 def _changes(old: MemberFacts, new: MemberFacts, *, was_leader: bool) -> Iterator[str]:
     name = new.name
     if old.is_up and not new.is_up:
-        yield f"{name} stopped answering" + "; it was the leader" * was_leader
+        yield f"{name} stopped responding" + "; it was the leader" * was_leader
     elif new.is_up and not old.is_up:
-        yield f"{name} answers"
+        yield f"{name} is responding"
     elif old.report is not None and new.report is not None:
         if old.report.started_s != new.report.started_s:
             yield f"{name} was restarted"
         elif set(old.not_ready) - {"no leader"} and not new.not_ready:
             yield f"{name} is ready"
     if new.is_voter and not old.is_voter:
-        yield f"{name} has a vote now"
+        yield f"{name} was promoted to voter"

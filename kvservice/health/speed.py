@@ -34,16 +34,16 @@ class Slowness(NamedTuple):
 def speed_in_words(facts: Facts) -> str:
     """Return a sentence that summarizes the current latency."""
     if (slow := slowness_of(facts)) is not None:
-        usual = f" Usual is under {_above(facts.usual_ms)} ms." if facts.usual_ms is not None else ""
+        usual = f" Normally under {_above(facts.usual_ms)} ms." if facts.usual_ms is not None else ""
         return f"Slow: {slow.symptom}.{usual} {slow.cause}."
     latency = latency_of(facts.recent)
     if latency is None:
         if facts.leader not in facts.reports:
-            return "The leader has sent no figures."
-        return "The commands are not timed." if facts.recent.reads or facts.recent.writes else "Nobody sends commands."
+            return "The leader has not reported its latency."
+        return "Latency is not measured." if facts.recent.reads or facts.recent.writes else "No recent commands."
     if latency.p99_ms > SLOW_MS and latency.commands < COMMANDS_MIN:
         return f"Few commands; the slowest took over {_below(latency.p99_ms)} ms."
-    return f"Nothing is slow: 99 of 100 commands take under {_above(latency.p99_ms)} ms."
+    return f"Nothing is slow: p99 latency is under {_above(latency.p99_ms)} ms."
 
 
 def slowness_of(facts: Facts) -> Slowness | None:
@@ -53,11 +53,11 @@ def slowness_of(facts: Facts) -> Slowness | None:
         return None
     limit_ms = min(ALWAYS_SLOW_MS, max(SLOW_MS, TIMES_USUAL * (usual_ms or 0)))
     if latency.commands >= COMMANDS_MIN and latency.p99_ms > limit_ms:
-        return _explained(facts, f"1 command in 100 takes over {_below(latency.p99_ms)} ms", latency.p99_ms)
+        return _explained(facts, f"p99 latency is over {_below(latency.p99_ms)} ms", latency.p99_ms)
     # While a node is stalled, commands wait in socket buffers, where their latency is not measured.
     stall_ms = max([report.stall_ms for report in facts.reports.values()], default=0)
     if stall_ms > ALWAYS_SLOW_MS:
-        return _explained(facts, f"a node stood still for over {_below(stall_ms)} ms", stall_ms)
+        return _explained(facts, f"a node stalled for over {_below(stall_ms)} ms", stall_ms)
     return None
 
 
@@ -67,18 +67,18 @@ def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
     reports = sorted(facts.reports.items(), key=lambda pair: pair[0] != facts.leader)
     for name, report in reports:
         if report.command_ms >= least_ms:
-            advice = f"One ran for {report.command_ms} ms while all others waited. The slow log names it."
-            return Slowness(symptom, f"Long commands hold up {name}", advice, [])
+            advice = f"One command ran for {report.command_ms} ms and blocked all others. See the slow log."
+            return Slowness(symptom, f"Long commands are blocking {name}", advice, [])
     # A write waits only for the fastest majority of disks, so one slow disk out of three delays nothing.
     voters = {voter.name for voter in facts.voters}
     disks = {name: report.sync_ms for name, report in reports if name in voters and report.sync_ms >= least_ms}
     if len(disks) > max(0, facts.may_fail):
-        cause = f"Writes wait for the disk of {' and '.join(disks)}"
-        advice = f"A sync of the log took over {max(disks.values())} ms. See what else uses the disk."
+        cause = f"Writes are waiting for the disk of {' and '.join(disks)}"
+        advice = f"A sync of the log took over {max(disks.values())} ms. Check what else is using the disk."
         return Slowness(symptom, cause, advice, ["iostat -x 1 5"])
     for name, report in reports:
         if report.stall_ms >= least_ms:
-            advice = f"It stood still for {report.stall_ms} ms. Give it a core of its own, or send fewer commands."
+            advice = f"It stalled for {report.stall_ms} ms. Give it a dedicated CPU core, or reduce the load."
             can_hand_over = name == facts.leader and len(voters) > 1
             commands = [f"redan ctl transfer {facts.ctl_options}"] if can_hand_over else []
             return Slowness(symptom, f"{name} is short of CPU", advice, commands)

@@ -26,17 +26,17 @@ class Verdict(NamedTuple):
 def verdict_of(facts: Facts, alarms: list[Alarm]) -> Verdict:
     """Return the summary. ``alarms`` are the raised alarms, the most severe first."""
     if "loading" in facts.own.not_ready:
-        return Verdict("attention", "Starting", f"{facts.node} loads its data, or waits for the other nodes.")
+        return Verdict("attention", "Starting", f"{facts.node} is loading its data or waiting for the other nodes.")
     if not facts.can_judge:
-        return Verdict("attention", "Not a member", f"{facts.node} does not belong to the cluster. Ask another node.")
+        return Verdict("attention", "Not a member", f"{facts.node} does not belong to the cluster. Use another node.")
     if facts.may_fail < 0:
         counts = f"{facts.majority + facts.may_fail} of {len(facts.voters)} can vote, {facts.majority} are needed"
-        comfort = "Bring nodes back with their data, and nothing that was acknowledged is lost."
-        return Verdict("down", "Not serving", f"No majority: {counts}.", comfort)
+        advice = "No acknowledged write is lost if you restart the nodes with their data."
+        return Verdict("down", "Not serving", f"No majority: {counts}.", advice)
     if facts.leader is None:
         if any(alarm.kind == "no_leader" for alarm in alarms):
-            return Verdict("down", "Not serving", "Enough nodes answer, but they elect no leader.")
-        return Verdict("attention", "Choosing a new leader", "Commands wait. This usually takes less than a second.")
+            return Verdict("down", "Not serving", "A majority is reachable, but no leader is elected.")
+        return Verdict("attention", "Electing a new leader", "Commands are waiting. This usually takes under a second.")
     return Verdict(*_while_serving(facts, alarms), _spare(facts), speed_in_words(facts))
 
 
@@ -56,5 +56,5 @@ def _while_serving(facts: Facts, alarms: list[Alarm]) -> tuple[State, str]:
 
 def _spare(facts: Facts) -> str:
     if len(facts.voters) == 1:
-        return f"One {'node' if len(facts.members) == 1 else 'voter'} alone: if it fails, nobody is served."
+        return f"Single {'node' if len(facts.members) == 1 else 'voter'}: if it fails, the service is down."
     return f"{_MAY_FAIL.get(facts.may_fail, f'{facts.may_fail} more nodes')} may fail."

@@ -146,7 +146,7 @@ def test_a_disk_without_room_and_a_standstill_are_named(tmp_path):
         node.pause()
         time.sleep(2)
         node.resume()
-        answer_when(node, "cluster", lambda state: state["speed"].startswith("Slow: a node stood still for over"))
+        answer_when(node, "cluster", lambda state: state["speed"].startswith("Slow: a node stalled for over"))
 
 
 def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, capsys):
@@ -159,7 +159,7 @@ def test_the_last_node_tells_how_the_others_were_killed_and_came_back(tmp_path, 
         state = answer_when(node, "cluster", lambda state: state["headline"] == f"Serving without {leader.name}")
         assert (alarm["node"], state["may_fail"]) == (leader.name, 0)
         assert alarm["since"] <= state["time"] - 8
-        assert any(event["text"].startswith(f"{leader.name} stopped answering") for event in state["events"])
+        assert any(event["text"].startswith(f"{leader.name} stopped responding") for event in state["events"])
         assert metrics_of(node)[f'redan_member_silent_seconds{{peer="{leader.name}"}}'] >= 7
         answer_when(node, "activity", lambda activity: activity["not_asked"] == [leader.name])
 

@@ -43,9 +43,9 @@ class CommandResult(Struct):
 
 
 class Condition(Strict):
-    """What must hold of a key: one of exists, value, version and digest.
+    """A condition on a key: exactly one of exists, value, version and digest.
 
-    With field, index or member, the digest is of that entry of a hash, list or sorted set. A null digest means absent.
+    With field, index or member, the digest is of one entry of a hash, list or sorted set. A null digest means absent.
     """
 
     key: Bytes
@@ -59,7 +59,7 @@ class Condition(Strict):
 
 
 class TransactionRequest(Strict):
-    """`commands` run if all of `compare` holds, and `otherwise` if not."""
+    """If all conditions in `compare` hold, `commands` run. If not, `otherwise` runs."""
 
     commands: Commands
     compare: Annotated[list[Condition], Meta(max_length=PARTS_MAX)] = []
@@ -68,7 +68,7 @@ class TransactionRequest(Strict):
 
 
 class TransactionResult(Struct):
-    """Whether all conditions held, and a reply for each command that ran. One that failed has {"error": …}."""
+    """Whether all conditions held, and a reply for each command that ran. A failed command has {"error": …}."""
 
     succeeded: bool
     replies: list[Any]
@@ -77,7 +77,7 @@ class TransactionResult(Struct):
 async def run_command(call: Call, body: CommandRequest) -> CommandResult:
     """Run a command.
 
-    Commands about a connection are refused, such as SELECT, MULTI and SUBSCRIBE.
+    Commands that need a Redis connection are rejected, such as SELECT, MULTI and SUBSCRIBE.
     """
     call.select(body.db)
     _check_count([body.command])

@@ -36,7 +36,7 @@ class Error(Struct):
     message: str
     applied: Annotated[
         Literal["no", "unknown"],
-        Meta(description="no: nothing was changed. unknown: look first, or repeat with the same Idempotency-Key."),
+        Meta(description="no: nothing changed. unknown: check the data, or retry with the same Idempotency-Key."),
     ]
 
 

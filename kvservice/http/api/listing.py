@@ -38,12 +38,12 @@ class KeysQuery(Strict):
 
 
 class KeySummary(Struct):
-    """A key without its value. A field that the user has no right to is left out."""
+    """A key without its value. Fields that the user may not read are omitted."""
 
     key: Bytes
     type: Annotated[str, Meta(description="string, hash, list, set, zset or stream.")] | UnsetType = UNSET
     ttl_ms: Annotated[int | None, Meta(description="Time to live; null if it does not expire.")] | UnsetType = UNSET
-    bytes: Annotated[int, Meta(description="The memory that it takes.")] | UnsetType = UNSET
+    bytes: Annotated[int, Meta(description="Memory used by the key.")] | UnsetType = UNSET
 
 
 class KeyPage(Struct):
@@ -57,7 +57,7 @@ class KeyPage(Struct):
 async def list_keys(call: Call, query: KeysQuery) -> KeyPage:
     """List keys with their types.
 
-    A page may be empty and still have a cursor. Go on until the cursor is null.
+    A page may be empty and still have a cursor. Continue until the cursor is null.
     """
     call.select(query.db)
     prefix, matches = query_bytes(query.prefix), matcher(query_bytes(query.match or "*"))

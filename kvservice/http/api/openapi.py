@@ -21,16 +21,16 @@ DESCRIPTION: Final = (
     "An error says whether the write was applied: no, or unknown."
 )
 ERRORS: Final = {
-    400: "The request or its command is wrong: ERR, WRONGTYPE and the other errors of Redis.",
+    400: "The request or its command is invalid: ERR, WRONGTYPE and other Redis errors.",
     401: "NOAUTH, WRONGPASS: the password is missing or wrong.",
-    403: "NOPERM: the user lacks the right. DENIED: other machines need a password. WRONG_ORIGIN.",
+    403: "NOPERM: the user lacks permission. DENIED: remote clients need a password. WRONG_ORIGIN.",
     404: "NO_SUCH_KEY, NOGROUP, NOSCRIPT.",
-    409: "CHANGED: the digest is not that of the value. EXISTS, BUSYKEY, BUSYGROUP.",
+    409: "CHANGED: the digest or version does not match. EXISTS, BUSYKEY, BUSYGROUP.",
     413: f"TOO_LARGE: the body has more than {BODY_BYTES_MAX} bytes or {ARGUMENTS_MAX} arguments.",
     415: "NOT_JSON: the body is not declared as application/json.",
-    421: "WRONG_HOST: the Host header is no address, and no name in admin_hosts.",
-    503: "CLUSTERDOWN, LOADING, TRYAGAIN, BUSY: nothing was applied. Send it again.",
-    504: "UNKNOWN: it may have been applied. Send it again with the same Idempotency-Key.",
+    421: "WRONG_HOST: the Host header is neither an IP address nor a name in admin_hosts.",
+    503: "CLUSTERDOWN, LOADING, TRYAGAIN, BUSY: nothing was applied. You can retry.",
+    504: "UNKNOWN: the write may have been applied. Retry with the same Idempotency-Key.",
     507: "OOM: maxmemory is reached.",
 }
 SECURITY_SCHEMES: Final = {
@@ -40,7 +40,7 @@ SECURITY_SCHEMES: Final = {
 IDEMPOTENCY_PARAMETER: Final = {
     "name": IDEMPOTENCY_KEY,
     "in": "header",
-    "description": "Such as a UUID. The write runs once, and a repetition on any node gets the first answer.",
+    "description": "A unique id, such as a UUID. The write runs once, and a retry on any node gets the first response.",
     "schema": {"type": "string", "pattern": IDEMPOTENCY_KEY_FORM.pattern},
 }
 

@@ -21,11 +21,11 @@ ASSET: Final = re.compile(r"/static/([a-z-]{1,40}\.(?:css|js|svg))")
 MEDIA_TYPES: Final = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 INDEX: Final = """\
 Redan admin plane
-  /livez         does the event loop turn
-  /startupz      is the data loaded
-  /readyz        should clients be sent here
+  /livez         liveness: the event loop is responsive
+  /startupz      startup: the data is loaded
+  /readyz        readiness: the node can serve clients
   /metrics       metrics for Prometheus
-  /v1/cluster    is the cluster healthy
+  /v1/cluster    health of the cluster
   /v1/keys       keys with their types
   /openapi.json  all routes of the HTTP API
 In a browser, this address is the console, and /docs lets you try the API.

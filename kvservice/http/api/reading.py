@@ -47,8 +47,8 @@ class ReadQuery(KeyQuery):
     cursor: Cursor = "0"
     limit: Limit = 50
     match: Annotated[str, Meta(description="Hash, set: only fields or members that match, as in HSCAN.")] = ""
-    reverse: Annotated[bool, Meta(description="List, sorted set, stream: begin at the end.")] = False
-    truncate: Annotated[int, Meta(ge=0, description="Cut each value after so many bytes; 0 = never.")] = 0
+    reverse: Annotated[bool, Meta(description="List, sorted set, stream: read in reverse order.")] = False
+    truncate: Annotated[int, Meta(ge=0, description="Truncate each value to this many bytes; 0 = no limit.")] = 0
     with_version: Annotated[bool, Meta(description="Read the version too, if the user may GET the key.")] = False
 
 
@@ -81,7 +81,7 @@ class Key(KeySummary, omit_defaults=True):
 async def get_key(call: Call, query: ReadQuery) -> Key:
     """Read a key of any type.
 
-    A small hash or set comes in one page whatever the limit, as with HSCAN. With match, a page may be empty
+    A small hash or set is returned in one page regardless of the limit, as with HSCAN. With match, a page may be empty
     and still have a cursor.
     """
     call.select(query.db)

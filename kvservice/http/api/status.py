@@ -35,7 +35,7 @@ class Figures(Struct):
 
 
 class Identity(Struct):
-    """The user who calls, and how many databases there are to choose from."""
+    """The authenticated user, and the number of databases."""
 
     user: Bytes
     databases: int
@@ -48,14 +48,14 @@ class SurveyQuery(Strict):
 
 
 class PrefixCount(Struct):
-    """How many keys begin alike."""
+    """The number of keys with a prefix."""
 
     prefix: Bytes
     keys: int
 
 
 class Survey(Struct):
-    """What a walk over the keys found that began at `time`. While it is not complete, ask again."""
+    """The result of a key scan that began at `time`. Repeat the request until it is complete."""
 
     time: int
     complete: bool
@@ -70,7 +70,7 @@ class SnapshotStarted(Struct):
 
 
 class BackupRow(Struct):
-    """A backup that was finished at `time` with the data at `entry`. Its log reaches log_entry and log_time."""
+    """A backup finished at `time`, with a snapshot at index `entry` and the log up to log_entry and log_time."""
 
     time: int
     to: str
@@ -87,9 +87,9 @@ class BackupList(Struct):
 
 
 async def get_cluster(call: Call) -> ClusterState:
-    """Tell whether the cluster is healthy.
+    """Get the health of the cluster.
 
-    Every node answers, also without a leader. Times are seconds since 1970.
+    Every node can answer, even without a leader. Times are Unix times in seconds.
     """
     return call.vitals.cluster(is_tls=call.session.is_tls)
 
@@ -106,14 +106,14 @@ async def get_history(call: Call) -> History:
 
 
 async def get_figures(call: Call) -> Figures:
-    """Get the figures of this node, as INFO has them."""
+    """Get the INFO fields of this node."""
     call.require(b"INFO")
     reading = Reading(call.service.this_node)
     return Figures(call.config.name, {section.lower(): dict(told(section, reading)) for section in FIGURES})
 
 
 async def get_identity(call: Call) -> Identity:
-    """Check credentials, and tell whose they are."""
+    """Check the credentials, and return the user name."""
     return Identity(to_json(call.session.user), call.config.databases)
 
 

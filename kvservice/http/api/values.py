@@ -29,22 +29,22 @@ class Binary(Strict):
 
 
 Bytes: TypeAlias = str | Binary
-Database: TypeAlias = Annotated[int, Meta(ge=0, description="The number of the database.")]
+Database: TypeAlias = Annotated[int, Meta(ge=0, description="The database number.")]
 Milliseconds: TypeAlias = Annotated[int, Meta(ge=1, le=MS_MAX)]
 Digest: TypeAlias = Annotated[
-    str, Meta(pattern=f"^[0-9a-f]{{{DIGEST_DIGITS}}}$", description="Of a value, as GET /v1/key gives it.")
+    str, Meta(pattern=f"^[0-9a-f]{{{DIGEST_DIGITS}}}$", description="A value's digest, as returned by GET /v1/key.")
 ]
 Version: TypeAlias = Annotated[
-    int, Meta(ge=0, le=2**53, description="Of a key, as GET /v1/key gives it with with_version; 0 for an absent key.")
+    int, Meta(ge=0, le=2**53, description="A key's version from GET /v1/key with with_version; 0 for an absent key.")
 ]
 Cursor: TypeAlias = Annotated[
-    str, Meta(pattern="^[0-9]{1,20}(-[0-9]{1,20})?$", description="From the page before; 0 for the first.")
+    str, Meta(pattern="^[0-9]{1,20}(-[0-9]{1,20})?$", description="The previous page's cursor; 0 for the first page.")
 ]
-Limit: TypeAlias = Annotated[int, Meta(ge=1, le=1000, description="How many to return in a page.")]
+Limit: TypeAlias = Annotated[int, Meta(ge=1, le=1000, description="The page size.")]
 
 
 class KeyQuery(Strict):
-    """Names a key. It is not in the path, where browsers and proxies change `..` and `%2F`."""
+    """Selects a key. The key is a query parameter because browsers and proxies rewrite `..` and `%2F` in a path."""
 
     key: Annotated[str, Meta(description="The key, as percent-encoded bytes.", examples=["greeting"])]
     db: Database = 0

@@ -35,8 +35,8 @@ CONDITIONS: Final = {"absent": b"NX", "present": b"XX", "none": b"NX", "some": b
 class Expiry(Strict, kw_only=True):
     """When a key expires."""
 
-    ttl_ms: Annotated[Milliseconds | None, Meta(description="From now; null for never.")] | UnsetType = UNSET
-    expire_at_ms: Annotated[Milliseconds, Meta(description="Since 1970.")] | UnsetType = UNSET
+    ttl_ms: Annotated[Milliseconds | None, Meta(description="TTL from now; null for none.")] | UnsetType = UNSET
+    expire_at_ms: Annotated[Milliseconds, Meta(description="Unix time in ms.")] | UnsetType = UNSET
 
     def __post_init__(self) -> None:
         if self.ttl_ms is not UNSET and self.expire_at_ms is not UNSET:
@@ -44,7 +44,7 @@ class Expiry(Strict, kw_only=True):
 
 
 class SetRequest(Expiry):
-    """A string. With a digest or a version, it is set only if the key still has these."""
+    """A string to set. With a digest or a version, it is set only if these still match."""
 
     value: Bytes
     digest: Digest | UnsetType = UNSET
@@ -74,7 +74,7 @@ class DeleteResult(Struct):
 
 
 class ExpireRequest(Expiry):
-    """A new expiry. only_if: the key has none, has some, or the new one is later or sooner."""
+    """A new expiry. only_if requires that the key has no expiry, has one, or that the new one is later or sooner."""
 
     only_if: Literal["none", "some", "later", "sooner"] | UnsetType = UNSET
     version: Version | UnsetType = UNSET
@@ -118,7 +118,7 @@ async def set_key(call: Call, query: KeyQuery, body: SetRequest) -> SetResult:
 async def delete_key(call: Call, query: DeleteQuery) -> DeleteResult:
     """Delete a key of any type.
 
-    With a version, the key is deleted only if it has not changed since. A digest does that for the value of a string.
+    With a version, the key is deleted only if it has not changed since. A digest does the same for a string's value.
     """
     call.select(query.db)
     command = [b"DEL", query_bytes(query.key)]

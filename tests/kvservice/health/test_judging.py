@@ -52,7 +52,7 @@ N3_DIFFERS = {"n1": Report(differs_from=["n3"]), "n3": Report(differs_from=["n1"
 
 VERDICTS = [
     ({}, "well", "Healthy", "One more node may fail."),
-    ({"count": 1}, "well", "Healthy", "One node alone: if it fails, nobody is served."),
+    ({"count": 1}, "well", "Healthy", "Single node: if it fails, the service is down."),
     ({"count": 2}, "well", "Healthy", "No other node may fail."),
     ({"count": 4}, "well", "Healthy", "One more node may fail."),
     ({"count": 9}, "well", "Healthy", "4 more nodes may fail."),
@@ -66,16 +66,16 @@ VERDICTS = [
     ({"n3": saying("no leader")}, "attention", "Serving without n3", "No other node may fail."),
     ({"n1": saying("draining")}, "attention", "n1 is not ready", "One more node may fail."),
     ({"gone": "n2 n3", "leader": None}, "down", "Not serving", "No majority: 1 of 3 can vote, 2 are needed."),
-    ({"leader": None}, "down", "Not serving", "Enough nodes answer, but they elect no leader."),
+    ({"leader": None}, "down", "Not serving", "A majority is reachable, but no leader is elected."),
     ({"recent": taking(80)}, "attention", "Serving, but slow", "One more node may fail."),
     ({"n1": FULL}, "attention", "Serving, but needs attention", "One more node may fail."),
-    (N3_DIFFERS, "down", "The data of n3 differs", "One more node may fail."),
-    ({"n1": saying("loading")}, "attention", "Starting", "n1 loads its data, or waits for the other nodes."),
+    (N3_DIFFERS, "down", "n3 has diverged", "One more node may fail."),
+    ({"n1": saying("loading")}, "attention", "Starting", "n1 is loading its data or waiting for the other nodes."),
     (
         {"n1": saying("not a member")},
         "attention",
         "Not a member",
-        "n1 does not belong to the cluster. Ask another node.",
+        "n1 does not belong to the cluster. Use another node.",
     ),
 ]
 
@@ -88,33 +88,33 @@ def test_the_verdict_says_how_it_is_and_how_many_may_fail(scene, state, headline
 def test_an_election_changes_the_verdict_and_raises_no_alarm():
     scene = {"gone": "n3", "leader": None}
     assert lasting(7, **scene) == []
-    assert verdict_of(facts(**scene), []).headline == "Choosing a new leader"
+    assert verdict_of(facts(**scene), []).headline == "Electing a new leader"
 
 
 ALARMS = [
-    ({"gone": "n3"}, ["n3 does not answer"]),
-    ({"gone": "n2 n3", "leader": None}, ["No majority: nothing is written"]),
-    ({"gone": "n3", "n2": saying("quarantined"), "leader": None}, ["No majority: nothing is written"]),
-    ({"leader": None}, ["No leader: nothing is written"]),
+    ({"gone": "n3"}, ["n3 is not responding"]),
+    ({"gone": "n2 n3", "leader": None}, ["No majority: writes fail"]),
+    ({"gone": "n3", "n2": saying("quarantined"), "leader": None}, ["No majority: writes fail"]),
+    ({"leader": None}, ["No leader: writes fail"]),
     ({"gone": "n2 n3", "leader": None, "n1": saying("loading")}, []),
     ({"gone": "n2 n3", "leader": None, "n1": saying("not a member")}, ["n1 is not a member"]),
     ({"n2": saying("catching up")}, ["n2 is not ready"]),
-    (N3_DIFFERS, ["The data of n3 differs"]),
-    ({"count": 2, "n1": Report(differs_from=["n2"])}, ["The data of n1 differs", "The data of n2 differs"]),
-    ({"recent": taking(80)}, ["Slow: 1 command in 100 takes over 50 ms"]),
+    (N3_DIFFERS, ["n3 has diverged"]),
+    ({"count": 2, "n1": Report(differs_from=["n2"])}, ["n1 has diverged", "n2 has diverged"]),
+    ({"recent": taking(80)}, ["Slow: p99 latency is over 50 ms"]),
     ({"n1": Report(memory_bytes=89, memory_bytes_max=100)}, []),
     ({"n1": Report(memory_bytes=90, memory_bytes_max=100)}, ["Memory is nearly full"]),
     ({"n1": FULL, "recent": Traffic(evicted=1)}, ["Memory is full: keys are evicted"]),
     (
         {"n1": FULL, "recent": Traffic(refused=1), "gone": "n3"},
-        ["Memory is full: writes are refused", "n3 does not answer"],
+        ["Memory is full: writes are refused", "n3 is not responding"],
     ),
     ({"n2": Report(disk=DiskSpace(200, 999, 100))}, []),
     ({"n2": Report(disk=DiskSpace(199, 999, 100))}, ["The disk of n2 is nearly full"]),
     ({"n2": Report(snapshot_failed=True)}, ["n2 cannot write snapshots"]),
     ({"n2": ending("clients", 30.5)}, []),
-    ({"n2": ending("clients", 29.5)}, ["The certificate of n2 for clients ends in 29 days"]),
-    ({"n3": ending("peers", -1)}, ["The certificate of n3 for peers has ended"]),
+    ({"n2": ending("clients", 29.5)}, ["The certificate of n2 for clients expires in 29 days"]),
+    ({"n3": ending("peers", -1)}, ["The certificate of n3 for peers has expired"]),
     ({"backup_s": NOW - 25 * 3600}, []),
     ({"backup_s": NOW - 27 * 3600}, ["The last backup is 27 hours old"]),
 ]
@@ -141,22 +141,22 @@ def test_since_stays_while_the_cause_lasts_and_begins_anew_with_it():
 SLOW = {"recent": taking(80)}
 SLOW_DISK = Report(sync_ms=65)
 SPEEDS = [
-    ({}, "Nobody sends commands."),
-    ({"leader": "n2", "n2": None}, "The leader has sent no figures."),
-    ({"recent": Traffic(reads=5)}, "The commands are not timed."),
-    ({"recent": taking(1.5)}, "Nothing is slow: 99 of 100 commands take under 2 ms."),
+    ({}, "No recent commands."),
+    ({"leader": "n2", "n2": None}, "The leader has not reported its latency."),
+    ({"recent": Traffic(reads=5)}, "Latency is not measured."),
+    ({"recent": taking(1.5)}, "Nothing is slow: p99 latency is under 2 ms."),
     ({"recent": taking(80, 3)}, "Few commands; the slowest took over 50 ms."),
-    (SLOW | {"usual_ms": 60}, "Nothing is slow: 99 of 100 commands take under 100 ms."),
-    (SLOW | {"usual_ms": 1.5}, "Slow: 1 command in 100 takes over 50 ms. Usual is under 2 ms."),
-    ({"recent": taking(700), "usual_ms": 700}, "Slow: 1 command in 100 takes over 500 ms."),
-    (SLOW | {"n1": Report(command_ms=70, stall_ms=70)}, "Long commands hold up n1."),
-    (SLOW | {"n1": SLOW_DISK, "n2": SLOW_DISK}, "Writes wait for the disk of n1 and n2."),
-    (SLOW | {"n2": SLOW_DISK, "gone": "n3"}, "Writes wait for the disk of n2."),
+    (SLOW | {"usual_ms": 60}, "Nothing is slow: p99 latency is under 100 ms."),
+    (SLOW | {"usual_ms": 1.5}, "Slow: p99 latency is over 50 ms. Normally under 2 ms."),
+    ({"recent": taking(700), "usual_ms": 700}, "Slow: p99 latency is over 500 ms."),
+    (SLOW | {"n1": Report(command_ms=70, stall_ms=70)}, "Long commands are blocking n1."),
+    (SLOW | {"n1": SLOW_DISK, "n2": SLOW_DISK}, "Writes are waiting for the disk of n1 and n2."),
+    (SLOW | {"n2": SLOW_DISK, "gone": "n3"}, "Writes are waiting for the disk of n2."),
     (SLOW | {"n2": SLOW_DISK}, "The network or the load is the likely cause."),
     (SLOW | {"n1": Report(stall_ms=70)}, "n1 is short of CPU."),
     (
         {"recent": taking(1), "n2": Report(stall_ms=900)},
-        "Slow: a node stood still for over 500 ms. n2 is short of CPU.",
+        "Slow: a node stalled for over 500 ms. n2 is short of CPU.",
     ),
 ]
 
@@ -171,13 +171,13 @@ EVENTS = [
     (
         {"leader": "n2"},
         {"gone": "n2", "n1": Report(term=2)},
-        ["n1 leads in term 2", "n2 stopped answering; it was the leader"],
+        ["n1 became leader in term 2", "n2 stopped responding; it was the leader"],
     ),
-    ({"gone": "n3"}, {}, ["n3 answers"]),
+    ({"gone": "n3"}, {}, ["n3 is responding"]),
     ({"n3": saying("catching up")}, {}, ["n3 is ready"]),
     ({}, {"n3": Report(started_s=5)}, ["n3 was restarted"]),
     ({}, {"count": 4}, ["n4 was added"]),
-    ({"learners": "n3"}, {}, ["n3 has a vote now"]),
+    ({"learners": "n3"}, {}, ["n3 was promoted to voter"]),
     ({}, {"count": 2}, ["n3 was removed"]),
 ]
 
@@ -194,4 +194,4 @@ def test_only_the_last_events_are_kept():
     events = Events()
     for term in range(100):
         events.update(facts(n1=Report(term=term)))
-    assert (len(events.newest), events.newest[0].text) == (EVENTS_MAX, "n1 leads in term 99")
+    assert (len(events.newest), events.newest[0].text) == (EVENTS_MAX, "n1 became leader in term 99")

@@ -33,7 +33,7 @@ async function signIn() {
 }
 
 export function refusal(error) {
-  const text = error.code === "NOAUTH" ? "This cluster has a password. Sign in to see this." : error.message;
+  const text = error.code === "NOAUTH" ? "This cluster requires a password. Sign in to see this." : error.message;
   return h(
     "div.refusal",
     { role: "status" },

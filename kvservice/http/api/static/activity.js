@@ -1,4 +1,4 @@
-// The page Activity: slow commands and clients of all nodes, and the largest keys.
+// The Activity page: slow commands and clients of all nodes, and the largest keys.
 
 import { refusal } from "./account.js";
 import { get } from "./api.js";
@@ -28,9 +28,9 @@ const CLIENT_COLUMNS = [
 const rowsOrNone = (text, columns, rows) =>
   rows.length ? [soft(text), shortened(table(columns, rows), rows.length)] : soft("None.");
 
-export const notAsked = (nodes) => nodes.length > 0 && soft(`Without ${nodes.join(", ")}, which did not answer.`);
+export const notAsked = (nodes) => nodes.length > 0 && soft(`Not included: ${nodes.join(", ")} (no response).`);
 
-// Each of the two requests takes rights of its own, so one may be refused alone.
+// The two requests need different permissions, so either one may be refused.
 export async function showActivity({ db }) {
   const [activity, survey] = await Promise.allSettled([get("activity"), get("survey", { db })]);
   if (activity.reason && survey.reason) {
@@ -48,7 +48,7 @@ export async function showActivity({ db }) {
 }
 
 function slowCommands({ slow, not_asked: missing }) {
-  return [notAsked(missing), rowsOrNone("Other clients waited while these ran. The newest first.", SLOW_COLUMNS, slow)];
+  return [notAsked(missing), rowsOrNone("Other clients waited while these ran. Newest first.", SLOW_COLUMNS, slow)];
 }
 
 function largestKeys({ big, time, complete }, db) {
@@ -64,6 +64,6 @@ function largestKeys({ big, time, complete }, db) {
 }
 
 function clients({ clients: rows, client_count: total, not_asked: missing }) {
-  const text = `${count(rows.length)} of ${count(total)}, those with the most memory first.`;
+  const text = `${count(rows.length)} of ${count(total)}, sorted by memory use.`;
   return [notAsked(missing), rowsOrNone(text, CLIENT_COLUMNS, rows)];
 }

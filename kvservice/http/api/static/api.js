@@ -52,7 +52,7 @@ export async function authenticate(user, password) {
   return identity;
 }
 
-// Returns the function by which one dialog writes. While the outcome of a write is unknown, the same write keeps its
+// Returns the write function for one dialog. While the outcome of a write is unknown, the same write keeps its
 // Idempotency-Key. So neither a retry nor a second press of the button applies it twice.
 export function writer() {
   const unsettled = new Map();
@@ -68,7 +68,7 @@ export function writer() {
       } catch (error) {
         if (error.applied === "unknown") unsettled.set(write, id);
         if (!unsettled.has(write)) throw error;
-        // That a retry was not applied says nothing about the first try.
+        // Even if this retry was not applied, the first attempt may have been.
         error.applied = "unknown";
         if (tries === WRITE_TRIES) throw error;
       }

@@ -1,4 +1,4 @@
-// The page Backups: the backups that were made of the cluster, and the snapshots on its nodes.
+// The Backups page: the backups that were made of the cluster, and the snapshots on its nodes.
 
 import { refusal } from "./account.js";
 import { notAsked } from "./activity.js";
@@ -8,18 +8,18 @@ import { block, button, draw, h, mono, soft, table } from "./dom.js";
 import { ago, count, duration, size } from "./format.js";
 
 const BACKUP_COLUMNS = [
-  ["Where", (row) => mono(row.to), "wide"],
-  ["Made", (row) => ago(row.time)],
-  ["Has writes until", (row) => ago(row.log_time)],
+  ["Target", (row) => mono(row.to), "wide"],
+  ["Created", (row) => ago(row.time)],
+  ["Last write", (row) => ago(row.log_time)],
   ["Size", (row) => size(row.bytes), "number"],
-  ["Up to entry", (row) => count(row.log_entry), "number"],
+  ["Log index", (row) => count(row.log_entry), "number"],
 ];
 const SNAPSHOT_COLUMNS = [
   ["Node", (row) => h("b", null, row.node), "wide"],
-  ["Made", (row) => ago(row.time)],
+  ["Created", (row) => ago(row.time)],
   ["Took", (row) => row.took_s !== null && (row.took_s < 1 ? "under 1 s" : duration(row.took_s))],
   ["Size", (row) => size(row.bytes), "number"],
-  ["Up to entry", (row) => count(row.entry), "number"],
+  ["Log index", (row) => count(row.entry), "number"],
 ];
 
 export async function showBackups() {
@@ -27,15 +27,15 @@ export async function showBackups() {
     const { backups } = await get("backups");
     const { snapshots, not_asked: missing } = await get("snapshots");
     const advice = [
-      h("p", null, "None yet. If all disks are lost, so is the data. Make one in a directory or on S3:"),
+      h("p", null, "None yet. If all disks fail, the data is lost. Back up to a directory or to S3:"),
       copyable("redan backup s3://BUCKET/PREFIX"),
     ];
     draw(
       "backups-tables",
-      block("Backups, away from the nodes", backups.length ? table(BACKUP_COLUMNS, backups) : advice),
+      block("Backups", backups.length ? table(BACKUP_COLUMNS, backups) : advice),
       block(
-        "Snapshots, on each node",
-        soft("They make a restart fast. They are no backup, because they are on the same disks."),
+        "Snapshots on each node",
+        soft("Snapshots speed up restarts. They are not backups, because they are on the nodes' own disks."),
         h("div", null, notAsked(missing), snapshots.length > 0 && table(SNAPSHOT_COLUMNS, snapshots)),
         h("p.row", null, button("Take a snapshot", takeSnapshot)),
       ),

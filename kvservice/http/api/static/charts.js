@@ -34,19 +34,19 @@ function commands({ reads, writes }, at) {
     value: rate(reads[at] + writes[at]),
     detail: `${rate(reads[at])} reads, ${rate(writes[at])} writes (grey)`,
   };
-  return { title: "Commands a second", format: rate, lines: [reads, writes], ...figures };
+  return { title: "Commands per second", format: rate, lines: [reads, writes], ...figures };
 }
 
 function latency({ p99_ms: p99, p50_ms: p50 }, at) {
   const figures = p99[at] !== null && {
     value: milliseconds(p99[at]),
-    detail: `half of them ${milliseconds(p50[at])} (grey)`,
+    detail: `median ${milliseconds(p50[at])} (grey)`,
   };
-  return { title: "99% take less than", format: milliseconds, lines: [p99, p50], topMin: 5, ...figures };
+  return { title: "Latency (p99)", format: milliseconds, lines: [p99, p50], topMin: 5, ...figures };
 }
 
 function memory({ series, memory_max: limit, policy }, at) {
-  const evicted = series.evicted[at] ? `${rate(series.evicted[at])} keys a second evicted` : "nothing evicted";
+  const evicted = series.evicted[at] ? `${rate(series.evicted[at])} keys evicted per second` : "nothing evicted";
   const figures = series.memory[at] !== null && {
     value: size(series.memory[at]),
     detail: limit ? `of ${size(limit)}, ${evicted} (${policy})` : "no limit is set",

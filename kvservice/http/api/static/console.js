@@ -15,7 +15,7 @@ const CLUSTER_POLL_MS = 2000;
 const PAGE_POLL_MS = 5000;
 const SILENCE_MS = 5000;
 
-// Each resolves to whether it should be refreshed. Polling what was refused would fill ACL LOG.
+// Each resolves to whether it should be refreshed. Polling a refused request would fill ACL LOG.
 const PAGES = { now: showHistory, keys: showKeys, activity: showActivity, backups: showBackups };
 
 let cluster = null;
@@ -39,7 +39,7 @@ async function showCluster() {
 }
 
 async function showHistory() {
-  // If the node does not answer, the verdict says so.
+  // Ignore errors: the summary already shows when the node does not respond.
   const history = await call("GET", url("history")).catch(() => null);
   await firstAnswer;
   if (history) drawCharts(history, cluster?.keys > 0);

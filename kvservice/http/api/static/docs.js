@@ -30,7 +30,7 @@ function typeOf(schema, named) {
 function schemaView(title, schema) {
   const named = new Set();
   const views = [h("h3", null, `${title}: ${typeOf(schema, named)}`)];
-  // The loop also meets the names that it adds itself.
+  // The loop also visits the names that are added to the set while it runs.
   for (const name of named) {
     const { description, properties, required } = openapi.components.schemas[name];
     const columns = [
@@ -51,7 +51,7 @@ function parameterField(parameter) {
   return { ...parameter, ...lineField(label, { required, value: schema.examples?.[0], placeholder: schema.default }) };
 }
 
-// What is percent-encoded already stays so, which is how a binary key is typed.
+// Existing percent escapes are kept, so that a binary key can be typed.
 const encoded = (text) => encodeURIComponent(text).replace(/%25([0-9a-f]{2})/gi, "%$1");
 
 function trial(method, path, { parameters, requestBody }) {
@@ -108,7 +108,7 @@ function operationView({ method, path, operation }) {
         "div.schemas",
         null,
         operation.requestBody && schemaView("Body", jsonOf(operation.requestBody).schema),
-        schemaView("Answer", jsonOf(success).schema),
+        schemaView("Response", jsonOf(success).schema),
       ),
     ),
   );

@@ -1,5 +1,5 @@
-// The dialogs that change keys. Each change is one transaction, on the condition that what it replaces is still what
-// the page has shown. So it never overwrites what somebody else wrote meanwhile.
+// The dialogs that change keys. Each change is one transaction, conditional on the data still being what the page
+// shows, so it never overwrites a concurrent write.
 
 import { ApiError, url, writer } from "./api.js";
 import { printable } from "./bytes.js";
@@ -8,10 +8,10 @@ import { h } from "./dom.js";
 import { count, size } from "./format.js";
 import { TYPES, entryName, scoreField } from "./types.js";
 
-const CHANGED = "Somebody else has changed this since it was loaded. Close this dialog to see it as it is now.";
+const CHANGED = "Somebody else has changed this since it was loaded. Close this dialog to see its current state.";
 const KEY_CHANGED =
-  "Somebody else has changed this key, or it was loaded too long ago. Close this dialog to see it as it is now.";
-const GONE = "The key does not exist any more.";
+  "Somebody else has changed this key, or it was loaded too long ago. Close this dialog to see its current state.";
+const GONE = "The key no longer exists.";
 
 // `transaction` turns the values of the form's fields into { compare, commands }. `conflict` says why compare failed.
 function change(db, { transaction, conflict = CHANGED, ...form }) {
@@ -91,7 +91,7 @@ export function editString({ db, key, value, digest }) {
 export function changeExpiry({ db, key, ttl_ms: ttlMs, version }) {
   return change(db, {
     title: `Expiry of ${printable(key)}`,
-    text: "Leave it empty to keep the key for good.",
+    text: "Leave it empty to remove the expiry.",
     fields: [expiryField(ttlMs)],
     conflict: KEY_CHANGED,
     transaction: (seconds) => ({
@@ -105,7 +105,7 @@ export function deleteKey({ db, key, type, length, version }) {
   const content = type === "string" ? size(length) : `${count(length)} ${length === 1 ? "entry" : "entries"}`;
   return change(db, {
     title: `Delete ${printable(key)}?`,
-    text: `${TYPES[type].label} of ${content} in database ${db}. It cannot be brought back from here.`,
+    text: `${TYPES[type].label} of ${content} in database ${db}. This cannot be undone.`,
     action: "Delete key",
     isDangerous: true,
     conflict: KEY_CHANGED,
@@ -118,7 +118,7 @@ export function addEntry({ db, key, type }) {
   return change(db, {
     title: `Add to ${printable(key)}`,
     fields: fields(),
-    conflict: isNew ? `This ${parts[0]} exists already, or the key does not exist any more.` : GONE,
+    conflict: isNew ? `This ${parts[0]} exists already, or the key no longer exists.` : GONE,
     // A key that has expired meanwhile would come back without its expiry.
     transaction: (...values) => ({
       compare: [{ key, exists: true }, ...(isNew ? [isNew(key, ...values)] : [])],

@@ -25,7 +25,7 @@ export function closeKey() {
   draw("key-pane");
 }
 
-// `back` is the address of the list. `onLoad` is told the name and the key whenever it has been read.
+// `back` is the address of the list. `onLoad` is called with the name and the key after each read.
 export function openKey({ db, name, back, onLoad }) {
   opened = { db, name, back, onLoad, view: null, filter: {}, key: null };
   byId("page-keys").classList.add("has-key");
@@ -79,7 +79,7 @@ function drawPane(...content) {
   if (document.activeElement === document.body) byId("key-pane").focus({ preventScroll: true });
 }
 
-// The key is read again after a cancelled dialog too, which may have met somebody else's change.
+// The key is read again after a cancelled dialog too, because it may have failed on a concurrent change.
 const editing =
   (dialog, ...target) =>
   async () => {
@@ -138,7 +138,7 @@ function stringView({ value, length, truncated }) {
   ];
 }
 
-// The way to an entry of a large collection: a search in a hash or set, the other end of the ordered types.
+// Helps to find an entry in a large collection: a search for hashes and sets, reverse order for the other types.
 function filterView(key) {
   const { match, reverse = false } = opened.filter;
   function apply(filter) {
@@ -149,7 +149,7 @@ function filterView(key) {
     return h(
       "p.row.views",
       null,
-      button("Last first", () => apply({ reverse: !reverse }), { "aria-pressed": String(reverse) }),
+      button("Reverse order", () => apply({ reverse: !reverse }), { "aria-pressed": String(reverse) }),
     );
   }
   const label = `Find a ${TYPES[key.type].parts[0]}`;

@@ -1,4 +1,4 @@
-// The page Keys: the search and its list. The key that is open beside the list is key.js.
+// The Keys page: the search and its results. key.js shows the selected key beside the list.
 
 import { refusal } from "./account.js";
 import { addressOf, currentAddress, go } from "./address.js";
@@ -14,7 +14,7 @@ const PAGE_KEYS = 50;
 const REQUESTS_MAX = 10; // for one press: each examines up to 20,000 keys
 const byName = new Intl.Collator("en", { numeric: true });
 
-// The search that is shown. Answers to an earlier one change only that one's object.
+// The current search. A late response to an earlier search updates only that search's own object.
 let search = null;
 
 export function startKeys() {
@@ -57,7 +57,7 @@ function find(db, prefix) {
   drawChoices(search);
 }
 
-// The list works without the databases and the prefixes, and it says itself why the node refuses.
+// Errors are ignored here: the list works without the databases and prefixes, and shows its own error.
 async function drawChoices(asked) {
   const { db } = asked;
   const identity = await get("whoami").catch(() => null);
@@ -111,9 +111,9 @@ function updateRow(name, key) {
 
 function progress({ keys, cursor, examined, prefix, isLoading }) {
   if (isLoading) return "Searching…";
-  if (cursor) return `${count(keys.length)} found so far, ${count(examined)} looked at`;
+  if (cursor) return `${count(keys.length)} found so far, ${count(examined)} scanned`;
   if (keys.length) return `${count(keys.length)} found`;
-  return prefix ? "No key begins like that. Upper and lower case differ." : "This database has no keys.";
+  return prefix ? "No key has this prefix. The search is case-sensitive." : "This database has no keys.";
 }
 
 function drawList() {

@@ -1,4 +1,4 @@
-// The page Now: the verdict, alarms, nodes and events. The words come from the node, as for `redan ctl status`.
+// The Now page: the summary, alarms, nodes and events. The node supplies the text, as for `redan ctl status`.
 
 import { copyable } from "./dialogs.js";
 import { byId, draw, h, mono, shortened, soft, table } from "./dom.js";
@@ -16,13 +16,13 @@ export function drawNow(cluster) {
 
 // The old figures stay on the page, in grey.
 export function drawSilence(error, lastCluster) {
-  const note = lastCluster ? `no answer since ${clock(lastCluster.time)}` : "";
+  const note = lastCluster ? `no response since ${clock(lastCluster.time)}` : "";
   const advice = [
     lastCluster && `The figures below are from ${clock(lastCluster.time)}.`,
     "Every other node has this console too.",
   ];
-  if (error.code === "NO_ANSWER") drawVerdict("unknown", "This node does not answer", advice, note);
-  else drawVerdict("unknown", "This node refuses to answer", [error.message], note);
+  if (error.code === "NO_ANSWER") drawVerdict("unknown", "This node is not responding", advice, note);
+  else drawVerdict("unknown", "This node refused the request", [error.message], note);
   draw("quorum");
 }
 
@@ -38,7 +38,7 @@ function drawVerdict(state, headline, sentences, note) {
   );
 }
 
-// Voters that answer come first, and a line stands behind the majority. What is solid beyond the line may fail.
+// Reachable voters come first, and a line marks the majority. Any reachable voter beyond the line may fail.
 function drawQuorum({ members, majority, leader }) {
   const voters = members
     .filter((member) => member.voter)
@@ -63,7 +63,7 @@ function alarm({ level, title, text, commands, since: start }) {
 function firstStep({ members, node }) {
   const address = members.find((member) => member.name === node)?.address.match(/^\[?(.+?)\]?:(\d+)$/);
   const target = address ? `-h ${address[1]} -p ${address[2]} ` : "";
-  const text = "Write the first one from any Redis client, or on the page Keys.";
+  const text = "Write the first one from any Redis client, or on the Keys page.";
   return alarm({ title: "No keys yet", text, commands: [`redis-cli ${target}SET greeting hello`] });
 }
 
@@ -75,9 +75,9 @@ function readiness(member) {
 const MEMBER_COLUMNS = [
   ["Node", (member) => [h("b", null, member.name), member.up && ` ${member.role}`]],
   ["State", readiness],
-  ["Behind", (member) => member.lag !== null && count(member.lag), "number"],
+  ["Lag", (member) => member.lag !== null && count(member.lag), "number"],
   ["Term", (member) => member.term, "number"],
-  ["Up for", (member) => member.uptime_s !== null && duration(member.uptime_s), "number"],
+  ["Uptime", (member) => member.uptime_s !== null && duration(member.uptime_s), "number"],
   ["Disk free", (member) => member.disk_free_bytes !== null && size(member.disk_free_bytes), "number"],
   ["Version", (member) => member.version],
   ["Address", (member) => mono(member.address)],

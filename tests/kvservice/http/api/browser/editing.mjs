@@ -180,7 +180,7 @@ test("entries far inside large collections are reached and edited", async () => 
 
   await command("RPUSH", "large:list", ...numbers);
   await open("large:list");
-  await press("Last first");
+  await press("Reverse order");
   await press("Remove element -1");
   await submit({}, "Remove");
   await closed();
@@ -276,7 +276,7 @@ test("a user signs in, has its own rights, and signs out", async () => {
   await command("ACL", "SETUSER", "reader", "on", ">pä:ss", "+@read", "~*");
   await command("CONFIG", "SET", "requirepass", "another");
   await page.goto("/#key/guarded");
-  await sees(page, "This cluster has a password");
+  await sees(page, "This cluster requires a password");
   await press("Sign in");
   await submit({ User: "reader", Password: "wrong" }, "Sign in");
   await sees(page, "password is wrong");
@@ -291,5 +291,5 @@ test("a user signs in, has its own rights, and signs out", async () => {
   await sees(page, "no permissions to run the 'slowlog|get' command");
   await inspect(page, "signed-in");
   await press("Sign out");
-  await sees(page, "This cluster has a password");
+  await sees(page, "This cluster requires a password");
 });

@@ -97,6 +97,6 @@ test("an open page follows the death of the leader, of the majority, and of its 
   await inspect(page, "no-majority");
 
   process.kill(nodes[own].pid, "SIGKILL");
-  await sees(page, "This node does not answer");
+  await sees(page, "This node is not responding");
   await inspect(page, "no-answer");
 });
