@@ -38,7 +38,7 @@ tests:
           - exp_labels: {namespace: n, job: j, severity: critical}
             exp_annotations:
               summary: Redan in n has no leader
-              description: No node of j knows a leader, so nobody is served. Is a majority of the nodes running, and can they reach each other?
+              description: No node of j knows a leader, so commands fail. Is a majority of the nodes running, and can they reach each other?
               runbook: "#the-majority-is-lost"
   # One of three does not answer; two of five do not.
   - interval: 1m

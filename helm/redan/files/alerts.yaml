@@ -8,7 +8,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Redan in {{ $labels.namespace }} has no leader
-          description: No node of {{ $labels.job }} knows a leader, so nobody is served. Is a majority of the nodes running, and can they reach each other?
+          description: No node of {{ $labels.job }} knows a leader, so commands fail. Is a majority of the nodes running, and can they reach each other?
           runbook: "#the-majority-is-lost"
       - alert: RedanQuorumAtRisk
         # The second way to count is for nodes of an earlier version: the leader and those it hears, less the majority.
@@ -20,7 +20,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Redan in {{ $labels.namespace }} cannot lose another node
-          description: The leader of {{ $labels.job }} hears from just a majority. One more node that goes, and nobody is served.
+          description: The leader of {{ $labels.job }} reaches only a bare majority. If one more node fails, the cluster is unavailable.
           runbook: "#one-node-is-down"
       - alert: RedanLeaderFlapping
         expr: max by (namespace, job) (increase(redan_raft_term[15m])) > 4
@@ -28,7 +28,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Redan in {{ $labels.namespace }} elects leaders too often
-          description: "{{ $value | humanize }} elections in 15 minutes. Look for slow disks, nodes short of CPU, and election_timeout_ms below what the network needs."
+          description: "{{ $value | humanize }} elections in 15 minutes. Check for slow disks, CPU starvation, and an election_timeout_ms that is too short for the network."
           runbook: "#what-you-see"
       - alert: RedanFollowerLags
         expr: max by (namespace, job, peer) (redan_raft_peer_lag_entries) > 10000
@@ -36,15 +36,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node {{ $labels.peer }} is far behind
-          description: It lacks {{ $value | humanize }} entries of the log of {{ $labels.job }}, and has not caught up for 10 minutes.
+          description: It is {{ $value | humanize }} entries behind the log of {{ $labels.job }}, and has not caught up for 10 minutes.
           runbook: "#a-node-is-not-ready"
       - alert: RedanQuarantined
         expr: max by (namespace, job, pod) (redan_raft_quarantined) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The node {{ $labels.pod }} does not get back what it lost
-          description: Its disk lost acknowledged entries, and it has no vote before it has them again.
+          summary: The node {{ $labels.pod }} is still in quarantine
+          description: Its disk lost acknowledged entries, and it cannot vote until it has caught up.
           runbook: "#a-disk-is-lost-or-a-directory-was-deleted"
       - alert: RedanDiverged
         expr: max by (namespace, job, peer) (redan_state_divergence) == 1
@@ -70,14 +70,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.pod }} is slow
-          description: One sync of the log in a hundred takes {{ $value | humanizeDuration }} or longer, and writes wait for it.
+          description: The p99 duration of a log sync is {{ $value | humanizeDuration }}, which delays writes.
           runbook: "#it-is-slow"
       - alert: RedanSnapshotFailing
         expr: min by (namespace, job, pod) (redan_snapshot_last_success) == 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The node {{ $labels.pod }} writes no snapshots
+          summary: The node {{ $labels.pod }} cannot write snapshots
           description: The log grows until the disk is full.
           runbook: "#disk-full"
       - alert: RedanStalled
@@ -87,8 +87,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The event loop of {{ $labels.pod }} is held up
-          description: Timers fire {{ $value | humanizeDuration }} late. A command does much, or the machine is short of CPU.
+          summary: The event loop of {{ $labels.pod }} is stalling
+          description: Timers fire {{ $value | humanizeDuration }} late. A long command is running, or the machine is short of CPU.
           runbook: "#it-is-slow"
       - alert: RedanMemoryNearlyFull
         expr: >-
@@ -96,8 +96,8 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: The node {{ $labels.pod }} comes near maxmemory
-          description: "{{ $value | humanizePercentage }} are used. At the limit writes are refused, or keys evicted, as maxmemory_policy says."
+          summary: The node {{ $labels.pod }} is close to maxmemory
+          description: "{{ $value | humanizePercentage }} is used. At the limit, writes are refused or keys are evicted, depending on maxmemory_policy."
           runbook: "#clients-see-oom"
       - alert: RedanClientsRefused
         expr: sum by (namespace, job, pod) (rate(redan_connections_rejected_total[5m])) > 0
@@ -105,30 +105,30 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The node {{ $labels.pod }} refuses connections
-          description: maxclients is reached, or the limit of open files; or protected mode refuses callers.
+          description: It has reached maxclients or the open file limit, or protected mode is refusing clients.
           runbook: "#it-is-slow"
       - alert: RedanCertificateEnds
         expr: min by (namespace, job, pod) ((redan_tls_certificate_end_seconds > 0) - time()) < 30 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.pod }} for clients ends soon
-          description: It is valid for {{ $value | humanizeDuration }}. Files that are replaced are taken without a restart.
+          summary: The certificate of {{ $labels.pod }} for clients expires soon
+          description: It expires in {{ $value | humanizeDuration }}. Replaced files are reloaded without a restart.
           runbook: "#a-certificate-ends"
       - alert: RedanPeerCertificateEnds
         expr: min by (namespace, job, pod) ((redan_peer_tls_certificate_end_seconds > 0) - time()) < 30 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.pod }} for other nodes ends soon
-          description: It is valid for {{ $value | humanizeDuration }}. After that, the nodes cannot connect to each other again.
+          summary: The certificate of {{ $labels.pod }} for other nodes expires soon
+          description: It expires in {{ $value | humanizeDuration }}. After that, the nodes cannot reconnect to each other.
           runbook: "#a-certificate-ends"
       - alert: RedanMemberDown
         expr: min by (namespace, job, peer) (redan_member_silent_seconds) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The node {{ $labels.peer }} does not answer
+          summary: The node {{ $labels.peer }} is not responding
           description: No other node of {{ $labels.job }} has heard from it for {{ $value | humanizeDuration }}.
           runbook: "#one-node-is-down"
       - alert: RedanDiskNearlyFull
