@@ -79,7 +79,7 @@ def watch(
                         if shown == limit:
                             return
                 except (NotAppliedError, OutcomeUnknownError) as error:
-                    complain(f"no node answers, trying on: {error}")
+                    complain(f"no node responds, retrying: {error}")
 
     try:
         with_client(connection, timeout, database, follow)

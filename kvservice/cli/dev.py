@@ -90,7 +90,7 @@ def _print_addresses(cluster: LocalCluster) -> None:
     _say(f"  redis-cli -p {first['resp']} SET greeting hello")
     _say(f"  redis-cli -p {last['resp']} GET greeting")
     _say(f"  redan ctl status --endpoint {HOST}:{first['grpc']}")
-    _say("Ctrl-C stops all of them; kill -9 one of the process ids to see what the others do")
+    _say("Ctrl-C stops all of them; kill -9 one of the pids to see how the others react")
 
 
 def _row(node: LocalNode) -> tuple[str, ...]:

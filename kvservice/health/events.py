@@ -36,7 +36,7 @@ class Events:
             for text in _member_changes(before, facts):
                 self.add(facts.now_s, text)
         if facts.leader and (before is None or (before.leader, before.own.term) != (facts.leader, facts.own.term)):
-            self.add(facts.now_s, f"{facts.leader} became leader in term {facts.own.term}")
+            self.add(facts.now_s, f"{facts.leader} is the leader in term {facts.own.term}")
 
 
 def _member_changes(before: Facts, facts: Facts) -> Iterator[str]:

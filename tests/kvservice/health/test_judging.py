@@ -171,7 +171,7 @@ EVENTS = [
     (
         {"leader": "n2"},
         {"gone": "n2", "n1": Report(term=2)},
-        ["n1 became leader in term 2", "n2 stopped responding; it was the leader"],
+        ["n1 is the leader in term 2", "n2 stopped responding; it was the leader"],
     ),
     ({"gone": "n3"}, {}, ["n3 is responding"]),
     ({"n3": saying("catching up")}, {}, ["n3 is ready"]),
@@ -194,4 +194,4 @@ def test_only_the_last_events_are_kept():
     events = Events()
     for term in range(100):
         events.update(facts(n1=Report(term=term)))
-    assert (len(events.newest), events.newest[0].text) == (EVENTS_MAX, "n1 became leader in term 99")
+    assert (len(events.newest), events.newest[0].text) == (EVENTS_MAX, "n1 is the leader in term 99")

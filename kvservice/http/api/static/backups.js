@@ -10,7 +10,7 @@ import { ago, count, duration, size } from "./format.js";
 const BACKUP_COLUMNS = [
   ["Target", (row) => mono(row.to), "wide"],
   ["Created", (row) => ago(row.time)],
-  ["Last write", (row) => ago(row.log_time)],
+  ["Covers writes until", (row) => ago(row.log_time)],
   ["Size", (row) => size(row.bytes), "number"],
   ["Log index", (row) => count(row.log_entry), "number"],
 ];
