@@ -113,7 +113,7 @@ async def get_key(call: Call, query: ReadQuery) -> Key:
 
 async def _version_of(call: Call, name: bytes) -> int | UnsetType:
     """Return the version of a key, or UNSET if the user may not GET it or the cluster's feature level is too low."""
-    if not call.may(b"GET", name) or call.service.machine.level < versions.LEVEL:
+    if not call.may(b"GET", name) or call.replica.machine.level < versions.LEVEL:
         return UNSET
     return (await read_version(call.session, name)).version
 

@@ -108,7 +108,7 @@ async def get_history(call: Call) -> History:
 async def get_figures(call: Call) -> Figures:
     """Get the INFO fields of this node."""
     call.require(b"INFO")
-    reading = Reading(call.service.this_node)
+    reading = Reading(call.replica.this_node)
     return Figures(call.config.name, {section.lower(): dict(told(section, reading)) for section in FIGURES})
 
 
@@ -145,7 +145,7 @@ async def list_backups(call: Call) -> BackupList:
         BackupRow(
             one.time_ms // 1000, one.target, one.size_bytes, one.snapshot_index, one.log_index, one.log_time_ms // 1000
         )
-        for one in call.service.machine.tables.of(BackupTable).backups
+        for one in call.replica.machine.tables.of(BackupTable).backups
     ]
     return BackupList(rows)
 
