@@ -1,17 +1,17 @@
-"""Hashes, lists, sets and sorted sets as commands look them up and change them in place.
+"""Looking up hashes, lists, sets and sorted sets, and changing them in place.
 
-A command that changes one goes this way::
+A command that changes a collection follows this pattern::
 
-    members = opened(ctx, key, Set)          # the one at the key, or a new one
+    members = opened(ctx, key, Set)          # the set at the key, or a new one
     cost = members.cost
     added = sum([members.put(member) for member in args[2:]])
     if added:
         closed(ctx, key, members, cost, added)
-        tell(ctx, SET, b"sadd", key, members)
+        signal_modified(ctx, SET, b"sadd", key, members)
 
-Guarantees: a key that holds another type raises WrongType before anything changed. A collection that is new is stored
-by ``closed``, one that is empty is removed by it, and whoever watches the key is told by it.
-Leaves to the caller: not calling ``closed`` where nothing changed; ``form``, which says how Redis would store it.
+Guarantees: a key that holds another type raises WrongType before anything changed. ``closed`` stores a new collection,
+removes an empty one, and invalidates any Redis WATCH on the key.
+Leaves to the caller: not calling ``closed`` if nothing changed; updating the encoding that OBJECT ENCODING reports.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ Wanted = TypeVar("Wanted", bound=Collection)
 
 
 def read(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
-    """Return the collection at a key or None for a command that reads, and count the hit or miss. Raise WrongType."""
+    """For a read: return the collection at a key or None, and count the hit or miss. Raise WrongType."""
     value = ctx.db.get(key)
     if value is None:
         ctx.missed(key)
@@ -40,7 +40,7 @@ def read(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
 
 
 def found(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
-    """Return the collection at a key or None, for a command that may write; not to be changed. Raise WrongType."""
+    """For a write: return the collection at a key or None. The caller must not change it. Raise WrongType."""
     value = ctx.db.get(key)
     if value is not None and type(value) is not wanted:
         raise WrongType
@@ -48,7 +48,7 @@ def found(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted | None:
 
 
 def opened(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted:
-    """Return the collection at a key to be changed, or a new one that is not stored yet. Raise WrongType."""
+    """Return the collection at a key for changing it, or a new one that is not stored yet. Raise WrongType."""
     db = ctx.db
     value = db.get(key)
     if value is None:
@@ -59,12 +59,12 @@ def opened(ctx: Context, key: bytes, wanted: type[Wanted]) -> Wanted:
 
 
 def closed(ctx: Context, key: bytes, value: Collection, cost_before: int, changes: int = 1) -> None:
-    """Account for a collection of ``opened`` that has changed."""
+    """Record the change of a collection that ``opened`` returned."""
     ctx.db.closed(key, value, cost_before, changes)
 
 
 def signal_modified(ctx: Context, kind: bytes, name: bytes, key: bytes, value: Collection) -> None:
-    """Tell what a command did to a collection of ``closed``, and that it is gone if it is empty now."""
+    """After ``closed``: send the keyspace notification of the change, and ``del`` if the collection is empty."""
     if ctx.on_event is not None:
         ctx.on_event(kind, name, key)
         if not len(value):
@@ -72,7 +72,7 @@ def signal_modified(ctx: Context, kind: bytes, name: bytes, key: bytes, value: C
 
 
 def dropped(ctx: Context, key: bytes) -> None:
-    """Remove what a command would have replaced by a collection that turned out empty."""
+    """Delete the destination key of a command whose result is empty, and send the notification."""
     if ctx.db.delete(key) and ctx.on_event is not None:
         ctx.on_event(GENERIC, b"del", key)
 

@@ -1,10 +1,10 @@
-"""How Redis would store a list: as one listpack while it is small, else as a quicklist.
+"""The encoding that Redis would report for a list: listpack while it is small, otherwise quicklist.
 
-``list-max-listpack-size`` says up to where. A list becomes a quicklist before it grows beyond that, and a listpack
+``list-max-listpack-size`` sets the limit. A list becomes a quicklist before it grows beyond the limit, and a listpack
 again once it has shrunk to half of it.
 
-Redis asks besides that the quicklist has a single node, which depends on how it came to its elements. Here the size
-alone decides.
+For the conversion back, Redis also requires that the quicklist has a single node, which depends on the list's history.
+Here only the size decides.
 Reference: redis/src/t_list.c, listTypeTryConversionRaw; quicklist.c, quicklistNodeLimit.
 """
 
@@ -20,12 +20,12 @@ from kvservice.structures import List
 LISTPACK, QUICKLIST = 0, 1
 
 BYTES_MAX: Final = (4096, 8192, 16384, 32768, 65536)
-"""What -1, -2 and so on mean."""
+"""The limits that the settings -1, -2 and so on stand for."""
 SAFE_BYTES_MAX: Final = 8192
-"""Holds where the size is a number of elements."""
+"""The byte limit if the setting is a number of elements."""
 NO_LIMIT: Final = 1 << 32
 SMALL_MAX: Final = BYTES_MAX[-1] // 4
-"""No longer list becomes a listpack again: half of the largest limit, and an element takes two bytes at least."""
+"""A longer list never becomes a listpack again: half the largest limit, at two bytes or more per element."""
 
 
 @cache
@@ -37,7 +37,7 @@ def limits_of(size: int) -> tuple[int, int]:
 
 
 def before_growth(ctx: Context, items: List, texts: Sequence[bytes]) -> None:
-    """Note that a list will be too large for a listpack with some more texts."""
+    """Convert a list to a quicklist if adding ``texts`` makes it too large for a listpack."""
     if items.form == LISTPACK:
         bytes_max, count_max = limits_of(ctx.thresholds.list_max_listpack_size)
         if len(items) + len(texts) > count_max or items.listpack_bytes() + sum(map(len, texts)) > bytes_max:
@@ -45,18 +45,18 @@ def before_growth(ctx: Context, items: List, texts: Sequence[bytes]) -> None:
 
 
 def after_shrinking(ctx: Context, items: List) -> None:
-    """Note that a list which lost some texts is small again."""
+    """Convert a list back to a listpack if it has shrunk enough."""
     if items.form == QUICKLIST and len(items) <= SMALL_MAX and is_small(ctx, items, 2):
         items.form = LISTPACK
 
 
 def settle(ctx: Context, items: List) -> None:
-    """Choose the form of a list that was made as a whole."""
+    """Choose the encoding of a list that was built in one step."""
     items.form = LISTPACK if is_small(ctx, items) else QUICKLIST
 
 
 def is_small(ctx: Context, items: List, part: int = 1) -> bool:
-    """Tell whether a list takes no more than the limit, or than the half of it (``part`` 2)."""
+    """Return whether a list is within the limit, or within half of it if ``part`` is 2."""
     bytes_max, count_max = limits_of(ctx.thresholds.list_max_listpack_size)
     if count_max == NO_LIMIT:
         # An element takes two bytes at least, so the bytes of a long list need not be known.
