@@ -22,7 +22,7 @@ from time import thread_time_ns
 from typing import Any, Protocol
 
 from bench.lib.report import write
-from kvservice.keyspace.expiry import ExpiryIndex
+from kvservice.keyspace.expiry_index import ExpiryIndex
 from kvservice.keyspace.slots import SLOTS, slot_of
 
 DAY_MS = 86_400_000

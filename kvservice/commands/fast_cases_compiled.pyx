@@ -12,8 +12,10 @@ from functools import partial
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
 from cpython.long cimport PyLong_CheckExact
-from kvservice.commands.base.collections_compiled cimport account, changeable
-from kvservice.keyspace.database_compiled cimport Found, find, is_unheard, set_expiry, spells_integer, store
+from kvservice.commands.base.collections_compiled cimport changeable
+from kvservice.keyspace.database_compiled cimport (
+    Found, Pending, changed_in_place, commit, find, is_unobserved, nothing_pending, set_expiry, spells_integer, store,
+)
 
 from kvservice.commands.base import list_encodings
 from kvservice.commands.base.list_encodings import after_shrinking, before_growth
@@ -59,7 +61,7 @@ cdef inline bint _is_option(bytes word, char letter) noexcept:
 
 
 cdef inline bint _may_change(object db, bytes key, Found* found) except -1:
-    return find(db, key, found) and is_unheard(db, key)
+    return find(db, key, found) and is_unobserved(db, key)
 
 
 # -- strings and deadlines -----------------------------------------------------------------------------------------
@@ -73,9 +75,11 @@ cdef object _set_for(object ctx, bytes key, bytes text, long long lifetime_ms, b
         return twin(ctx, args)
     if is_only_new and found.value != NULL:
         return None
-    store(db, &found, key, <object>number if _is_integer(text, &number) else text)
-    set_expiry(db, &found, key, <long long>db.clock.now_ms + lifetime_ms)
-    db.changes += 1
+    cdef Pending pending = nothing_pending()
+    store(db, None, &pending, &found, key, <object>number if _is_integer(text, &number) else text)
+    set_expiry(db, None, &pending, &found, key, <long long>db.clock.now_ms + lifetime_ms)
+    pending.changes += 1
+    commit(db, &pending)
     return OK
 
 
@@ -115,8 +119,10 @@ def _expire(long long unit_ms, twin):
             return twin(ctx, args)
         if found.value == NULL:
             return 0
-        set_expiry(db, &found, args[1], <long long>db.clock.now_ms + lifetime * unit_ms)
-        db.changes += 1
+        cdef Pending pending = nothing_pending()
+        set_expiry(db, None, &pending, &found, args[1], <long long>db.clock.now_ms + lifetime * unit_ms)
+        pending.changes += 1
+        commit(db, &pending)
         return 1
 
     return run
@@ -139,8 +145,10 @@ def _increment(int sign, twin):
         if add_overflows(before, sign * amount, &total):
             return twin(ctx, args)
         cdef object value = total
-        store(db, &found, args[1], value)
-        db.changes += 1
+        cdef Pending pending = nothing_pending()
+        store(db, None, &pending, &found, args[1], value)
+        pending.changes += 1
+        commit(db, &pending)
         return value
 
     return run
@@ -167,7 +175,7 @@ def _hset(twin):
             return twin(ctx, args)
         cost = fields.cost
         added = fields.put_all(args, 2)
-        account(db, args[1], fields.cost - cost, len(args) // 2 - 1)
+        changed_in_place(db, args[1], fields.cost - cost, len(args) // 2 - 1)
         return added
 
     return run
@@ -183,7 +191,7 @@ def _push(bint left, twin):
         if <int>items.form == SMALL_LIST:
             before_growth(ctx, items, args[2:])
         items.push(args, 2, left)
-        account(db, args[1], items.cost - cost, len(args) - 2)
+        changed_in_place(db, args[1], items.cost - cost, len(args) - 2)
         return len(items)
 
     return run
@@ -200,7 +208,7 @@ def _pop(bint left, twin):
         text = items.remove(0 if left else length - 1)
         if length <= SMALL_LIST_MAX and <int>items.form == LARGE_LIST:
             after_shrinking(ctx, items)
-        account(db, args[1], items.cost - cost, 1)
+        changed_in_place(db, args[1], items.cost - cost, 1)
         return text
 
     return run
@@ -215,7 +223,7 @@ def _sadd(twin):
         cost = members.cost
         added = members.put_all(args, 2)
         if added:
-            account(db, args[1], members.cost - cost, added)
+            changed_in_place(db, args[1], members.cost - cost, added)
         return added
 
     return run
@@ -230,7 +238,7 @@ def _spop(twin):
         cost = members.cost
         name = members.at(ctx.random_source.randrange(0, len(members)))
         members.remove(name)
-        account(db, args[1], members.cost - cost, 1)
+        changed_in_place(db, args[1], members.cost - cost, 1)
         ctx.effect = (POPPED, args[1], name)
         return name
 
@@ -257,7 +265,7 @@ def _zadd(twin):
             return 0
         cost = members.cost
         members.put(args[3], score)
-        account(db, args[1], members.cost - cost, 1)
+        changed_in_place(db, args[1], members.cost - cost, 1)
         return 1 if current is None else 0
 
     return run
@@ -276,7 +284,7 @@ def _zpop(bint highest, twin):
             return twin(ctx, args)
         cost = members.cost
         (taken,) = members.take(len(members) - 1 if highest else 0, 1)
-        account(db, args[1], members.cost - cost, 1)
+        changed_in_place(db, args[1], members.cost - cost, 1)
         return list(taken)
 
     return run

@@ -1,16 +1,49 @@
-"""What compiled commands and loops share of a database: slots, stored forms, and the usual change of one key."""
+"""The compiled write interface of a database: the only compiled code that changes its slot dicts and counters.
+
+The functions mirror the primitives of keyspace/database.py, and call those for rare cases. A caller looks a key up,
+changes it, and calls ``commit`` once after any number of changes::
+
+    cdef Found found
+    cdef Pending pending = nothing_pending()
+    if find(db, key, &found) and is_unobserved(db, key):
+        store(db, None, &pending, &found, key, value)
+        pending.changes += 1
+        commit(db, &pending)
+
+Guarantees: after ``commit``, the same keys, expiry times and counters as the Python methods leave.
+Leaves to the caller: using the Python methods for a fork and for a key that a listener must be notified of; passing the
+running snapshot, or None, as ``saver``; counting ``Pending.changes``. Strings are not reported to blocked clients.
+"""
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_CheckExact, PyByteArray_GET_SIZE
 from cpython.bytes cimport PyBytes_CheckExact, PyBytes_GET_SIZE
+from cpython.dict cimport PyDict_DelItem, PyDict_SetItem
 from cpython.long cimport PyLong_CheckExact
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t
 
+cdef extern from "Python.h":
+    PyObject* list_item "PyList_GET_ITEM"(PyObject* items, Py_ssize_t at) noexcept nogil
+    PyObject* dict_item "PyDict_GetItemWithError"(PyObject* keys, PyObject* key) except? NULL
+    Py_ssize_t dict_size "PyDict_GET_SIZE"(PyObject* keys) noexcept
+
 
 cdef struct Found:
+    # The result of a lookup. The references are borrowed, so a change of the key invalidates them.
     unsigned slot
-    PyObject* value  # borrowed from the slot's dict; NULL if the key is not there
-    PyObject* deadline  # NULL if it has none
+    PyObject* keys  # values[slot]
+    PyObject* expiry_times  # expires[slot]
+    PyObject* value  # NULL if the key is not stored
+    PyObject* expiry  # NULL if the key has no expiry time
+
+
+cdef struct Pending:
+    # What ``commit`` will add to the counters of the database. Batching saves Python integer arithmetic for each key.
+    Py_ssize_t changes
+    Py_ssize_t keys
+    Py_ssize_t expiry_times
+    Py_ssize_t size_bytes
+    Py_ssize_t unindexed_max  # caches ``unindexed_keys_max``; -1 if unknown
 
 
 cdef unsigned slot_at(const char* key, Py_ssize_t size) noexcept nogil
@@ -19,14 +52,87 @@ cdef bint spells_integer(const char* text, Py_ssize_t size, long long* value) no
 cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept
 cdef bint is_of_interest(object interest, bytes key) except -1
 cdef bint find(object db, bytes key, Found* found) except -1
-cdef bint is_unheard(object db, bytes key) except -1
-cdef int store(object db, const Found* found, bytes key, object value) except -1
-cdef int set_expiry(object db, const Found* found, bytes key, long long deadline_ms) except -1
-cdef int unschedule(object index, bytes key, long long deadline_ms) except -1
+cdef bint is_unobserved(object db, bytes key) except -1
+cdef Py_ssize_t unindexed_keys_max(object db) except -1
+cdef PyObject* allocate_slot(object db, unsigned slot) except NULL
+cdef int set_expiry(object db, object saver, Pending* pending, Found* found, bytes key, long long expiry_ms) except -1
+cdef int remove_expiry(object db, object saver, Pending* pending, Found* found, object key) except -1
+cdef int commit(object db, Pending* pending) except -1
+cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1
+
+
+cdef inline Pending nothing_pending() noexcept:
+    return Pending(0, 0, 0, 0, -1)
+
+
+cdef inline int look_up(list values, list expires, unsigned slot, object key, Found* found) except -1:
+    """Look a key up in the lists of a database, whether or not it has expired."""
+    found.slot = slot
+    found.keys = list_item(<PyObject*>values, slot)
+    found.expiry_times = list_item(<PyObject*>expires, slot)
+    found.value = dict_item(found.keys, <PyObject*>key)
+    found.expiry = NULL
+    if found.value != NULL and found.expiry_times != <PyObject*>None:
+        found.expiry = dict_item(found.expiry_times, <PyObject*>key)
+    return 0
+
+
+cdef inline bint is_unindexed(object db, Pending* pending, const Found* found) except -1:
+    """Return whether a key can enter or leave its slot without updating a large-slot index or the sorted index."""
+    if pending.unindexed_max < 0:
+        pending.unindexed_max = unindexed_keys_max(db)
+    return dict_size(found.keys) < pending.unindexed_max
+
+
+cdef inline int store(object db, object saver, Pending* pending, Found* found, object key, object value) except -1:
+    """Insert or overwrite a key, as ``Database.store`` does. The value may be a collection if no client is blocked."""
+    cdef Py_ssize_t freed_bytes, cost
+    if found.value != NULL:
+        freed_bytes = string_cost(found.value)
+        if freed_bytes < 0:
+            # The old value is a collection, which may need lazy free, or a sparse string.
+            db.store(found.slot, key, value)
+            return 0
+    elif not is_unindexed(db, pending, found) or (not dict_size(found.keys) and db.waits is not None):
+        # Python maintains the indexes, and reports the first key of a slot to blocked clients.
+        db.store(found.slot, key, value)
+        return 0
+    if saver is not None:
+        saver.save_before(found.slot)
+    if found.value != NULL:
+        pending.size_bytes -= freed_bytes
+    else:
+        if not dict_size(found.keys):
+            found.keys = allocate_slot(db, found.slot)
+        pending.keys += 1
+        pending.size_bytes += key_cost(key)
+    cost = string_cost(<PyObject*>value)
+    pending.size_bytes += cost if cost >= 0 else <Py_ssize_t>value.cost
+    return PyDict_SetItem(<object>found.keys, key, value)
+
+
+cdef inline int remove(object db, object saver, Pending* pending, Found* found, object key) except -1:
+    """Remove a stored key and its expiry time, as ``Database.remove`` does."""
+    cdef Py_ssize_t cost = string_cost(found.value)
+    if cost < 0 or not is_unindexed(db, pending, found):
+        db.remove(found.slot, key)
+        return 0
+    if saver is not None:
+        saver.save_before(found.slot)
+    if found.expiry != NULL:
+        remove_expiry(db, None, pending, found, key)
+    pending.keys -= 1
+    pending.size_bytes -= key_cost(key) + cost
+    return PyDict_DelItem(<object>found.keys, key)
+
+
+cdef inline Py_ssize_t key_cost(object key) noexcept:
+    """Mirror keyspace/values.key_cost."""
+    return (PyBytes_GET_SIZE(key) + 48) & -16
 
 
 cdef inline Py_ssize_t string_cost(PyObject* value) noexcept:
-    """Do what keyspace/values.cost_of does for strings; -1 for other kinds."""
+    """Mirror keyspace/values.cost_of for bytes, int and bytearray; return -1 for other types."""
     if PyBytes_CheckExact(<object>value):
         return (PyBytes_GET_SIZE(<object>value) + 48) & -16
     if PyLong_CheckExact(<object>value):
@@ -37,7 +143,7 @@ cdef inline Py_ssize_t string_cost(PyObject* value) noexcept:
 
 
 cdef inline const uint8_t* bytes_of(object text) except NULL:
-    """Return where the bytes of a bytes or a bytearray lie. A typed memoryview takes seconds more to compile."""
+    """Return the buffer of a bytes or bytearray object. A typed memoryview would add seconds of compile time."""
     if PyByteArray_CheckExact(text):
         return <const uint8_t*>PyByteArray_AS_STRING(text)
     return <bytes?>text

@@ -1,11 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""What a database does for one key in the usual case, for compiled commands: find it, store it, give it a deadline.
+"""The compiled write interface of a database: the functions that are not inlined in database_compiled.pxd.
 
-A case is usual if the database is no fork, the key has not expired, and nobody has to be told of its change.
-The Python twins are the methods of Database and ExpiryIndex. Rare steps call them.
-
-Guarantees: the same state and the same accounts as the twins.
-Leaves to the caller: ``find`` and ``is_unheard`` before a change, and counting it in ``Database.changes``.
+See the .pxd file for how to use them. The Python fallbacks are the methods of Database and ExpiryIndex.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING
@@ -14,17 +10,14 @@ from cpython.long cimport PyLong_AsLongLong
 from libc.stdint cimport uint8_t, uint16_t, uint64_t
 from libc.string cimport memchr, memcmp
 
-from kvservice.keyspace import database, expiry
-from kvservice.keyspace.database import NO_EXPIRY_TIMES, Database
-
-cdef extern from "Python.h":
-    PyObject* dict_item "PyDict_GetItemWithError"(PyObject* keys, PyObject* key) except? NULL
+from kvservice.keyspace import database, expiry_index
+from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
 
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
-cdef int NEAR_BITS = expiry.NEAR_BITS
-cdef int FAR_BITS = expiry.FAR_BITS
-cdef uint32_t PIECES = expiry.PIECES
-cdef Py_ssize_t CHUNK_KEYS_MAX = expiry.CHUNK_KEYS_MAX
+cdef int NEAR_BITS = expiry_index.NEAR_BITS
+cdef int FAR_BITS = expiry_index.FAR_BITS
+cdef uint32_t PIECES = expiry_index.PIECES
+cdef Py_ssize_t CHUNK_KEYS_MAX = expiry_index.CHUNK_KEYS_MAX
 cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
 
 
@@ -112,101 +105,132 @@ cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept:
 
 
 cdef bint find(object db, bytes key, Found* found) except -1:
-    """Look a key up; return False for a fork, and for a key whose deadline has passed."""
+    """Look a key up. Return False for a fork and for a key whose expiry time has passed: those need Python."""
     if type(db) is not Database:
         return False
-    found.slot = slot_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
-    keys = (<list>db.values)[found.slot]
-    found.value = dict_item(<PyObject*>keys, <PyObject*>key)
-    found.deadline = NULL
-    if found.value == NULL:
-        return True
-    deadlines = (<list>db.expires)[found.slot]
-    if deadlines is not None:
-        found.deadline = dict_item(<PyObject*>deadlines, <PyObject*>key)
-    return found.deadline == NULL or PyLong_AsLongLong(<object>found.deadline) > <long long>db.clock.now_ms
+    cdef unsigned slot = slot_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+    look_up(<list>db.values, <list>db.expires, slot, key, found)
+    return found.expiry == NULL or PyLong_AsLongLong(<object>found.expiry) > <long long>db.clock.now_ms
 
 
 cdef bint is_of_interest(object interest, bytes key) except -1:
-    """Tell whether a key is among those of an Interest (keyspace/listeners)."""
+    """Return whether a key matches an Interest (keyspace/listeners)."""
     for keys in <tuple>(<tuple>interest)[0]:
         if PyDict_Contains(keys, key):
             return True
     return has_prefix(<tuple>(<tuple>interest)[1], PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
 
 
-cdef bint is_unheard(object db, bytes key) except -1:
-    """Tell whether a key may change without a word to a snapshot, a watch or a listener."""
+cdef bint is_unobserved(object db, bytes key) except -1:
+    """Return whether a key can change without notifying a snapshot, a watcher or a subscriber."""
     saver = db.saver
     return saver is None or (saver is db.watches and db.notifications is None and not is_of_interest(saver.interest, key))
 
 
-cdef int store(object db, const Found* found, bytes key, object value) except -1:
-    """Do what Database.store does for a string."""
-    cdef dict keys = (<list>db.values)[found.slot]
-    cdef Py_ssize_t growth = string_cost(<PyObject*>value)
-    if found.value == NULL:
-        if not 0 < len(keys) < <Py_ssize_t>database.SPARSE_MAX or db.order is not None:
-            db.store(found.slot, key, value)
-            return 0
-        db.key_count += 1
-        growth += (PyBytes_GET_SIZE(key) + 48) & -16
-    elif string_cost(found.value) < 0:
-        db.store(found.slot, key, value)
-        return 0
-    else:
-        growth -= string_cost(found.value)
-    if growth:
-        db.bytes_used += growth
-    keys[key] = value
-    return 0
+cdef Py_ssize_t unindexed_keys_max(object db) except -1:
+    """Return the number of keys below which a slot is in no index; 0 while the sorted index covers all keys."""
+    return database.SPARSE_MAX if db.order is None else 0
 
 
-cdef int set_expiry(object db, const Found* found, bytes key, long long deadline_ms) except -1:
-    """Do what Database.set_expiry does. The key is stored; ``found`` may be of the moment before."""
+cdef PyObject* allocate_slot(object db, unsigned slot) except NULL:
+    """Return the dict of an empty slot, after replacing the shared EMPTY_SLOT. This may replace ``db.values``."""
+    if db.values is NO_VALUES:
+        db.values = NO_VALUES.copy()
+    cdef list values = db.values
+    if values[slot] is EMPTY_SLOT:
+        values[slot] = {}
+    return list_item(<PyObject*>values, slot)
+
+
+cdef int set_expiry(object db, object saver, Pending* pending, Found* found, bytes key, long long expiry_ms) except -1:
+    """Set the expiry time of a stored key, as ``Database.set_expiry`` does. ``found`` may predate its ``store``."""
     cdef list expires = db.expires
-    cdef dict keys, deadlines
+    cdef dict keys, expiry_times
     if expires is NO_EXPIRY_TIMES or db.order is not None:
-        db.set_expiry(key, deadline_ms)
-        db.changes -= 1
+        db.set_expiry(key, expiry_ms)
+        pending.changes -= 1  # The Python method counts a change, and so does our caller.
         return 0
+    if saver is not None:
+        saver.save_before(found.slot)
     if found.value != NULL:
-        # All three dicts shall hold one object as the key.
-        keys = (<list>db.values)[found.slot]
+        # Reinsert the key, so that ``values``, ``expires`` and the expiry index share one key object.
+        keys = <dict>found.keys
         keys[key] = keys.pop(key)
-    deadlines = expires[found.slot]
-    if deadlines is None:
-        deadlines = expires[found.slot] = {}
+    expiry_times = expires[found.slot]
+    if expiry_times is None:
+        expiry_times = expires[found.slot] = {}
     index = db.expiry
-    if found.deadline == NULL:
-        db.expiry_count += 1
-        db.bytes_used += EXPIRY_BYTES
+    if found.expiry == NULL:
+        pending.expiry_times += 1
+        pending.size_bytes += EXPIRY_BYTES
     else:
-        unschedule(index, key, deadlines.pop(key))
-    cdef object deadline = deadline_ms
-    deadlines[key] = deadline
-    cdef dict bucket = _bucket_of(index, key, deadline_ms, True)
+        _unschedule(index, key, expiry_times.pop(key))
+    cdef object expiry = expiry_ms
+    expiry_times[key] = expiry
+    cdef dict bucket = _bucket_of(index, key, expiry_ms, True)
     if bucket is None:
-        index.add(key, deadline)
+        index.add(key, expiry)
     else:
-        bucket[key] = deadline
+        bucket[key] = expiry
     return 0
 
 
-cdef int unschedule(object index, bytes key, long long deadline_ms) except -1:
-    """Do what ExpiryIndex.discard does."""
-    cdef dict bucket = _bucket_of(index, key, deadline_ms, False)
-    # The last key of a dict takes the dict along, and a key that moves between the rims is rare.
+cdef int remove_expiry(object db, object saver, Pending* pending, Found* found, object key) except -1:
+    """Remove the expiry time of a key that has one, as ``Database.remove_expiry`` does."""
+    cdef dict expiry_times = <dict>found.expiry_times
+    found.expiry = NULL
+    if len(expiry_times) == 1:
+        # The slot's dict is dropped with its last key.
+        db.remove_expiry(found.slot, key)
+        return 0
+    if saver is not None:
+        saver.save_before(found.slot)
+    _unschedule(db.expiry, key, expiry_times.pop(key))
+    pending.expiry_times -= 1
+    pending.size_bytes -= EXPIRY_BYTES
+    return 0
+
+
+cdef int commit(object db, Pending* pending) except -1:
+    """Add the pending counts to the counters of the database, and reset them."""
+    if pending.changes:
+        db.changes += pending.changes
+    if pending.keys:
+        db.key_count += pending.keys
+    if pending.expiry_times:
+        db.expiry_count += pending.expiry_times
+    if pending.size_bytes:
+        db.bytes_used += pending.size_bytes
+    pending[0] = nothing_pending()
+    return 0
+
+
+cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1:
+    """Finish the change of a stored, unobserved collection that is not empty, as ``Database.closed`` does."""
+    db.changes += changes
+    db.bytes_used += growth_bytes
+    if db.waits is not None:
+        db.waits.filled(db.index, key)
+    return 0
+
+
+# -- the expiry index ----------------------------------------------------------------------------------------------
+
+
+cdef int _unschedule(object index, bytes key, long long expiry_ms) except -1:
+    """Mirror ExpiryIndex.discard."""
+    cdef dict bucket = _bucket_of(index, key, expiry_ms, False)
+    # Python handles the rare cases: the last key of a bucket, and a key that has not moved to the near wheel yet.
     if bucket is None or len(bucket) == 1 or bucket.pop(key, None) is None:
-        index.discard(key, deadline_ms)
+        index.discard(key, expiry_ms)
     return 0
 
 
-cdef dict _bucket_of(object index, bytes key, long long deadline_ms, bint is_new):
+cdef dict _bucket_of(object index, bytes key, long long expiry_ms, bint is_new):
     """Return the dict of the expiry index that a key goes into, or is most likely in; None if there is none."""
-    cdef bint is_near = deadline_ms >> FAR_BITS <= <long long>index.turned
+    cdef bint is_near = expiry_ms >> FAR_BITS <= <long long>index.turned
     rim = index.near if is_near else index.far
-    cdef object number = deadline_ms >> (NEAR_BITS if is_near else FAR_BITS)
+    cdef object number = expiry_ms >> (NEAR_BITS if is_near else FAR_BITS)
     cdef dict bucket = (<dict>rim.buckets).get(number)
     if bucket is None or (len(bucket) < CHUNK_KEYS_MAX if is_new else key in bucket):
         return bucket

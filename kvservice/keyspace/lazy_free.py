@@ -18,7 +18,7 @@ from sys import getrefcount
 from typing import Final, cast
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.expiry import ExpiryIndex, Rim
+from kvservice.keyspace.expiry_index import ExpiryIndex, Rim
 from kvservice.keyspace.values import Value
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
 
@@ -69,6 +69,11 @@ def waiting_keys(databases: Sequence[Database]) -> int:
     return flushed + sum(len(db.dropped) for db in databases)
 
 
+def reset_freed_count(db: Database) -> None:
+    """Reset ``lazyfreed_objects`` of INFO, which is ``flushed_keys`` minus the keys that are still waiting."""
+    db.flushed_keys = waiting_keys([db])
+
+
 def has_waste(db: Database) -> bool:
     """Tell whether there is something to free."""
     return bool(db.retired or db.dropped)
@@ -98,7 +103,7 @@ def _keep_large(db: Database, values: Iterable[Value]) -> None:
     """Put the large collections among some flushed values with those that are freed in slices."""
     if not COLLECTIONS.isdisjoint(map(type, values)):
         collections = [cast("Collection", value) for value in values if type(value) in COLLECTIONS]
-        db.dropped += [value for value in collections if value.cost > LARGE_BYTES]
+        db.free_lazily([value for value in collections if value.cost > LARGE_BYTES])
 
 
 def _reap(db: Database, budget: int, kept: LongValues | None) -> int:

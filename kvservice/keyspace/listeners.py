@@ -6,10 +6,10 @@ Leaves to the caller: taking away who listens no more (state_machine/machine, st
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import Generic, NamedTuple, Protocol, TypeVar
 
-if TYPE_CHECKING:
-    from kvservice.keyspace.database import Database
+Db = TypeVar("Db", contravariant=True)
+"""Always ``Database``. It is a type parameter because keyspace/database imports this module."""
 
 
 class SlotSaver(Protocol):
@@ -27,7 +27,7 @@ class Interest(NamedTuple):
     prefixes: tuple[bytes, ...] = ()
 
 
-class KeyWatches(SlotSaver, Protocol):
+class KeyWatches(SlotSaver, Protocol[Db]):
     """Those who watch keys (tables/watched_keys, clients/tracking). Their ``save_before`` does nothing."""
 
     interest: Interest
@@ -39,14 +39,14 @@ class KeyWatches(SlotSaver, Protocol):
     def expired_removed(self, index: int, key: bytes) -> None:
         """Learn that this node has removed a key because its deadline had passed."""
 
-    def emptied(self, db: Database) -> None:
+    def emptied(self, db: Db) -> None:
         """Learn that a database is about to lose all keys."""
 
-    def swapped(self, left: Database, right: Database) -> None:
+    def swapped(self, left: Db, right: Db) -> None:
         """Learn that two databases are about to exchange their keys."""
 
 
-class KeyWaits(Protocol):
+class BlockedClientListener(Protocol[Db]):
     """Those who wait for keys to be filled (state_machine/tables/blocked_clients)."""
 
     def filled(self, index: int, key: bytes) -> None:
@@ -58,7 +58,7 @@ class KeyWaits(Protocol):
     def emptied(self, index: int) -> None:
         """Learn that a database has lost all keys."""
 
-    def swapped(self, left: Database, right: Database) -> None:
+    def swapped(self, left: Db, right: Db) -> None:
         """Learn that two databases have exchanged their keys."""
 
 
@@ -74,10 +74,10 @@ class Savers:
             saver.save_before(slot)
 
 
-class Watchers:
+class Watchers(Generic[Db]):
     """Several who hear of changes at one time."""
 
-    def __init__(self, *watchers: KeyWatches) -> None:
+    def __init__(self, *watchers: KeyWatches[Db]) -> None:
         self._watchers = watchers
         self.interest = Interest(
             tuple(keys for each in watchers for keys in each.interest.keys),
@@ -97,31 +97,31 @@ class Watchers:
         for watcher in self._watchers:
             watcher.expired_removed(index, key)
 
-    def emptied(self, db: Database) -> None:
+    def emptied(self, db: Db) -> None:
         """Tell each."""
         for watcher in self._watchers:
             watcher.emptied(db)
 
-    def swapped(self, left: Database, right: Database) -> None:
+    def swapped(self, left: Db, right: Db) -> None:
         """Tell each."""
         for watcher in self._watchers:
             watcher.swapped(left, right)
 
 
-class KeyEventListener(Protocol):
+class KeyEventListener(Protocol[Db]):
     """Those who listen to what happens to keys (state_machine/tables/notifications)."""
 
-    def changing(self, db: Database, key: bytes) -> None:
+    def changing(self, db: Db, key: bytes) -> None:
         """Learn that a key is about to change, or has changed in place."""
 
-    def came(self, db: Database, key: bytes) -> None:
+    def came(self, db: Db, key: bytes) -> None:
         """Learn that a key is new."""
 
-    def remove_expired(self, db: Database, slot: int, key: bytes) -> None:
+    def remove_expired(self, db: Db, slot: int, key: bytes) -> None:
         """Remove a key whose deadline has passed, and say so."""
 
-    def happened(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
+    def happened(self, db: Db, kind: bytes, name: bytes, key: bytes) -> None:
         """Learn of an event of a class (keyspace/events)."""
 
-    def emptied(self, db: Database) -> None:
+    def emptied(self, db: Db) -> None:
         """Learn that a database has lost all keys."""

@@ -13,7 +13,7 @@ are not counted.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Sized
 from sys import getsizeof
 from typing import Final
 
@@ -94,15 +94,14 @@ def shard_keys(db: Database, shard: int) -> int:
 
 
 def shrink(db: Database, shard: int) -> None:
-    """Replace the dicts of a shard that are mostly empty. No command and no running snapshot can tell."""
+    """Replace the mostly empty dicts of a slot range with compact copies."""
     first = shard * SLOTS_PER_SHARD
     for slot in range(first, first + SLOTS_PER_SHARD):
-        keys = db.values[slot]
-        if getsizeof(keys) > SHRINK_BYTES_MIN + EMPTY_ENTRY_BYTES * len(keys):
-            db.values[slot] = dict(keys)
-        deadlines = db.expires[slot]
-        if deadlines and getsizeof(deadlines) > SHRINK_BYTES_MIN + EMPTY_ENTRY_BYTES * len(deadlines):
-            db.expires[slot] = dict(deadlines)
+        db.shrink_slot(slot, _is_oversized)
+
+
+def _is_oversized(keys: Sized) -> bool:
+    return getsizeof(keys) > SHRINK_BYTES_MIN + EMPTY_ENTRY_BYTES * len(keys)
 
 
 def shard_bytes(db: Database, shard: int) -> int:

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.sparse_string import SparseString
 
 NO_BOUND: Final = 1 << 62
@@ -33,6 +32,6 @@ class Overflow:
     def shrink(db: Database, keys: Iterable[bytes]) -> None:
         """Keep the strings at some keys in less memory, where that can be done."""
         for key in keys:
-            value = db.values[slot_of(key)].get(key)
+            value = db.peek(key)
             if type(value) is bytearray and (sparse := SparseString.of(value)) is not None:
                 db.exchange(key, sparse)

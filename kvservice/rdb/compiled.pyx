@@ -13,7 +13,9 @@ from cpython.object cimport PyObject
 from libc.math cimport signbit
 from libc.stdint cimport int64_t, uint8_t, uint16_t, uint32_t, uint64_t
 from libc.string cimport memcmp, memcpy
-from kvservice.keyspace.database_compiled cimport Found, set_expiry, slot_at, string_cost
+from kvservice.keyspace.database_compiled cimport (
+    Found, Pending, commit, look_up, nothing_pending, set_expiry, slot_at, store, string_cost,
+)
 
 from kvservice import structures
 from kvservice.rdb.lzf import compress, expanded
@@ -21,7 +23,7 @@ from kvservice.keyspace import database
 from kvservice.keyspace.pausing import pause
 
 cdef object Hash = structures.Hash, List = structures.List, Set = structures.Set, SortedSet = structures.SortedSet
-cdef object EMPTY_SLOT = database.EMPTY_SLOT, NO_VALUES = database.NO_VALUES, NO_EXPIRY_TIMES = database.NO_EXPIRY_TIMES
+cdef object NO_VALUES = database.NO_VALUES, NO_EXPIRY_TIMES = database.NO_EXPIRY_TIMES
 
 cdef enum:  # types of values, and of the nodes of a list, as in rdb_values.py
     SET = 2

@@ -1,41 +1,36 @@
-# The keys of an import go into a database, with the state and the accounts that Database.set and set_expiry leave.
-# Part of rdb_compiled.pyx. The twin is in importing.py, and it gets every key that is refused, expired or unusual.
+# Stores the keys of an import through the compiled write interface (keyspace/database_compiled.pxd). Included by
+# compiled.pyx. The Python fallback in commands/internal/importing.py gets each key that is refused, expired or rare.
 #
-# Most of the time is spent waiting for memory, because each key lies in another of 16,384 dicts. So the processor is
-# asked for the dicts of some keys at once, as in state_machine/fast_path.pyx.
+# Most of the time goes to cache misses, because each key lands in a different one of 16,384 dicts. So the dicts of
+# several keys are prefetched together, as in state_machine/fast_path.pyx.
 
 cdef extern from *:
     """
-    #define redan_ask_for(place) __builtin_prefetch(place)
-    /* The head and the index of a dict's table. A hint for a wrong address does no harm. */
-    static inline void redan_ask_for_table(PyObject *keys) {
+    #define redan_prefetch(place) __builtin_prefetch(place)
+    /* The header and index of a dict's hash table. Prefetching a wrong address is harmless. */
+    static inline void redan_prefetch_table(PyObject *keys) {
         if (keys == Py_None) return;
         const char *table = (const char *)((PyDictObject *)keys)->ma_keys;
         for (int line = 0; line < 3; line++) __builtin_prefetch(table + 64 * line);
     }
     """
-    void redan_ask_for(const void* place) noexcept
-    void redan_ask_for_table(PyObject* keys) noexcept
+    void redan_prefetch(const void* place) noexcept
+    void redan_prefetch_table(PyObject* keys) noexcept
 
 cdef enum:
     GROUP = 32
 
 
-cdef inline Py_ssize_t _cost_of(object value) except -1:
-    cdef Py_ssize_t cost = string_cost(<PyObject*>value)
-    return cost if cost >= 0 else value.cost
-
-
 cdef class Storing:
-    """Stores the keys of one command in a Database that nobody watches, waits for or keeps in order."""
+    """Stores the keys of one command in a Database with no watchers, blocked clients or sorted index."""
 
     cdef object db, saver
     cdef list values, expires
     cdef _Limits limits
     cdef bint replaces
     cdef int64_t now_ms, hold_ms, held_span_ms
-    cdef Py_ssize_t key_bytes_max, sparse_max
-    cdef Py_ssize_t changes, keys_added, bytes_added  # not yet in the accounts of the database
+    cdef Py_ssize_t key_bytes_max
+    cdef Pending pending
 
     def __init__(
         self, db, thresholds, tuple node_limits, Py_ssize_t key_bytes_max, bint replaces, int64_t hold_ms,
@@ -45,10 +40,10 @@ cdef class Storing:
         self.limits = _limits_of(thresholds, node_limits)
         self.key_bytes_max, self.replaces = key_bytes_max, replaces
         self.hold_ms, self.held_span_ms = hold_ms, held_span_ms
-        self.sparse_max = database.SPARSE_MAX
+        self.pending = nothing_pending()
 
-    def store(self, list keys, bint are_texts, twin) -> None:
-        """Store one of the lists of rdb_file.keys_in, in its order; call ``twin`` for each key that is left to it."""
+    def store(self, list keys, bint are_texts, fallback) -> None:
+        """Store one of the lists from ``file.keys_in``, in order; call ``fallback`` for each key that needs Python."""
         cdef unsigned[GROUP] slots
         cdef Py_ssize_t first, at, count
         cdef bytes name
@@ -60,38 +55,29 @@ cdef class Storing:
                 for at in range(count):
                     name = (<tuple?>keys[first + at])[1]
                     slots[at] = slot_at(PyBytes_AS_STRING(name), PyBytes_GET_SIZE(name))
-                    redan_ask_for(<const char*>PyList_GET_ITEM(self.values, slots[at]) + 16)
-                    redan_ask_for(<const char*>PyList_GET_ITEM(self.expires, slots[at]) + 16)
+                    redan_prefetch(<const char*>PyList_GET_ITEM(self.values, slots[at]) + 16)
+                    redan_prefetch(<const char*>PyList_GET_ITEM(self.expires, slots[at]) + 16)
                 for at in range(count):
-                    redan_ask_for_table(PyList_GET_ITEM(self.values, slots[at]))
-                    redan_ask_for_table(PyList_GET_ITEM(self.expires, slots[at]))
+                    redan_prefetch_table(PyList_GET_ITEM(self.values, slots[at]))
+                    redan_prefetch_table(PyList_GET_ITEM(self.expires, slots[at]))
                 for at in range(count):
                     key = keys[first + at]
                     if not self._store(slots[at], key[0], key[1], key[2], are_texts):
-                        self._account()
-                        twin(*key)
-                        # The first key, and the first deadline, give the database lists of its own.
+                        commit(self.db, &self.pending)
+                        fallback(*key)
+                        # The first key and the first expiry time of a database replace its shared lists.
                         self.values, self.expires = self.db.values, self.db.expires
         finally:
-            self._account()
+            commit(self.db, &self.pending)
 
-    cdef int _account(self) except -1:
-        if self.changes:
-            self.db.changes += self.changes
-            self.db.key_count += self.keys_added
-            self.db.bytes_used += self.bytes_added
-            self.changes = self.keys_added = self.bytes_added = 0
-        return 0
-
-    cdef bint _store(self, unsigned slot, object deadline, bytes name, bytes content, bint is_text) except -1:
-        """Store a key, or leave all keys as they are and return False."""
-        cdef dict keys = self.values[slot]
-        cdef Py_ssize_t size = len(keys)
-        cdef int64_t number = 0
-        if size >= self.sparse_max or len(name) > self.key_bytes_max or self.values is NO_VALUES:
+    cdef bint _store(self, unsigned slot, object expiry, bytes name, bytes content, bint is_text) except -1:
+        """Store a key, or change nothing and return False."""
+        cdef Found found
+        cdef int64_t number = 0, expiry_ms
+        if len(name) > self.key_bytes_max or self.values is NO_VALUES:
             return False
-        if deadline is not None:
-            if self.expires is NO_EXPIRY_TIMES or (not self.hold_ms and <int64_t>deadline <= self.now_ms):
+        if expiry is not None:
+            if self.expires is NO_EXPIRY_TIMES or (not self.hold_ms and <int64_t>expiry <= self.now_ms):
                 return False
         if is_text:
             value = content
@@ -104,32 +90,18 @@ cdef class Storing:
                 return False
             if value is None:
                 return False
-        if self.saver is not None:
-            self.saver.save_before(slot)
-        if keys is EMPTY_SLOT:
-            keys = self.values[slot] = {}
-        old = keys.setdefault(name, value)
-        if len(keys) == size:
-            return self.replaces and deadline is None and self._replace(slot, name, old, value)
-        self.changes += 1
-        self.keys_added += 1
-        self.bytes_added += ((len(name) + 48) & -16) + _cost_of(value)
-        if deadline is not None:
-            self._add_deadline(slot, name, deadline)
-        return True
-
-    cdef bint _replace(self, unsigned slot, bytes name, object old, object value) except -1:
-        """Put a value in the place of a string without a deadline; return False for any other."""
-        if string_cost(<PyObject*>old) < 0 or name in (self.expires[slot] or ()):
+        look_up(self.values, self.expires, slot, name, &found)
+        # An existing key is replaced here only if it is a string, and neither the old nor the new key expires.
+        if found.value != NULL and not (
+            self.replaces and expiry is None and found.expiry == NULL and string_cost(found.value) >= 0
+        ):
             return False
-        (<dict>self.values[slot])[name] = value
-        self.changes += 1
-        self.bytes_added += _cost_of(value) - _cost_of(old)
+        store(self.db, self.saver, &self.pending, &found, name, value)
+        self.pending.changes += 1
+        if expiry is not None:
+            expiry_ms = expiry
+            if self.hold_ms and expiry_ms < self.held_span_ms:
+                expiry_ms = self.hold_ms + max(<int64_t>0, expiry_ms)
+            set_expiry(self.db, self.saver, &self.pending, &found, name, expiry_ms)
+            self.pending.changes += 1
         return True
-
-    cdef int _add_deadline(self, unsigned slot, bytes name, int64_t deadline_ms) except -1:
-        cdef Found absent = Found(slot, NULL, NULL)
-        if self.hold_ms and deadline_ms < self.held_span_ms:
-            deadline_ms = self.hold_ms + max(<int64_t>0, deadline_ms)
-        self.changes += 1
-        return set_expiry(self.db, &absent, name, deadline_ms)

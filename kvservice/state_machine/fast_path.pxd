@@ -2,6 +2,7 @@
 
 from cpython.object cimport PyObject
 from libc.stdint cimport uint32_t
+from kvservice.keyspace.database_compiled cimport Pending
 from kvservice.state_machine.spec_table cimport Buffer, Command, SpecTable
 
 
@@ -17,11 +18,7 @@ cdef class FastPath:
     cdef long long _news_ms
     cdef long long _now_ms
     cdef long long _stamp_ms
-    cdef Py_ssize_t _sparse_max
-    cdef Py_ssize_t _changes
-    cdef Py_ssize_t _keys_added
-    cdef Py_ssize_t _bytes_added
-    cdef Py_ssize_t _deadlines_dropped
+    cdef Pending _pending
     cdef Py_ssize_t hits
     cdef Py_ssize_t misses
     cdef object _access
@@ -40,7 +37,6 @@ cdef class FastPath:
     cdef void _ask_for_tables(self, const unsigned* slots, Py_ssize_t count) noexcept
     cdef int _take_lists(self) except -1
     cdef bint _is_watched(self, object key) except -1
-    cdef int _forget(self, unsigned slot, object key) except -1
     cdef bint _delete(self, unsigned slot, object key) except -1
     cdef int _follow_use(self, long long wall_clock_ms) except -1
     cdef int _gets(self, const Command* commands, const unsigned* slots, int count, Buffer* out, int protocol) except -1

@@ -16,21 +16,29 @@ Leaves to the caller: reads whose deadline has passed on the wall clock alone, a
 
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
-from cpython.dict cimport PyDict_DelItem, PyDict_GetItemWithError, PyDict_SetItem, PyDict_Size
 from cpython.list cimport PyList_GET_ITEM
 from cpython.long cimport PyLong_AsLongLong, PyLong_CheckExact
 from cpython.object cimport PyObject
 from libc.stdint cimport uint32_t, uint64_t
 from libc.string cimport memcpy
-from kvservice.keyspace import database
 from kvservice.keyspace.database_compiled cimport (
+    Found,
+    commit,
     crc32_at,
+    dict_item,
+    dict_size,
     has_prefix,
     is_of_interest,
+    is_unindexed,
+    list_item,
+    look_up,
+    nothing_pending,
+    remove,
+    remove_expiry,
     slot_at,
     spells_integer,
+    store as store_key,
     string_cost,
-    unschedule,
 )
 from kvservice.state_machine.spec_table cimport (
     CALL,
@@ -61,10 +69,6 @@ cdef extern from *:
     void redan_prefetch(const void* place) noexcept nogil
     const char* redan_table_of(PyObject* keys) noexcept nogil
 
-cdef extern from "Python.h":
-    PyObject* list_item "PyList_GET_ITEM"(PyObject* items, Py_ssize_t at) noexcept nogil
-    PyObject* dict_item "PyDict_GetItemWithError"(PyObject* keys, PyObject* key) except? NULL
-
 cdef enum:
     GROUP = 64
     NO_USE = -1  # in place of the time: the use of keys is not noted
@@ -72,7 +76,6 @@ cdef enum:
 cdef size_t OUT_BYTES_MAX = 1024 * 1024
 """More replies than this are left to the twin, which keeps values and not their copies."""
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
-cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
 
 
 # -- values --------------------------------------------------------------------------------------------------------
@@ -119,11 +122,10 @@ cdef class FastPath:
 
     cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1:
         self._db = db
-        self._sparse_max = database.SPARSE_MAX
         self._now_ms = now_ms
         self._stamp_ms = stamp_ms
-        self.hits = self.misses = self._changes = self._keys_added = self._bytes_added = 0
-        self._deadlines_dropped = 0
+        self.hits = self.misses = 0
+        self._pending = nothing_pending()
         self._access = db.access if wall_clock_ms != NO_USE else None
         if self._access is not None:
             self._follow_use(wall_clock_ms)
@@ -150,52 +152,27 @@ cdef class FastPath:
             self._notifications = db.notifications
             if self._saver is db.watches:
                 self._saver = None
-        if db.order is not None:
-            # Keys that come and go are left to `Database`, as they are where slots are full.
-            self._sparse_max = 0
+        self._pending.unindexed_max = -1
         return 0
 
     cdef bint _is_watched(self, object key) except -1:
         return self._interest is not None and is_of_interest(self._interest, key)
 
-    cdef int _forget(self, unsigned slot, object key) except -1:
-        """Do what Database.remove_expiry does for a key that has one."""
-        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
-        if PyDict_Size(<object>deadlines) == 1:
-            self._db.remove_expiry(slot, key)
-            return 0
-        if self._saver is not None:
-            self._saver.save_before(slot)
-        unschedule(self._db.expiry, key, (<dict>deadlines).pop(key))
-        self._deadlines_dropped += 1
-        return 0
-
     cdef bint _delete(self, unsigned slot, object key) except -1:
-        """Do what Database.delete does where every deadline is judged by the stamp."""
-        cdef PyObject* keys = list_item(<PyObject*>self._values, slot)
-        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
-        cdef PyObject* deadline = NULL
-        cdef PyObject* value = dict_item(keys, <PyObject*>key)
-        cdef Py_ssize_t cost
-        if value == NULL:
+        """Mirror ``Database.delete`` while an entry is applied, when only the log's timestamp expires keys."""
+        cdef Found found
+        look_up(self._values, self._expires, slot, key, &found)
+        if found.value == NULL:
             return False
-        cost = string_cost(value)
-        if deadlines != <PyObject*>None:
-            deadline = dict_item(deadlines, <PyObject*>key)
         if self._notifications is not None or self._is_watched(key):
             return self._db.delete(key)
-        if cost < 0 or PyDict_Size(<object>keys) >= self._sparse_max or (
-            deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._stamp_ms
+        # Python also handles collections, which clients may be blocked on, indexed slots and expired keys.
+        if string_cost(found.value) < 0 or not is_unindexed(self._db, &self._pending, &found) or (
+            found.expiry != NULL and PyLong_AsLongLong(<object>found.expiry) <= self._stamp_ms
         ):
             return self._db.delete(key)
-        if deadline != NULL:
-            self._forget(slot, key)
-        if self._saver is not None:
-            self._saver.save_before(slot)
-        PyDict_DelItem(<object>keys, key)
-        self._keys_added -= 1
-        self._bytes_added -= cost + ((PyBytes_GET_SIZE(key) + 48) & -16)
-        self._changes += 1
+        remove(self._db, self._saver, &self._pending, &found, key)
+        self._pending.changes += 1
         return True
 
     cdef int _follow_use(self, long long wall_clock_ms) except -1:
@@ -215,16 +192,7 @@ cdef class FastPath:
         return 0
 
     cdef int finish(self) except -1:
-        db = self._db
-        if self._changes:
-            db.changes += self._changes
-        if self._keys_added:
-            db.key_count += self._keys_added
-        if self._deadlines_dropped:
-            db.expiry_count -= self._deadlines_dropped
-            db.bytes_used -= self._deadlines_dropped * EXPIRY_BYTES
-        if self._bytes_added:
-            db.bytes_used += self._bytes_added
+        commit(self._db, &self._pending)
         if self._access is not None:
             PyBuffer_Release(&self._cells)
             self._access = None
@@ -366,32 +334,24 @@ cdef class FastPath:
 
     cdef int _set(self, unsigned slot, object key, object value) except -1:
         """Do what Database.set does."""
-        cdef PyObject* keys = list_item(<PyObject*>self._values, slot)
-        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
-        cdef PyObject* old = NULL
-        cdef PyObject* deadline = NULL if deadlines == <PyObject*>None else dict_item(deadlines, <PyObject*>key)
-        cdef Py_ssize_t size = PyDict_Size(<object>keys), cost_before = 0
-        cdef bint is_usual = not (self._is_watched(key) or (self._notifications is not None and self._is_news(key, deadline)))
-        if is_usual:
-            if deadline != NULL:
-                self._forget(slot, key)
-            old = dict_item(keys, <PyObject*>key)
-            if old == NULL:
-                is_usual = 0 < size < self._sparse_max
+        cdef Found found
+        look_up(self._values, self._expires, slot, key, &found)
+        cdef bint is_fast = not (
+            self._is_watched(key) or (self._notifications is not None and self._is_news(key, found.expiry))
+        )
+        if is_fast:
+            if found.expiry != NULL:
+                remove_expiry(self._db, self._saver, &self._pending, &found, key)
+            if found.value != NULL:
+                is_fast = string_cost(found.value) >= 0
             else:
-                cost_before = string_cost(old)
-                is_usual = cost_before >= 0
-        if is_usual:
-            if self._saver is not None:
-                self._saver.save_before(slot)
+                # The first key of a slot may replace ``db.values``, which this object has cached.
+                is_fast = dict_size(found.keys) > 0 and is_unindexed(self._db, &self._pending, &found)
+        if is_fast:
             if self._add_set is not None:
-                self._add_set(self._db.index, key, value, None if old == NULL else <object>old)
-            if old == NULL:
-                self._keys_added += 1
-                self._bytes_added += (PyBytes_GET_SIZE(key) + 48) & -16
-            self._bytes_added += string_cost(<PyObject*>value) - cost_before
-            PyDict_SetItem(<object>keys, key, value)
-            self._changes += 1
+                self._add_set(self._db.index, key, value, None if found.value == NULL else <object>found.value)
+            store_key(self._db, self._saver, &self._pending, &found, key, value)
+            self._pending.changes += 1
         else:
             self._db.set(key, value)
             self._take_lists()

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 from kvservice.keyspace.database import EMPTY_SLOT, Clock, Database
-from kvservice.keyspace.expiry import ExpiryIndex
+from kvservice.keyspace.expiry_index import ExpiryIndex
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.value_types import type_of
 from kvservice.keyspace.values import Value

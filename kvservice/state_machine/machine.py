@@ -67,7 +67,7 @@ class Machine:
         self._watches.on_use = self._versions.on_use = self.notifications.table.on_use = self._join_savers
         self.digests = StateDigests(self.databases, self.once, self.tables, table.find_any)
         self.serving = ReadyKeys(self.context, table, self.digests)
-        self._followers: list[KeyWatches] = []
+        self._followers: list[KeyWatches[Database]] = []
         """Parts of this node that want to hear of changes."""
         self.on_replaced: Callable[[], None] = lambda: None
         """Told when the keys were replaced by others: changes were not heard of."""
@@ -161,7 +161,7 @@ class Machine:
             database.saver = saver
             database.watches, database.notifications = watches, notifications
 
-    def follow(self, watcher: KeyWatches, *, is_on: bool) -> None:
+    def follow(self, watcher: KeyWatches[Database], *, is_on: bool) -> None:
         """Tell a part of this node what commands do to keys from now on, or no more."""
         if is_on != (watcher in self._followers):
             self._followers = [each for each in self._followers if each is not watcher] + [watcher] * is_on

@@ -18,7 +18,6 @@ from typing import Final
 
 from kvservice.errors import RepliesTooLarge, WriteReplyDropped
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import ErrorReply, Reply, Status
 from kvservice.protocol.reply_size import SHARED_BYTES_MIN, memory_of, size_of
 from kvservice.protocol.table import Args
@@ -58,7 +57,7 @@ class ReplyBudget:
         """Count the reply of a command, unless it is the very string that the database holds; hot."""
         size = size_of(reply)
         if size >= SHARED_BYTES_MIN:
-            if type(reply) is bytes and len(args) > 1 and db.values[slot_of(args[1])].get(args[1]) is reply:
+            if type(reply) is bytes and len(args) > 1 and db.peek(args[1]) is reply:
                 return
             size = memory_of(reply) if size > self.bytes_max >> 8 else size
         self.left -= size

@@ -30,17 +30,15 @@ from typing import Any, Final
 import google_crc32c
 import msgspec
 
-from kvservice.keyspace.database import NO_EXPIRY_TIMES, NO_VALUES, Database, TooFewDatabases
-from kvservice.keyspace.large_slots import CROWDED_MIN, LargeSlot
+from kvservice.keyspace.database import NO_VALUES, Database, TooFewDatabases
 from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.slots import SLOTS
 from kvservice.keyspace.value_types import VALUE_TYPES_BY_CODE
-from kvservice.keyspace.values import EXPIRY_BYTES, Value, cost_of
+from kvservice.keyspace.values import Value
 from kvservice.state_machine.digest import ChainState
 from kvservice.state_machine.snapshot_slot import CHUNK_BYTES, Other, Plain, SnapshotSlot
 from kvservice.state_machine.tables.registry import CLASSES_BY_CODE, Record, StateTables
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
-from kvservice.structures import COLLECTIONS
 
 PASSED_MAX: Final = 256
 """Empty slots passed at once: looking at so many together takes a microsecond, at each alone a tenth."""
@@ -118,7 +116,7 @@ class SnapshotWalk:
             (db.index, list(db.values), list(db.expires)) for db in databases if db.values is not NO_VALUES
         ]
         """Dicts of each database by slot; taken out once they are saved, so that what was flushed can be freed."""
-        self._dropped = {db.index: db.dropped for db in databases}
+        self._free_lazily = {db.index: db.free_lazily for db in databases}
         self._is_saved = bytearray(SLOTS)
         self._next_slot = 0
         self._kept: deque[SnapshotSlot] = deque()
@@ -220,7 +218,7 @@ class SnapshotWalk:
                 self._kept.popleft()
                 return 0
             values, others, continues, elements = part
-            self._dropped[kept.db] += kept.done
+            self._free_lazily[kept.db](kept.done)
             kept.done.clear()
         deadlines = list(map(kept.deadlines.get, values)) if kept.deadlines and not continues else None
         _encoder.encode_into((kept.db, kept.slot, values, deadlines, others or None), chunk, -1)
@@ -319,50 +317,9 @@ def _load_part(
             raise SnapshotDataTooNew(f"holds values of the kind {code}, which this version does not know")
         try:
             if key in db.values[slot]:
-                _continue(db, db.values[slot][key], frozen)
+                db.load_piece(slot, key, frozen)
                 return
             plain[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
         except (ArithmeticError, TypeError, ValueError) as error:
             raise SnapshotDataDamaged(f"no value of the kind {code}: {error}") from error
-    values: dict[bytes, Value] = plain  # type: ignore[assignment]
-    if db.values is NO_VALUES:
-        db.values = NO_VALUES.copy()
-    db.key_count += len(values)
-    # key_cost, spelled out: once for every key of a start.
-    db.bytes_used += sum([(len(key) + 48) & -16 for key in values]) + sum(map(cost_of, values.values()))
-    present = db.values[slot]
-    if present:
-        present.update(values)
-        if slot in db.crowded:
-            for key in values:
-                db.crowded[slot].add(key)
-        elif len(present) > CROWDED_MIN:
-            db.crowded[slot] = LargeSlot(present)
-    else:
-        db.values[slot] = values
-    if deadlines is not None:
-        # The keys of both dicts are the same objects, as they are after SET … EX.
-        _load_deadlines(db, slot, {key: due for key, due in zip(values, deadlines, strict=True) if due is not None})
-
-
-def _continue(db: Database, value: Value, frozen: Any) -> None:
-    """Put a further piece of a collection behind what there is of it."""
-    if type(value) not in COLLECTIONS:
-        raise TypeError("a key comes twice")
-    before = cost_of(value)
-    _form, items = frozen
-    value.extend(items)  # type: ignore[union-attr]
-    db.bytes_used += cost_of(value) - before
-
-
-def _load_deadlines(db: Database, slot: int, deadlines: dict[bytes, int]) -> None:
-    if db.expires is NO_EXPIRY_TIMES:
-        db.expires = [None] * SLOTS
-    db.expiry.add_many(deadlines)
-    db.expiry_count += len(deadlines)
-    db.bytes_used += EXPIRY_BYTES * len(deadlines)
-    present = db.expires[slot]
-    if present is None:
-        db.expires[slot] = deadlines
-    else:
-        present.update(deadlines)
+    db.load_slot(slot, plain, deadlines)  # type: ignore[arg-type]  # every None is replaced by now

@@ -47,12 +47,11 @@ class _StandIn:
 class _NotingDatabase(_StandIn):
     """Stands in for a database."""
 
-    __slots__ = ("_base", "_noted", "changes", "own", "seen")
+    __slots__ = ("_base", "_noted", "own", "seen")
 
     def __init__(self, base: Database, noted: list[Change]) -> None:
         self._base = base
         self._noted = noted
-        self.changes = 0
         self.seen: dict[bytes, tuple[Value | None, int]] = {}
         """What the keys held when they were first read, with its form."""
         self.own: dict[bytes, Value | None] = {}
@@ -79,6 +78,9 @@ class _NotingDatabase(_StandIn):
         self.own[key] = None
         self._noted.append(lambda context: context.db.delete(key))
         return was_there
+
+    def count_changes(self, count: int) -> None:
+        self._noted.append(lambda context: context.db.count_changes(count))
 
     def opened(self, key: bytes) -> Value | None:
         if key not in self.own:
@@ -150,7 +152,6 @@ class Speculation:
         context.expect(LONG_ELEMENTS)
         for change in self._noted:
             change(context)
-        context.db.changes += self._context.db.changes
         context.hits += self._context.hits
         return self._reply
 
@@ -158,7 +159,7 @@ class Speculation:
         """Hand all collections to the reaper, which frees in slices those that nobody else has."""
         database = self._context.db
         values: list[Any] = [*database.own.values(), *[value for value, _form in database.seen.values()]]
-        self._base.dropped += [value for value in values if type(value) in COLLECTIONS]
+        self._base.free_lazily([value for value in values if type(value) in COLLECTIONS])
         for held in (database.own, database.seen, self._noted):
             held.clear()
         self._reply = None

@@ -7,7 +7,7 @@ Guarantees: the same collections, errors and accounts as the twin.
 """
 
 from cpython.object cimport PyObject
-from kvservice.keyspace.database_compiled cimport Found, find, is_unheard
+from kvservice.keyspace.database_compiled cimport Found, changed_in_place, find, is_unobserved
 
 from kvservice.errors import WrongType
 
@@ -37,18 +37,9 @@ cdef int look(object db, bytes key, PyObject **value) except -1:
 cdef object changeable(object db, bytes key, object wanted):
     """Return the collection at a key if it is of the wanted type and its change is a usual case; else None."""
     cdef PyObject *value = NULL
-    if look(db, key, &value) == FOUND and type(<object>value) is wanted and is_unheard(db, key):
+    if look(db, key, &value) == FOUND and type(<object>value) is wanted and is_unobserved(db, key):
         return <object>value
     return None
-
-
-cdef int account(object db, bytes key, object growth_bytes, Py_ssize_t changes) except -1:
-    """Account for a collection of ``changeable`` that has changed and is not empty."""
-    db.changes += changes
-    db.bytes_used += growth_bytes
-    if db.waits is not None:
-        db.waits.filled(db.index, key)
-    return 0
 
 
 def read(ctx, bytes key, wanted):
@@ -84,7 +75,7 @@ def opened(ctx, bytes key, wanted):
     cdef PyObject *value = NULL
     cdef object db = ctx.db
     cdef int state = look(db, key, &value)
-    if state == UNUSUAL or not is_unheard(db, key):
+    if state == UNUSUAL or not is_unobserved(db, key):
         return _opened(ctx, key, wanted)
     if state == MISSING:
         return wanted()
@@ -97,6 +88,6 @@ def closed(ctx, bytes key, value, cost_before, changes=1):
     """Account for a collection of ``opened`` that has changed."""
     cdef object db = ctx.db
     if len(value) and changeable(db, key, type(value)) is value:
-        account(db, key, value.cost - cost_before, changes)
+        changed_in_place(db, key, value.cost - cost_before, changes)
     else:
         _closed(ctx, key, value, cost_before, changes)

@@ -60,13 +60,13 @@ class SharedTexts:
         return text_of(value) if value is not None and type(value) in STRING_TYPES else None
 
 
-def writable(db: Database, key: bytes, value: StringValue | None, bytes_min: int) -> bytearray:
+def writable(db: Database, key: bytes, value: StringValue | None, bytes_min: int, changes: int = 1) -> bytearray:
     """Return the string at ``key`` as a stored buffer of at least ``bytes_min`` bytes, padded with zero bytes.
 
     ``value`` is what the key holds now. The key keeps its deadline. From here on the string is Redis's raw encoding.
     """
     if type(value) is bytearray:
-        value = cast(bytearray, db.changing(key))
+        value = cast(bytearray, db.changing(key, changes))
         missing = bytes_min - len(value)
         if missing > 0:
             before = cost_of(value)
@@ -76,18 +76,18 @@ def writable(db: Database, key: bytes, value: StringValue | None, bytes_min: int
     text = b"" if value is None else text_of(value)
     buffer = bytearray(max(bytes_min, len(text)))
     buffer[: len(text)] = text
-    db.put(key, buffer)
+    db.put(key, buffer, changes)
     return buffer
 
 
 def writable_bits(ctx: Context, key: bytes, value: StringValue | None, bytes_min: int) -> bytearray:
     """Do what ``writable`` does for a command that may leave every bit as it is, which breaks no WATCH.
 
-    The caller tells ``ctx.db`` of the key if it has changed a bit.
+    No change is counted. A caller that changes a bit calls ``count_changes`` and ``signal_modified``.
     """
     db = ctx.db
     if value is None or bytes_min > len(raw_of(value)) or ctx.tables.level < CORRECTED_LEVEL:
-        return writable(db, key, value, bytes_min)
+        return writable(db, key, value, bytes_min, changes=0)
     if db.notifications is not None:
         db.notifications.changing(db, key)
     if type(value) is bytearray:

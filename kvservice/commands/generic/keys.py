@@ -311,7 +311,7 @@ def swap_db(ctx: Context, args: Args) -> Reply:
     first = database_number(ctx, args[1], "invalid first DB index")
     second = database_number(ctx, args[2], "invalid second DB index")
     left, right = _database(ctx, first), _database(ctx, second)
-    left.changes += 1
+    left.count_changes(1)
     if left is not right:
         if left.watches is not None:
             left.watches.swapped(left, right)

@@ -284,7 +284,7 @@ def _stored(ctx: Context, key: bytes, result: List) -> int:
         return 0
     settle(ctx, result)
     ctx.db.set(key, result)
-    ctx.db.changes += len(result) - 1
+    ctx.db.count_changes(len(result) - 1)
     if ctx.on_event is not None:
         ctx.on_event(LIST, b"sortstore", key)
     return len(result)

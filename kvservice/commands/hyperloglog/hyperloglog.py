@@ -85,8 +85,7 @@ def _union(ctx: Context, keys: Args) -> tuple[bytes, bool]:
 def _store(ctx: Context, key: bytes, text: bytearray, changes: int) -> None:
     """Store a HyperLogLog whose registers have changed; the key keeps its TTL."""
     text[OUT_OF_DATE_AT] |= OUT_OF_DATE
-    ctx.db.put(key, text)
-    ctx.db.changes += changes - 1
+    ctx.db.put(key, text, changes)
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"pfadd", key)
 

@@ -24,7 +24,7 @@ command = CommandGroup()
 def count_in_slot(ctx: Context, args: Args) -> Reply:
     """Return the number of unexpired keys in a slot of the database."""
     db, slot = ctx.db, int(args[1])
-    deadlines = db.expires[slot] or {}
+    deadlines = db.expiry_times(slot)
     return len(db.values[slot]) - sum(map(db.is_expired, deadlines.values()))
 
 
@@ -32,6 +32,6 @@ def count_in_slot(ctx: Context, args: Args) -> Reply:
 def keys_in_slot(ctx: Context, args: Args) -> Reply:
     """Return up to a given number of unexpired keys of a slot, the oldest first."""
     db, slot = ctx.db, int(args[1])
-    deadlines = db.expires[slot] or {}
+    deadlines = db.expiry_times(slot)
     live = (key for key in db.values[slot] if key not in deadlines or not db.is_expired(deadlines[key]))
     return list(islice(live, int(args[2])))

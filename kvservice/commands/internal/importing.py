@@ -215,7 +215,7 @@ def release(ctx: Context, args: Args) -> Reply:
     db, first, budget = ctx.db, int(args[1]), RELEASED_KEYS_MAX
     end = min(SLOTS, first + RELEASED_SLOTS_MAX)
     for slot in range(first, end):
-        found = [(key, due) for key, due in (db.expires[slot] or {}).items() if 0 <= due - HOLD_MS < HELD_SPAN_MS]
+        found = [(key, due) for key, due in db.expiry_times(slot).items() if 0 <= due - HOLD_MS < HELD_SPAN_MS]
         # Sorting makes all nodes choose the same keys, whatever the order of their dicts.
         for key, held_ms in nsmallest(budget, found):
             if held_ms - HOLD_MS <= ctx.clock.now_ms:

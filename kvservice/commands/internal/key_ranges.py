@@ -127,14 +127,8 @@ def delete_range(context: Context, args: Args) -> Reply:
     keys = first_live(db, args[1], args[2] or None, count or DELETED_MAX + 1)
     if not count and len(keys) > DELETED_MAX:
         raise RangeTooLong
-    # Removing the keys from the sorted index in one call is a tenth of the work.
-    order, db.order = db.order, None
-    deleted = delete(context, [DELETE_RANGE, *keys])
-    if order is not None:
-        order.discard_all(keys)
-        db.order = order
-        db.range_logged_ms = context.clock.stamp_ms
-    return deleted
+    with db.deleting_range(keys):
+        return delete(context, [DELETE_RANGE, *keys])
 
 
 def first_live(db: Database, first: bytes, end: bytes | None, count: int) -> list[bytes]:

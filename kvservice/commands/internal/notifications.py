@@ -45,7 +45,7 @@ def _expired(context: Context, args: Args) -> Reply:
     db, stamp_ms = context.db, context.clock.stamp_ms
     for key in args[1:]:
         slot = slot_of(key)
-        if db.notifications is not None and (db.expires[slot] or {}).get(key, stamp_ms + 1) <= stamp_ms:
+        if db.notifications is not None and db.expiry_times(slot).get(key, stamp_ms + 1) <= stamp_ms:
             db.notifications.remove_expired(db, slot, key)
     return OK
 

@@ -75,7 +75,7 @@ def drain(ctx: Context, args: Args) -> Reply:
     if members is None:
         return 0
     ctx.db.delete(key)
-    ctx.db.changes += len(members) - 1
+    ctx.db.count_changes(len(members) - 1)
     if ctx.on_event is not None:
         ctx.on_event(SET, b"spop", key)
         ctx.on_event(GENERIC, b"del", key)

@@ -7,7 +7,8 @@ Guarantees: the same replies, streams and accounts as the twin.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from kvservice.commands.base.collections_compiled cimport account, changeable
+from kvservice.commands.base.collections_compiled cimport changeable
+from kvservice.keyspace.database_compiled cimport changed_in_place
 from kvservice.structures.entries_compiled cimport Id, id_of, measured, number_of, packed, shown
 from libc.stdint cimport uint64_t
 
@@ -74,5 +75,5 @@ def xadd(ctx, args):
     stream.added += 1
     growth = _entry_bytes + PyBytes_GET_SIZE(body)
     stream.heap += growth
-    account(db, args[1], growth, 1)
+    changed_in_place(db, args[1], growth, 1)
     return shown(entry)

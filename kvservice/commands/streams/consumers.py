@@ -65,5 +65,4 @@ def added(ctx: Context, key: bytes, stream: Stream, group: Group, name: bytes) -
 
 def noted(ctx: Context, stream: Stream, cost_before: int, changes: int = 1) -> None:
     """Update the memory accounting of a stream from ``opened`` after its groups have changed."""
-    ctx.db.changes += changes
-    ctx.db.resized(cost_before, stream.cost)
+    ctx.db.resized(cost_before, stream.cost, changes)

@@ -153,7 +153,7 @@ def xsetid(ctx: Context, args: Args) -> Reply:
     stream.deleted_id = deleted_id or stream.deleted_id
     if before == (stream.last_id, stream.added, stream.deleted_id) and ctx.tables.level >= CORRECTED_LEVEL:
         # Redis counts it as a change, but it breaks no WATCH.
-        ctx.db.changes += 1
+        ctx.db.count_changes(1)
     else:
         closed(ctx, key, stream, stream.cost)
     if ctx.on_event is not None:

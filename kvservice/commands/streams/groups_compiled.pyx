@@ -180,13 +180,11 @@ def xreadgroup(ctx, args):
         group.last_id = ids[len(ids) - 1]
     else:
         note_read(stream, group, ids)
-    db = ctx.db
-    db.changes += 1
+    cost = stream.heap
     if keeps_pending:
-        cost = stream.heap
         _deliver_all(stream, group, consumer, ids, tuple.__new__(Delivery, (name, now_ms, 1)))
         consumer.active_ms = now_ms
-        db.resized(cost, stream.heap)
+    ctx.db.resized(cost, stream.heap, 1)
     return MapReply((key, answer))
 
 
@@ -227,7 +225,5 @@ def xack(ctx, args):
     if confirmed:
         cost = stream.heap
         stream.heap = cost - _delivery_bytes * confirmed
-        db = ctx.db
-        db.changes += confirmed
-        db.resized(cost, stream.heap)
+        ctx.db.resized(cost, stream.heap, confirmed)
     return confirmed

@@ -192,8 +192,7 @@ def bitfield(ctx: Context, args: Args) -> Reply:
     ends = [operation.offset + operation.width.bits for operation in operations if operation.word != b"GET"]
     if not ends:
         return read_only(ctx, key, operations)
-    value, changes, bytes_min = current_string(ctx, key), ctx.db.changes, (max(ends) + 7) >> 3
-    before = changes
+    value, changes, bytes_min = current_string(ctx, key), 0, (max(ends) + 7) >> 3
     is_longer = bytes_min > len(raw_of(value))
     buffer = writable_bits(ctx, key, value, bytes_min)
     replies: list[Reply] = []
@@ -202,17 +201,17 @@ def bitfield(ctx: Context, args: Args) -> Reply:
         # As in Redis, every stored integer counts as a change if the string grew.
         changes += is_new or (is_longer and reply is not None and operation.word != b"GET")
         replies.append(reply)
-    _changed(ctx, key, changes, before, is_longer)
+    _changed(ctx, key, changes, is_longer)
     return replies
 
 
-def _changed(ctx: Context, key: bytes, changes: int, before: int, is_longer: bool) -> None:
+def _changed(ctx: Context, key: bytes, changes: int, is_longer: bool) -> None:
     """Count the changed integers and send the notification. Redis sends none if the string only grew."""
-    ctx.db.changes = changes
-    if changes > before:
+    if changes:
+        ctx.db.count_changes(changes)
         ctx.db.signal_modified(key)
-    if ctx.on_event is not None and (changes > before or is_longer):
-        ctx.on_event(STRING if changes > before else UNTOLD, b"setbit", key)
+    if ctx.on_event is not None and (changes or is_longer):
+        ctx.on_event(STRING if changes else UNTOLD, b"setbit", key)
 
 
 def compiled_of(args: Args) -> Any:
@@ -230,10 +229,10 @@ def run_compiled(ctx: Context, key: bytes, operations: Any) -> Reply:
     """Do what ``bitfield`` does."""
     if not operations.bits_min:
         return cast("Reply", operations.run(raw_of(read_string(ctx, key)), None, False)[0])
-    value, changes, bytes_min = current_string(ctx, key), ctx.db.changes, (operations.bits_min + 7) >> 3
+    value, bytes_min = current_string(ctx, key), (operations.bits_min + 7) >> 3
     is_longer = bytes_min > len(raw_of(value))
     replies, stored = operations.run(b"", writable_bits(ctx, key, value, bytes_min), is_longer)
-    _changed(ctx, key, changes + stored, changes, is_longer)
+    _changed(ctx, key, stored, is_longer)
     return cast("Reply", replies)
 
 

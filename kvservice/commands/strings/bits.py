@@ -56,7 +56,7 @@ def setbit(ctx: Context, args: Args) -> Reply:
         raise RequestError(BAD_BIT)
     key = args[1]
     byte, mask = offset >> 3, 128 >> (offset & 7)
-    value, changes = current_string(ctx, key), ctx.db.changes
+    value = current_string(ctx, key)
     is_longer = byte >= len(raw_of(value))
     buffer = writable_bits(ctx, key, value, byte + 1)
     was_set = buffer[byte] & mask
@@ -65,9 +65,8 @@ def setbit(ctx: Context, args: Args) -> Reply:
     else:
         buffer[byte] &= ~mask & 255
     if bool(was_set) == bool(bit) and not is_longer:
-        ctx.db.changes = changes
         return bit
-    ctx.db.changes = changes + 1
+    ctx.db.count_changes(1)
     ctx.db.signal_modified(key)
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"setbit", key)

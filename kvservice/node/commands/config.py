@@ -23,7 +23,7 @@ from kvservice.commands.internal.settings import CHANGE
 from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.keyspace.encoding_limits import THRESHOLDS
 from kvservice.keyspace.events import NOTIFY, letters_of, shown
-from kvservice.keyspace.lazy_free import waiting_keys
+from kvservice.keyspace.lazy_free import reset_freed_count
 from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, TUNING, WHY
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
@@ -240,7 +240,7 @@ def resetstat(call: ServerCall, _args: Args) -> Reply:
     context.hits = 0
     context.misses = 0
     for database in call.node.machine.databases:
-        database.flushed_keys = waiting_keys([database])
+        reset_freed_count(database)
     return OK
 
 

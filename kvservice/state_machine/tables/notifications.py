@@ -175,7 +175,7 @@ class Notifications:
 
     def remove_expired(self, db: Database, slot: int, key: bytes) -> None:
         """Remove a key whose deadline has passed, and say so."""
-        deadline_ms = (db.expires[slot] or {})[key]
+        deadline_ms = db.expiry_times(slot)[key]
         self.changing(db, key)
         db.remove(slot, key)
         if db.watches is not None:

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvservice.keyspace.expiry import CHUNK_KEYS_MAX, FAR_BITS, NEAR_BITS, ExpiryIndex, Rim, expire_slice
+from kvservice.keyspace.expiry import expire_slice
+from kvservice.keyspace.expiry_index import CHUNK_KEYS_MAX, FAR_BITS, NEAR_BITS, ExpiryIndex, Rim
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.work import steps_of
 

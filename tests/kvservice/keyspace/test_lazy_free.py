@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from kvservice.keyspace.database import RETIRED_MAX, Database
-from kvservice.keyspace.expiry import CHUNK_KEYS_MAX
+from kvservice.keyspace.expiry_index import CHUNK_KEYS_MAX
 from kvservice.keyspace.lazy_free import REGION_BITS, SLOTS_PER_KEY, LongValues, free_slice
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
