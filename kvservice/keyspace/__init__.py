@@ -1,1 +1,1 @@
-"""The keyspace: databases, deadlines, eviction and snapshots, in one thread and without I/O."""
+"""The keyspace: databases, expiry, eviction and memory accounting. Single-threaded, and without I/O."""

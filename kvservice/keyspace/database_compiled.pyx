@@ -45,7 +45,7 @@ _make_tables()
 
 
 cdef unsigned slot_at(const char* key, Py_ssize_t size) noexcept nogil:
-    """Do what keyspace/slots.slot_of does."""
+    """Mirror keyspace/slots.slot_of."""
     cdef const char* opening = <const char*>memchr(key, c"{", size)
     cdef const char* closing
     if opening != NULL:
@@ -70,7 +70,7 @@ cdef uint32_t crc32_at(const char* key, Py_ssize_t size) noexcept nogil:
 
 
 cdef bint spells_integer(const char* text, Py_ssize_t size, long long* value) noexcept nogil:
-    """Tell whether a text is a canonical 64-bit integer, as keyspace/values.compact does."""
+    """Return whether a text is a canonical 64-bit integer, as keyspace/values.compact decides it."""
     cdef Py_ssize_t at
     cdef uint64_t magnitude = 0, digit, most
     if size == 0 or size > 20:
@@ -92,7 +92,7 @@ cdef bint spells_integer(const char* text, Py_ssize_t size, long long* value) no
 
 
 cdef bint has_prefix(tuple prefixes, const char* key, Py_ssize_t size) noexcept:
-    """Tell whether a key begins with one of some texts."""
+    """Return whether a key starts with one of the prefixes."""
     cdef Py_ssize_t length
     for prefix in prefixes:
         length = PyBytes_GET_SIZE(prefix)
@@ -229,10 +229,10 @@ cdef int _unschedule(object index, bytes key, long long expiry_ms) except -1:
 cdef dict _bucket_of(object index, bytes key, long long expiry_ms, bint is_new):
     """Return the dict of the expiry index that a key goes into, or is most likely in; None if there is none."""
     cdef bint is_near = expiry_ms >> FAR_BITS <= <long long>index.turned
-    rim = index.near if is_near else index.far
+    wheel = index.near if is_near else index.far
     cdef object number = expiry_ms >> (NEAR_BITS if is_near else FAR_BITS)
-    cdef dict bucket = (<dict>rim.buckets).get(number)
+    cdef dict bucket = (<dict>wheel.buckets).get(number)
     if bucket is None or (len(bucket) < CHUNK_KEYS_MAX if is_new else key in bucket):
         return bucket
-    cdef dict pieces = (<dict>rim.crowded).get(number)
+    cdef dict pieces = (<dict>wheel.crowded).get(number)
     return None if pieces is None else pieces.get(crc32_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) % PIECES)

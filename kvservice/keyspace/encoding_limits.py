@@ -1,8 +1,8 @@
-"""Up to where a type has its small encoding, which OBJECT ENCODING names and DUMP writes.
+"""The size limits of each type's compact encoding, which OBJECT ENCODING reports and DUMP writes.
 
-Guarantees: the same on every node, for CONFIG SET changes them for the whole cluster
+Guarantees: the limits are the same on every node, because CONFIG SET changes them for the whole cluster
 (state_machine/tables/cluster_settings).
-Leaves to the caller: lawful values; a collection keeps in ``form`` that it was larger once.
+Leaves to the caller: validating the values. A collection remembers in ``form`` that it once exceeded a limit.
 """
 
 from __future__ import annotations
@@ -17,12 +17,11 @@ THRESHOLDS: Final[Mapping[str, str]] = {
     "zset-max-listpack-entries": "128", "zset-max-listpack-value": "64",
     "stream-node-max-bytes": "4096", "stream-node-max-entries": "100", "hll-sparse-max-bytes": "3000",
 }  # fmt: skip
-"""Up to where a type has its small encoding, with the values of Redis 7.2. The same on every node, or OBJECT ENCODING
-would differ: CONFIG SET changes them for the whole cluster."""
+"""The settings, with the defaults of Redis 7.2."""
 
 
 class EncodingLimits:
-    """The numbers, under their Redis names."""
+    """The limits as attributes, named after their Redis settings."""
 
     __slots__ = tuple(name.replace("-", "_") for name in THRESHOLDS)
 
@@ -39,5 +38,5 @@ class EncodingLimits:
     zset_max_listpack_value: int
 
     def __init__(self, changed: Mapping[str, str]) -> None:
-        for name, usual in THRESHOLDS.items():
-            setattr(self, name.replace("-", "_"), int(changed.get(name, usual)))
+        for name, default in THRESHOLDS.items():
+            setattr(self, name.replace("-", "_"), int(changed.get(name, default)))

@@ -1,11 +1,11 @@
-"""Keyspace events: their classes, and the setting ``notify-keyspace-events`` that names those which are told.
+"""The classes of keyspace events, and the setting ``notify-keyspace-events`` that selects which are published.
 
-A command that changes a key says so where it does, behind the change::
+A command reports an event right after it has changed the key::
 
     if ctx.on_event is not None:
         ctx.on_event(HASH, b"hset", key)
 
-Nobody listens most of the time, and then this costs one look. Who listens is in state_machine/tables/notifications.
+With no subscribers this costs one check. state_machine/tables/notifications delivers the events.
 
 Reference: the Redis page "Keyspace notifications"; names, order and conditions of the events are those of Redis 7.2.
 """
@@ -27,21 +27,20 @@ EVICTED: Final = b"e"
 NEW: Final = b"n"
 MISSED: Final = b"m"
 WHOLE: Final = b""
-"""Of what happens to all keys of a database. Redis tells nobody of it, and so there is no letter."""
+"""The class of FLUSHDB and SWAPDB. Redis publishes no event for them, so the class has no letter."""
 UNTOLD: Final = b"-"
-"""Of a change that Redis does not tell. Who watches by gRPC hears of it."""
+"""The class of changes for which Redis publishes no event. Only the change feed (gRPC Watch) reports them."""
 
 NOTIFY: Final = "notify-keyspace-events"
-"""The setting."""
 ALL: Final = "g$lshzxetd"
-"""What the letter A stands for; d is the class of modules, of which there are none."""
+"""The classes that the letter A stands for. Class d is for modules, which Redan does not have."""
 BY_KEY: Final = "K"
 BY_EVENT: Final = "E"
 LETTERS: Final = frozenset(ALL + "AKEmn")
 
 
 def letters_of(text: str) -> str:
-    """Return the classes that a setting names, each once, in the order of Redis. Raise ValueError for others."""
+    """Return the letters of a setting, each once and in Redis's order. Raise ValueError for an unknown letter."""
     wanted = set(text)
     if not wanted <= LETTERS:
         raise ValueError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
@@ -51,7 +50,7 @@ def letters_of(text: str) -> str:
 
 
 def shown(letters: str) -> str:
-    """Return letters of ``letters_of`` as CONFIG GET shows them: without n beside A, though it counts."""
+    """Format the result of ``letters_of`` as CONFIG GET does, which hides n next to A although n stays in effect."""
     return letters.replace("n", "") if "A" in letters else letters
 
 

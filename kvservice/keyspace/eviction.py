@@ -1,16 +1,16 @@
-"""Which keys go when memory is short.
+"""Chooses the keys to evict when the keyspace exceeds ``maxmemory``.
 
-Redis's way: a handful of keys is drawn at random, and the best candidates of this and earlier draws are kept in a pool
-of 16; the best of the pool goes. Measured (bench/eviction.py: reads by a Zipf law, room for a tenth of the keys): exact
-LRU finds 73.2 % of the keys, 5 samples 72.8 %, 10 samples 72.9 %, random choice 69.7 %; knowing the future, 83.3 %.
-Exact LRU takes 88 bytes for each key and moves it at every read; sampling takes 26, and works when keys have to go.
+As in Redis, a few keys are sampled at random, a pool keeps the 16 best candidates of this and earlier samples, and the
+best of the pool is evicted. Hit rates (bench/eviction.py: Zipf reads, room for a tenth of the keys): exact LRU 73.2 %,
+5 samples 72.8 %, 10 samples 72.9 %, random 69.7 %, the theoretical optimum 83.3 %. Exact LRU needs 88 bytes per key and
+work on every read; sampling needs 26 bytes, and does its work when keys are evicted.
 
-When many keys have to go at once, whole slots are drawn: by their hash the keys of a slot are a random sample of all,
-and the best fifth of some slots goes (one in ``samples``). That takes 12 microseconds a victim instead of 36.
+To evict many keys at once, whole slots are sampled, since hashing makes a slot a random sample of all keys. The best
+one in ``samples`` of their keys is evicted, which takes 12 microseconds per victim instead of 36.
 
-Guarantees: a key is chosen once until it is ``settled``. Work is bounded by ``VICTIMS_MAX`` victims a call.
-Leaves to the caller: deleting the victims through the log, so that all nodes delete the same; calling ``settled`` once
-that is done or has failed; telling ``touch`` what is used while ``is_tracking``.
+Guarantees: a key is not chosen again until it is ``settled``. One call chooses at most ``VICTIMS_MAX`` victims.
+Leaves to the caller: deleting the victims through the log, so that all nodes delete the same keys; calling ``settled``
+when that has succeeded or failed; calling ``touch`` for accessed keys while ``is_tracking``.
 Reference: Redis, "Key eviction"; ``evict.c`` for the pool.
 """
 
@@ -30,20 +30,20 @@ from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 
 POOL_SIZE: Final = 16
 VICTIMS_MAX: Final = 1024
-"""About ten milliseconds of choosing; as many keys as a chunk of pipelined writes brings."""
+"""About 10 ms of work, and as many keys as one chunk of pipelined writes adds."""
 ONE_BY_ONE_MAX: Final = 8
-"""Up to so many victims come from the pool, which needs fewer samples for a few than whole slots are."""
-CROWD_SAMPLE: Final = 256
-"""Keys looked at in a slot of very many."""
+"""Up to this many victims come from the pool, which needs fewer samples than whole slots would bring."""
+LARGE_SLOT_SAMPLE: Final = 256
+"""How many keys are sampled from a large slot."""
 ENTRY_BYTES: Final = 40
-"""What an entry of a slot's dict takes on average."""
+"""Average size of an entry in a slot's dict."""
 FRUITLESS_MAX: Final = 32
-"""Draws in a row that may bring nothing new before a call gives up."""
+"""A call gives up after this many consecutive samples without a new key."""
 
 UNASKED_MS: Final = 3_600_000
 
 NOT_USE: Final = frozenset({"exists", "type", "ttl", "pttl", "expiretime", "pexpiretime", "object", "restore"})
-"""Commands that look at a key without using it, as in Redis; RESTORE says itself how long a key was not used."""
+"""Commands that do not count as an access, as in Redis. RESTORE sets the idle time itself."""
 
 
 Victim = tuple[int, bytes]
@@ -51,7 +51,7 @@ Victim = tuple[int, bytes]
 
 
 class Candidate(NamedTuple):
-    """A key in the pool; the highest score goes first."""
+    """A key in the pool; the highest score is evicted first."""
 
     score: int
     db: int
@@ -68,8 +68,8 @@ class Evictor:
         self._samplers = [Sampler(fraction) for _ in databases]
         self._pool: list[Candidate] = []
         """Invariant: sorted by score, no longer than POOL_SIZE."""
-        self._leaving: dict[Victim, int] = {}
-        """Chosen and not yet deleted, and the bytes that each will free."""
+        self._pending: dict[Victim, int] = {}
+        """Victims that are not deleted yet, with the bytes that each will free."""
         self.leaving_bytes = 0
         """Sum of these bytes."""
         self._next_db = 0
@@ -80,11 +80,11 @@ class Evictor:
 
     @property
     def is_tracking(self) -> bool:
-        """Whether somebody needs to know when keys are used: the policy, or OBJECT IDLETIME within the last hour."""
+        """Whether accesses are tracked: for the policy, or because OBJECT IDLETIME ran within the last hour."""
         return self._needs_use or any(db.access is not None for db in self._databases)
 
     def drop_unasked(self, now_ms: int) -> None:
-        """End the tracking that OBJECT IDLETIME began, if it has not come back; call now and then."""
+        """Stop the tracking that OBJECT IDLETIME started, once the command is no longer used. Call periodically."""
         if not self._needs_use:
             for db in self._databases:
                 if db.access is not None and now_ms - db.access.asked_ms > UNASKED_MS:
@@ -93,7 +93,7 @@ class Evictor:
     def configure(
         self, policy: str, samples: int, now_ms: int, lfu_log_factor: int = 10, lfu_decay_minutes: int = 1
     ) -> None:
-        """Take over the settings; what was known of use is kept while lru stays lru and lfu stays lfu."""
+        """Apply the settings. Access data survives unless the policy changes to or from LFU."""
         was_lfu = self._policy.endswith("lfu")
         self._policy = policy
         self._needs_use = policy.endswith(("lru", "lfu"))
@@ -111,7 +111,7 @@ class Evictor:
                 db.access.lfu_decay_minutes = lfu_decay_minutes
 
     def touch(self, db_index: int, keys: Sequence[bytes], now_ms: int) -> None:
-        """Note that keys are used now; hot while tracking."""
+        """Record accesses to keys. Hot while tracking."""
         db = self._databases[db_index]
         access = db.access
         if access is None:
@@ -122,7 +122,8 @@ class Evictor:
             access.touch(key, now_ms)
 
     def victims(self, bytes_needed: int, now_ms: int, count_max: int = VICTIMS_MAX) -> list[Victim]:
-        """Choose keys whose removal frees about ``bytes_needed``; fewer if there are none left, or too many."""
+        """Choose keys whose removal frees about ``bytes_needed``; fewer if none are left or ``count_max`` is
+        reached."""
         if self._policy == "noeviction":
             return []
         self._now_ms = now_ms
@@ -135,16 +136,16 @@ class Evictor:
                 if bytes_needed <= 0:
                     break
                 freed = self._cost(*victim)
-                self._leaving[victim] = freed
+                self._pending[victim] = freed
                 self.leaving_bytes += freed
                 bytes_needed -= freed
                 chosen.append(victim)
         return chosen
 
     def settled(self, victims: Sequence[Victim]) -> None:
-        """Note that victims were deleted, or will not be."""
+        """Release victims that were deleted, or whose deletion failed."""
         for victim in victims:
-            self.leaving_bytes -= self._leaving.pop(victim, 0)
+            self.leaving_bytes -= self._pending.pop(victim, 0)
 
     def _choose(self, bytes_needed: int, count_max: int) -> list[Victim]:
         """Return some victims, the best first."""
@@ -161,7 +162,7 @@ class Evictor:
         return [] if victim is None else [victim]
 
     def _choose_from_slots(self, databases: list[Database], count: int) -> list[Victim]:
-        """Return the best ``count`` keys, or fewer, of some whole slots that have ``samples`` times as many."""
+        """Sample whole slots until there are ``samples`` times ``count`` keys; return the best ``count`` at most."""
         candidates: list[Candidate] = []
         seen: set[tuple[int, int]] = set()
         sums = list(accumulate(map(self._count, databases)))
@@ -170,6 +171,7 @@ class Evictor:
             db = databases[bisect_right(sums, int(self._fraction() * sums[-1]))]
             slot = self._samplers[db.index].draw_slot(self._slots(db))
             crowded = slot is not None and slot in db.crowded
+            # A large slot yields different keys each time, so it may be sampled again.
             if slot is None or ((db.index, slot) in seen and not crowded):
                 fruitless += 1
                 continue
@@ -179,7 +181,7 @@ class Evictor:
             candidates += [
                 Candidate(score(key), index, key)
                 for key in self._keys_in(db, slot)
-                if (index, key) not in self._leaving
+                if (index, key) not in self._pending
             ]
         best = nlargest(count, set(candidates))
         return [(candidate.db, candidate.key) for candidate in best]
@@ -191,7 +193,7 @@ class Evictor:
         if crowded is None:
             return list(keys)
         start = int(self._fraction() * (1 << 32))
-        return [key for key in crowded.some_from(start, CROWD_SAMPLE) if key in keys]
+        return [key for key in crowded.some_from(start, LARGE_SLOT_SAMPLE) if key in keys]
 
     def _slots(self, db: Database) -> Sequence[dict[bytes, object] | None]:
         slots: Sequence[object] = db.expires if self._policy.startswith("volatile") else db.values
@@ -209,7 +211,7 @@ class Evictor:
             self._next_db = (self._next_db + 1) % len(databases)
             db = databases[self._next_db]
             key = self._samplers[db.index].draw(self._slots(db))
-            if key is not None and (db.index, key) not in self._leaving:
+            if key is not None and (db.index, key) not in self._pending:
                 return db.index, key
         return None
 
@@ -223,18 +225,18 @@ class Evictor:
             while self._pool:
                 candidate = self._pool.pop()
                 victim = candidate.db, candidate.key
-                if victim not in self._leaving and self._still_deserves(candidate):
+                if victim not in self._pending and self._is_still_candidate(candidate):
                     return victim
         return None
 
     def _populate(self, db: Database) -> None:
-        """Draw keys of a database into the pool."""
+        """Sample keys of a database into the pool."""
         pool = self._pool
         score = self._score_of(db)
         sampler, slots = self._samplers[db.index], self._slots(db)
         for _ in range(self._samples):
             key = sampler.draw(slots)
-            if key is None or (db.index, key) in self._leaving:
+            if key is None or (db.index, key) in self._pending:
                 continue
             candidate = Candidate(score(key), db.index, key)
             if len(pool) >= POOL_SIZE:
@@ -245,7 +247,7 @@ class Evictor:
                 insort(pool, candidate)
 
     def _score_of(self, db: Database) -> Callable[[bytes], int]:
-        """Return what makes keys of ``db`` worth evicting under the policy: idleness, rareness, nearness of the end."""
+        """Return the policy's score function for the keys of ``db``: long idle, rarely used, or expiring soon."""
         access, now_ms, expires = db.access, self._now_ms, db.expires
         if self._policy == "volatile-ttl":
             return lambda key: -(expires[slot_of(key)] or {}).get(key, 1 << 63)
@@ -254,8 +256,8 @@ class Evictor:
             return lambda key: 255 - access.frequency(key, now_ms)
         return lambda key: access.idle_ms(key, now_ms)
 
-    def _still_deserves(self, candidate: Candidate) -> bool:
-        """Tell whether a pooled key still exists and was not used since it was drawn."""
+    def _is_still_candidate(self, candidate: Candidate) -> bool:
+        """Return whether a pooled key still exists and was not accessed since it was sampled."""
         db = self._databases[candidate.db]
         slots = self._slots(db)[slot_of(candidate.key)]
         if not slots or candidate.key not in slots:
@@ -267,5 +269,5 @@ class Evictor:
         slot = slot_of(key)
         value = db.values[slot][key]
         expires = db.expires[slot]
-        deadline_bytes = EXPIRY_BYTES + ENTRY_BYTES if expires is not None and key in expires else 0
-        return key_cost(key) + cost_of(value) + ENTRY_BYTES + deadline_bytes
+        expiry_bytes = EXPIRY_BYTES + ENTRY_BYTES if expires is not None and key in expires else 0
+        return key_cost(key) + cost_of(value) + ENTRY_BYTES + expiry_bytes

@@ -1,11 +1,11 @@
-"""Which deadlines come next: the index behind active expiry, and the slices in which due keys are removed.
+"""The expiry index: finds the keys that expire next, for active expiry.
 
-Layout: a wheel of two rims. Deadlines of the rim that is near lie in buckets of 128 ms, later ones in buckets of
-17.5 minutes, each an insertion-ordered dict key → deadline. When the clock reaches a far bucket, its keys move to near
-buckets, some at each call. What a bucket gets beyond 8,192 keys lies in pieces by checksum, because growing a dict
-of 1 million keys takes 35 ms, and one of 8,192 a quarter of a millisecond.
+Layout: two timing wheels. The near wheel has buckets of 128 ms and the far wheel buckets of 17.5 minutes, each a dict
+from key to expiry time. When the clock approaches a far bucket, each call moves some of its keys to near buckets. A
+bucket's keys beyond the first 8,192 go into overflow dicts, chosen by checksum, because resizing a dict takes 35 ms at
+1 million keys and 0.25 ms at 8,192.
 
-Measured (bench/ttl_index.py, 1 million keys, deadlines over a day; ns a key, slowest call in ms, bytes a key):
+Measured (bench/ttl_index.py, 1 million keys expiring over a day; ns per key, slowest call in ms, bytes per key):
     ============  ===========  ===========  ============  =====
     index         new key      renewal      due           bytes
     ============  ===========  ===========  ============  =====
@@ -13,12 +13,12 @@ Measured (bench/ttl_index.py, 1 million keys, deadlines over a day; ns a key, sl
     slot minima   1497, 0.2    2798, 0.4    16745, 7.0    5
     this wheel    880, 0.4     2524, 1.2    2162, 1.3     36–84
     ============  ===========  ===========  ============  =====
-The heap must be made anew when stale entries outweigh the rest, which is what its slow calls are. Slot minima keep one
-number a slot and search the slot's own deadlines: next to no memory, but what is due costs seven times as much.
+The heap's slow calls are the rebuilds when stale entries dominate. Slot minima keep one number per slot and search the
+slot's own expiry times: almost no memory, but a due key costs seven times as much.
 
-Guarantees: no stale entries: what was discarded is gone, so renewing a deadline for ever takes no memory. ``due`` names
-each key once, at most 128 ms after its deadline, in bounded slices; no call depends on how many keys there are.
-Leaves to the caller: hiding a key from the moment of its deadline (Database.is_expired).
+Guarantees: there are no stale entries, so renewing a TTL forever takes no extra memory. ``due`` returns each key once,
+at most 128 ms after its expiry time, in bounded batches whose cost does not depend on the number of keys.
+Leaves to the caller: hiding a key from the moment it expires (Database.is_expired).
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ from typing import Final
 from zlib import crc32
 
 NEAR_BITS: Final = 7
-"""A near bucket spans 128 ms: the period of the housekeeping, which cannot make use of more."""
+"""A near bucket spans 128 ms, about the period of housekeeping, which has no use for more precision."""
 FAR_BITS: Final = 20
-"""A far bucket spans 17.5 minutes: 8,192 near buckets, and 30,000 far buckets for a year of deadlines."""
+"""A far bucket spans 17.5 minutes, or 8,192 near buckets. A year of expiry times needs 30,000 far buckets."""
 TURN_AHEAD_MS: Final = 1 << 18
-"""Keys of a far bucket begin to move this long before it begins: time for 1 million keys at 400 each 100 ms."""
+"""A far bucket's keys start to move this long before it begins: enough for 1 million keys at 400 per 100 ms."""
 CHUNK_KEYS_MAX: Final = 8192
 PIECES: Final = 256
-"""Of a crowded bucket; two million keys with one deadline fill them as far as the bucket itself."""
+"""Overflow dicts per bucket. Two million keys with the same expiry time fill each to ``CHUNK_KEYS_MAX``."""
 STALE_NUMBERS_MAX: Final = 1024
-"""Numbers of emptied buckets that a heap may hold beyond the number of buckets before it is made anew."""
+"""The heap is rebuilt when it has this many entries more than twice the number of buckets."""
 
 Bucket = dict[bytes, int]
 
 
 class Rim:
-    """Buckets of one width. ``crowded`` holds what the dicts in ``buckets`` have no room for."""
+    """One timing wheel: buckets of equal width. ``crowded`` holds the keys that do not fit into ``buckets``."""
 
     __slots__ = ("bits", "buckets", "crowded", "numbers")
 
@@ -52,16 +52,16 @@ class Rim:
         self.bits = bits
         self.buckets: dict[int, Bucket] = {}
         self.crowded: dict[int, dict[int, Bucket]] = {}
-        """The pieces of a bucket that are not empty, by checksum. Invariant: its numbers are also in ``buckets``."""
+        """Non-empty overflow dicts, by bucket number and checksum. Invariant: each number is also in ``buckets``."""
         self.numbers: list[int] = []
-        """A heap of the numbers in ``buckets``, and of some that are gone."""
+        """A heap of the numbers in ``buckets``, plus some numbers of removed buckets."""
 
-    def add(self, key: bytes, deadline_ms: int) -> None:
-        """Put a key that is not in this rim into the bucket of its deadline; hot."""
-        number = deadline_ms >> self.bits
+    def add(self, key: bytes, expiry_ms: int) -> None:
+        """Add a key that is not in this wheel to the bucket of its expiry time. Hot."""
+        number = expiry_ms >> self.bits
         bucket = self.buckets.get(number)
         if bucket is None:
-            self.buckets[number] = {key: deadline_ms}
+            self.buckets[number] = {key: expiry_ms}
             heappush(self.numbers, number)
             if len(self.numbers) > 2 * len(self.buckets) + STALE_NUMBERS_MAX:
                 self.numbers = list(self.buckets)
@@ -69,15 +69,16 @@ class Rim:
             return
         if len(bucket) >= CHUNK_KEYS_MAX:
             bucket = self.crowded.setdefault(number, {}).setdefault(crc32(key) % PIECES, {})
-        bucket[key] = deadline_ms
+        bucket[key] = expiry_ms
 
-    def discard(self, key: bytes, deadline_ms: int) -> bool:
-        """Take a key out of the bucket of its deadline; tell whether it was there. Hot."""
-        number = deadline_ms >> self.bits
+    def discard(self, key: bytes, expiry_ms: int) -> bool:
+        """Remove a key from the bucket of its expiry time; return whether it was there. Hot."""
+        number = expiry_ms >> self.bits
         bucket = self.buckets.get(number)
         if bucket is None:
             return False
         if bucket.pop(key, None) is not None:
+            # An empty bucket must stay as long as it has overflow dicts.
             if not bucket and number not in self.crowded:
                 self.remove(number)
             return True
@@ -124,8 +125,8 @@ class Rim:
             checksum = next(reversed(pieces)) if pieces else 0
             bucket = pieces[checksum] if pieces else self.buckets[number]
             for _ in range(min(limit - len(taken), len(bucket))):
-                key, deadline_ms = bucket.popitem()
-                taken.append((deadline_ms, key))
+                key, expiry_ms = bucket.popitem()
+                taken.append((expiry_ms, key))
             if bucket:
                 return
             if not pieces:
@@ -137,7 +138,7 @@ class Rim:
 
 
 class ExpiryIndex:
-    """The keys with a deadline of one database."""
+    """The keys of one database that have an expiry time."""
 
     __slots__ = ("far", "near", "turned")
 
@@ -145,29 +146,30 @@ class ExpiryIndex:
         self.near = Rim(NEAR_BITS)
         self.far = Rim(FAR_BITS)
         self.turned = -1
-        """Highest number of a far bucket whose keys are in the near rim, or on their way to it."""
+        """The highest far bucket whose keys have moved, or are moving, to the near wheel."""
 
-    def add(self, key: bytes, deadline_ms: int) -> None:
-        """Remember that ``key``, which has no deadline here, is due at ``deadline_ms``; hot."""
-        if deadline_ms >> FAR_BITS > self.turned:
-            self.far.add(key, deadline_ms)
+    def add(self, key: bytes, expiry_ms: int) -> None:
+        """Add a key that is not in the index. Hot."""
+        if expiry_ms >> FAR_BITS > self.turned:
+            self.far.add(key, expiry_ms)
         else:
-            self.near.add(key, deadline_ms)
+            self.near.add(key, expiry_ms)
 
-    def add_many(self, deadlines: Bucket) -> None:
-        """Remember the deadlines of keys that have none here yet."""
+    def add_many(self, expiry_times: Bucket) -> None:
+        """Add keys that are not in the index."""
         add = self.add
-        for key, deadline_ms in deadlines.items():
-            add(key, deadline_ms)
+        for key, expiry_ms in expiry_times.items():
+            add(key, expiry_ms)
 
-    def discard(self, key: bytes, deadline_ms: int) -> None:
-        """Forget a deadline that was added before, or taken by ``due`` since; hot."""
-        number = deadline_ms >> FAR_BITS
-        if number > self.turned or not self.near.discard(key, deadline_ms):
-            self.far.discard(key, deadline_ms)
+    def discard(self, key: bytes, expiry_ms: int) -> None:
+        """Remove a key that was added before; ``due`` may have taken it since. Hot."""
+        number = expiry_ms >> FAR_BITS
+        # While a far bucket is moving, a key can be in either wheel.
+        if number > self.turned or not self.near.discard(key, expiry_ms):
+            self.far.discard(key, expiry_ms)
 
     def next_expiry_ms(self) -> int | None:
-        """Return the time from which on ``due`` has something to do, or None if there are no deadlines."""
+        """Return the earliest time at which ``due`` has work to do, or None if the index is empty."""
         near = self.near.first_number()
         far = self.far.first_number()
         if near is None:
@@ -176,14 +178,14 @@ class ExpiryIndex:
         return near_ms if far is None else min(near_ms, far << FAR_BITS)
 
     def count_due(self, now_ms: int) -> int:
-        """Return how many keys are certainly due and not taken: those in buckets that have ended."""
+        """Return a lower bound on the expired keys in the index: those in buckets that have ended."""
         next_ms = self.next_expiry_ms()
         if next_ms is None or next_ms > now_ms:
             return 0
         return self.near.count_before(now_ms + 1) + self.far.count_before(now_ms + 1)
 
     def due(self, now_ms: int, limit: int) -> list[tuple[int, bytes]]:
-        """Take at most ``limit`` (deadline, key) whose deadline is not after ``now_ms``."""
+        """Remove and return up to ``limit`` pairs (expiry time, key) that have expired by ``now_ms``."""
         self._turn(now_ms, limit)
         taken: list[tuple[int, bytes]] = []
         while len(taken) < limit:
@@ -194,9 +196,9 @@ class ExpiryIndex:
         return taken
 
     def passed(self, now_ms: int, limit: int) -> list[bytes]:
-        """Return up to ``limit`` keys whose deadline is not after ``now_ms``. They stay here until they are removed.
+        """Return up to ``limit`` keys that have expired by ``now_ms``, and leave them in the index.
 
-        None may be found while ``next_expiry_ms`` says that there is something to do: ask again.
+        The result can be empty although ``next_expiry_ms`` has passed; in that case, call again.
         """
         self._turn(now_ms, limit)
         near = self.near
@@ -205,13 +207,13 @@ class ExpiryIndex:
             return []
         buckets = [near.buckets[number]]
         if (number + 1) << NEAR_BITS <= now_ms:
-            # A crowded bucket that has not ended may have a million keys that are not due.
+            # Search the overflow only when the bucket has ended. Before, it may hold a million keys that are not due.
             buckets += near.crowded.get(number, {}).values()
-        due = (key for bucket in buckets for key, deadline_ms in bucket.items() if deadline_ms <= now_ms)
+        due = (key for bucket in buckets for key, expiry_ms in bucket.items() if expiry_ms <= now_ms)
         return list(islice(due, limit))
 
     def _turn(self, now_ms: int, limit: int) -> None:
-        """Move keys of a far bucket that has begun, or soon will, to the near rim: two for the price of a removal."""
+        """Move keys from a far bucket that begins soon to the near wheel. A move costs half as much as a removal."""
         number = self.far.first_number()
         if number is None or number << FAR_BITS > now_ms + TURN_AHEAD_MS:
             return
@@ -220,5 +222,5 @@ class ExpiryIndex:
         moved: list[tuple[int, bytes]] = []
         self.far.take(number, 2 * limit, moved)
         add = self.near.add
-        for deadline_ms, key in moved:
-            add(key, deadline_ms)
+        for expiry_ms, key in moved:
+            add(key, expiry_ms)

@@ -1,15 +1,15 @@
-"""The order of the keys of one database: made when somebody asks for a range, kept up to date while it is used.
+"""The sorted index of a database's keys: built on the first range request, and maintained while it is used.
 
-It is local to a node and no part of the state. While there is one, a database tells it of each key that is new or gone;
-overwriting a key costs nothing.
+The index is local to a node and is not replicated state. While it exists, the database reports each inserted and
+removed key to it; overwriting a key costs nothing.
 
-Making it, in slices: the keys are listed slot by slot; some of them are chosen as bounds; the keys are shared out among
-heaps that lie between two bounds; each heap is sorted and becomes a block; and what has come and gone meanwhile is made
-up for. That takes half the time of adding the keys one by one.
+It is built incrementally by a sample sort: list the keys slot by slot, choose some as bounds, distribute the keys into
+the partitions between the bounds, sort each partition into a block, and apply the changes made in the meantime. That
+takes half the time of inserting the keys one by one.
 
-Guarantees: an order that is whole has each key that is stored, once.
-Leaves to the caller: dropping it when nobody has used it for long (dispatch/slicing/key_orders), and freeing it in
-slices (keyspace/lazy_free).
+Guarantees: a complete index has each stored key exactly once.
+Leaves to the caller: dropping an index that has long been unused (dispatch/slicing/key_orders), and freeing it
+incrementally (keyspace/lazy_free).
 """
 
 from __future__ import annotations
@@ -22,127 +22,118 @@ from kvservice.structures.sorted_keys import BLOCK_KEYS_MAX, BYTES_PER_KEY, Sort
 
 BLOCK_BYTES: Final = BLOCK_KEYS_MAX * BYTES_PER_KEY
 COLLECTION_BLOCKS: Final = 64
-"""Freeing a block of keys takes as long as so many of a collection."""
-HEAP_KEYS: Final = BLOCK_KEYS_MAX // 2
-HEAPS_MAX: Final = 4096
+"""Freeing one block of keys takes as long as freeing this many blocks of a collection."""
+PARTITION_KEYS: Final = BLOCK_KEYS_MAX // 2
+PARTITIONS_MAX: Final = 4096
 SLOTS_LISTED: Final = 16
-"""At once: a part of their number."""
-SAMPLES_PER_HEAP: Final = 2
-"""With so many, hardly a heap gets five times as many keys as others."""
+"""Slots listed per step; must divide the number of slots."""
+SAMPLES_PER_PARTITION: Final = 2
+"""With this many samples, a partition rarely gets five times as many keys as the others."""
 
 
 class KeyOrder(SortedKeys):
-    """The keys of a database in order."""
+    """The complete sorted index."""
 
     __slots__ = ()
 
     @property
     def cost(self) -> int:
-        """Return the bytes that it takes, for the reaper."""
+        """The size in bytes, for lazy free."""
         return BLOCK_BYTES * len(self.blocks)
 
     def free(self, blocks: int) -> bool:
-        """Free a part of an order that nobody uses any more; return whether there is more."""
+        """Free part of a dropped index; return whether more is left."""
         del self.blocks[-max(1, blocks // COLLECTION_BLOCKS) :]
         return bool(self.blocks)
 
 
 class OrderInMaking:
-    """An order that is not whole yet, as a database sees it."""
+    """A sorted index that is still being built. The database updates it like a complete one."""
 
     __slots__ = (
-        "_bounds",
-        "_heaps",
-        "_is_sorted",
-        "_late",
-        "_offset",
-        "_parts",
-        "_sample",
-        "_slot",
-        "_slots",
-        "_step",
+        "_bounds", "_is_sorted", "_late", "_listed", "_offset", "_partitions", "_sample", "_slot", "_slots", "_step",
         "made",
-    )
+    )  # fmt: skip
 
     def __init__(self, slots: Sequence[Collection[bytes]], key_count: int) -> None:
         self.made = KeyOrder()
-        heaps = min(HEAPS_MAX, key_count // HEAP_KEYS + 1)
-        self._step = key_count // (SAMPLES_PER_HEAP * heaps) + 1
-        """One key in so many is a sample."""
+        partitions = min(PARTITIONS_MAX, key_count // PARTITION_KEYS + 1)
+        self._step = key_count // (SAMPLES_PER_PARTITION * partitions) + 1
+        """Every ``_step``-th key is a sample."""
         self._offset = 0
-        """So many keys come before the next sample."""
+        """Keys to skip before the next sample."""
         self._sample: list[bytes] = []
         self._slots = slots
         self._slot = 0
-        """The slots before it are listed."""
-        self._parts: list[list[bytes]] = []
-        """Keys that are listed and in no heap, by slot."""
+        """The next slot to list."""
+        self._listed: list[list[bytes]] = []
+        """Listed keys that are not in a partition yet, by slot."""
         self._bounds: list[bytes] | None = None
-        self._heaps: list[list[bytes]] = []
-        """Those that are not sorted: the last one has the first keys."""
+        self._partitions: list[list[bytes]] = []
+        """The unsorted partitions, in reverse order: the last has the smallest keys."""
         self._late: dict[bytes, bool] = {}
-        """Keys that have come or gone since the beginning, and whether they are there."""
+        """Keys inserted or removed since the build began, and whether each exists now."""
         self._is_sorted = False
-        """Whether all heaps are: only late keys are missing."""
+        """Whether all partitions are sorted, so that only ``_late`` remains to be applied."""
 
     def add(self, key: bytes) -> None:
-        """Note a key that is new."""
+        """Record an inserted key."""
         self._note(key, is_there=True)
 
     exchange = add
 
     def discard(self, key: bytes) -> None:
-        """Note a key that has gone."""
+        """Record a removed key."""
         self._note(key, is_there=False)
 
     def discard_all(self, keys: Iterable[bytes]) -> None:
-        """Note keys that have gone."""
+        """Record removed keys."""
         for key in keys:
             self._note(key, is_there=False)
 
     def _note(self, key: bytes, *, is_there: bool) -> None:
-        self._late.pop(key, None)  # the dict would keep the object that it has
+        self._late.pop(key, None)  # otherwise the dict would keep the old key object
         if self._is_sorted:
-            # Else who writes very much could keep the order from being whole for ever.
-            self._make_up_for(key, is_there)
+            # Apply the change at once. Otherwise a high write rate could keep the build from ever finishing.
+            self._apply(key, is_there)
         else:
             self._late[key] = is_there
 
-    def _make_up_for(self, key: bytes, is_there: bool) -> None:
+    def _apply(self, key: bytes, is_there: bool) -> None:
         self.made.discard(key)
         if is_there:
             self.made.add(key)
 
     @property
     def cost(self) -> int:
-        """Return the bytes that it takes, for the reaper."""
-        return BLOCK_BYTES * (len(self._heaps) + len(self._parts) + len(self.made.blocks))
+        """The size in bytes, for lazy free."""
+        return BLOCK_BYTES * (len(self._partitions) + len(self._listed) + len(self.made.blocks))
 
     def free(self, blocks: int) -> bool:
-        """Free a part of an order that nobody uses any more; return whether there is more."""
-        for lists in (self._parts, self._heaps):
+        """Free part of a dropped index; return whether more is left."""
+        for lists in (self._listed, self._partitions):
             if lists:
                 del lists[-max(1, blocks // COLLECTION_BLOCKS) :]
                 return True
         return self.made.free(blocks)
 
     def go_on(self, budget_keys: int) -> bool:
-        """Do the work of about so many keys; tell whether ``made`` is whole."""
+        """Continue the build for about ``budget_keys`` keys; return whether ``made`` is complete."""
         while budget_keys > 0:
             if self._slot < len(self._slots):
                 budget_keys -= self._list_slots()
             elif self._bounds is None:
                 budget_keys -= self._choose_bounds()
-            elif self._parts:
-                budget_keys -= self._share_out(self._bounds, budget_keys)
-            elif self._heaps:
-                heap = self._heaps.pop()
-                heap.sort()
-                self.made.append(heap)
-                budget_keys -= len(heap)
+            elif self._listed:
+                budget_keys -= self._distribute(self._bounds, budget_keys)
+            elif self._partitions:
+                partition = self._partitions.pop()
+                partition.sort()
+                self.made.append(partition)
+                budget_keys -= len(partition)
             elif self._late:
                 self._is_sorted = True
-                self._make_up_for(*self._late.popitem())
+                self._apply(*self._late.popitem())
                 budget_keys -= 1
             else:
                 return True
@@ -151,7 +142,7 @@ class OrderInMaking:
     def _list_slots(self) -> int:
         some = [list(keys) for slot in range(self._slot, self._slot + SLOTS_LISTED) if (keys := self._slots[slot])]
         self._slot += SLOTS_LISTED
-        self._parts += some
+        self._listed += some
         count = 0
         for keys in some:
             self._sample += keys[self._offset :: self._step]
@@ -160,18 +151,18 @@ class OrderInMaking:
         return 1 + count // 4
 
     def _choose_bounds(self) -> int:
-        """Choose keys that have about as many between them everywhere."""
+        """Choose bounds that split the keys into partitions of similar size."""
         self._sample.sort()
-        self._bounds = self._sample[SAMPLES_PER_HEAP::SAMPLES_PER_HEAP]
-        self._heaps = [[] for _ in range(len(self._bounds) + 1)]
+        self._bounds = self._sample[SAMPLES_PER_PARTITION::SAMPLES_PER_PARTITION]
+        self._partitions = [[] for _ in range(len(self._bounds) + 1)]
         return len(self._sample)
 
-    def _share_out(self, bounds: list[bytes], budget_keys: int) -> int:
-        keys = self._parts.pop()
+    def _distribute(self, bounds: list[bytes], budget_keys: int) -> int:
+        keys = self._listed.pop()
         if len(keys) > budget_keys:
-            self._parts.append(keys[budget_keys:])
+            self._listed.append(keys[budget_keys:])
             del keys[budget_keys:]
-        heaps = self._heaps
+        partitions = self._partitions
         for key in keys:
-            heaps[-1 - bisect_right(bounds, key)].append(key)
+            partitions[-1 - bisect_right(bounds, key)].append(key)
         return len(keys)

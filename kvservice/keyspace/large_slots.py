@@ -1,11 +1,11 @@
-"""The keys of a crowded slot in the order of their positions, so that SCAN need not sort the whole slot at each call.
+"""An index of a large slot's keys by SCAN position, so that SCAN does not sort the whole slot on each call.
 
-All keys with one hash tag share a slot: a queue's jobs, say, and there may be a million. Sorting them took 0.4 s at
-each call. From ``CROWDED_MIN`` keys on, a slot has an index: lists of keys by the upper half of their position.
+All keys with the same hash tag share a slot. The jobs of a queue, for example, can be a million keys, which take 0.4 s
+to sort. A slot with ``CROWDED_MIN`` keys gets an index: lists of keys by the upper 16 bits of their position (CRC-32).
 
-Guarantees: adding and removing a key takes a fraction of a microsecond for up to a million keys; a walk visits no more
-than the keys it returns and the lists that are empty.
-Leaves to the caller: telling about every key that comes and goes (Database).
+Guarantees: adding or removing a key takes under a microsecond for up to a million keys. A scan visits only the keys
+that it returns and the empty lists between them.
+Leaves to the caller: reporting every inserted and removed key (Database does).
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from collections.abc import Iterable
 from typing import Final
 
 CROWDED_MIN: Final = 4096
-"""Making the index takes a millisecond at this size, and sorting would from here on take longer at each call."""
+"""At this size building the index takes a millisecond, and sorting on each call would take longer."""
 SPARSE_MAX: Final = 1024
-"""The index is dropped when so few keys are left; far below the other bound, so that a slot does not waver."""
+"""The index is dropped below this size. The gap between the two bounds avoids rebuilding it repeatedly."""
 LIST_BITS: Final = 16
 LISTS: Final = 1 << 16
 BYTES_PER_KEY: Final = 100
-"""A list for each key at the worst; 16 bytes when there are a million."""
+"""The worst case, with one list per key. At a million keys it is 16 bytes."""
 
 
 class LargeSlot:
@@ -35,7 +35,7 @@ class LargeSlot:
             self.add(key)
 
     def add(self, key: bytes) -> None:
-        """Note a key that is new in the slot."""
+        """Add a key that is new in the slot."""
         number = crc32(key) >> LIST_BITS
         keys = self.lists.get(number)
         if keys is None:
@@ -52,7 +52,7 @@ class LargeSlot:
             del self.lists[number]
 
     def some_from(self, position: int, count: int) -> list[bytes]:
-        """Return at least ``count`` keys, if there are as many, from a position on and round the end; in no order."""
+        """Return ``count`` or more keys, if there are as many, from a position on and wrapping around; unsorted."""
         found: list[bytes] = []
         first = position >> LIST_BITS
         for number in range(first, first + LISTS):

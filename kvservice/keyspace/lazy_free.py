@@ -1,14 +1,14 @@
-"""Frees flushed databases and large collections in slices, so that a million of anything does not stall the event loop.
+"""Lazy free: frees flushed databases and large collections incrementally, so that the event loop does not stall.
 
-Whoever drops a large collection puts it into ``Database.dropped``. If it lives on somewhere (RENAME, a snapshot that
-runs), it is left to whoever has it, and comes back when that one drops it.
+A removed large collection is queued in ``Database.dropped``. If something else still refers to it (after RENAME, or a
+running snapshot), lazy free skips it, and its last owner queues it again.
 
-Giving pages back to the system takes the C library as long as there are pieces of free memory. Slots have values from
-everywhere, so freeing slot after slot leaves pieces until the last: half a second for 1 GiB, at each call. Long values
-are therefore put in the order of their addresses first. Then each call finds one piece, and takes some ms.
+The time that the C library needs to return pages to the OS grows with the fragmentation of free memory. The values of
+a slot are scattered over the heap, so freeing slot by slot keeps it fragmented until the end, and each call takes half
+a second for 1 GiB. Long values are therefore freed in address order, and each call then takes a few milliseconds.
 
-Guarantees: a slice frees about as many keys as asked for. Dicts that a running snapshot still holds are left to it.
-Leaves to the caller: calling it until nothing is left (housekeeping).
+Guarantees: one slice frees about the requested number of keys. Dicts that a running snapshot holds stay intact.
+Leaves to the caller: calling ``free_slice`` until nothing is left (process/housekeeping).
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ from kvservice.keyspace.values import Value
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
 
 SOLE_REFERENCES: Final = 3
-"""What getrefcount counts for what only a list of the database, one local name and its own argument refer to."""
+"""The reference count of an object held only by its list, one local variable and getrefcount's argument."""
 
 BLOCK_BYTES: Final = 512
-"""A block of a collection has less, a block of a list more."""
+"""A rough size: the blocks of a list are larger, those of other collections smaller."""
 BLOCKS_PER_KEY: Final = 4
-"""So many blocks of a collection take as long as a key."""
+"""Freeing this many blocks of a collection takes as long as freeing one key."""
 BLOCKS_A_SLICE: Final = 1000
-"""A fraction of a millisecond; a million elements are up to 63 slices."""
+"""Under a millisecond of work. A million elements need up to 63 slices."""
 
 SLOTS_PER_KEY: Final = 64
-"""So many slots without keys cost as much of the budget as a key."""
+"""Skipping this many empty slots costs as much budget as one key."""
 
 
 REGION_BITS: Final = 24
 """Values whose addresses lie within 16 MiB are freed together."""
 SHORT_BYTES_MAX: Final = 512
-"""Up to here CPython's allocator takes memory from arenas of its own, which it gives back by itself."""
+"""CPython serves objects up to this size from its own arenas, and returns those to the OS itself."""
 
 
 class LongValues:
-    """Values of flushed databases that are about to be freed."""
+    """The long strings of flushed databases, grouped by address until they are freed."""
 
     def __init__(self) -> None:
         self._regions: dict[int, list[bytes]] = {}
@@ -52,13 +52,13 @@ class LongValues:
         return sum(map(len, self._regions.values()))
 
     def add(self, values: Iterable[Value]) -> None:
-        """Keep the long ones among some values."""
+        """Hold on to the long strings among ``values``."""
         for value in values:
             if type(value) is bytes and len(value) > SHORT_BYTES_MAX:
                 self._regions.setdefault(id(value) >> REGION_BITS, []).append(value)
 
     def free_region(self) -> None:
-        """Free the values with the highest addresses: the heap ends with them."""
+        """Free the values with the highest addresses, at the end of the heap."""
         if self._regions:
             del self._regions[max(self._regions)]
 
@@ -75,40 +75,42 @@ def reset_freed_count(db: Database) -> None:
 
 
 def has_waste(db: Database) -> bool:
-    """Tell whether there is something to free."""
+    """Return whether a database has anything waiting for lazy free."""
     return bool(db.retired or db.dropped)
 
 
 def free_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues | None = None) -> bool:
-    """Free about ``budget_keys`` keys, or as much of large collections; tell whether there is more to free.
+    """Free about ``budget_keys`` keys, or the equivalent in large collections; return whether more is left.
 
-    ``kept`` gets their long values, if it is there, to free them later.
+    If ``kept`` is given, the long strings go there, to be freed later in address order.
     """
     for db in databases:
         while has_waste(db) and budget_keys > 0:
-            budget_keys = _reap_dropped(db, budget_keys) if db.dropped else _reap(db, budget_keys, kept)
+            budget_keys = _free_dropped(db, budget_keys) if db.dropped else _free_flushed(db, budget_keys, kept)
     return any(map(has_waste, databases))
 
 
-def _reap_dropped(db: Database, budget: int) -> int:
+def _free_dropped(db: Database, budget: int) -> int:
     value = db.dropped[-1]
     cost = value.cost
+    # Freeing empties the collection, so it is allowed only if nothing else refers to it.
     if getrefcount(value) <= SOLE_REFERENCES and value.free(BLOCKS_A_SLICE):
         return 0
     db.dropped.pop()
     return budget - 1 - (cost - value.cost) // (BLOCKS_PER_KEY * BLOCK_BYTES)
 
 
-def _keep_large(db: Database, values: Iterable[Value]) -> None:
-    """Put the large collections among some flushed values with those that are freed in slices."""
+def _queue_large(db: Database, values: Iterable[Value]) -> None:
+    """Queue the large collections among flushed values, so that they are not freed all at once."""
     if not COLLECTIONS.isdisjoint(map(type, values)):
         collections = [cast("Collection", value) for value in values if type(value) in COLLECTIONS]
         db.free_lazily([value for value in collections if value.cost > LARGE_BYTES])
 
 
-def _reap(db: Database, budget: int, kept: LongValues | None) -> int:
+def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
     values, expires, expiry = db.retired[0]
     if db.retired_key_bytes <= SHORT_BYTES_MAX:
+        # Mostly short values: grouping them by address would gain nothing.
         kept = None
     while budget > 0 and values:
         if not any(values[-SLOTS_PER_KEY:]):
@@ -117,14 +119,15 @@ def _reap(db: Database, budget: int, kept: LongValues | None) -> int:
             continue
         keys = values[-1]
         if len(keys) > budget and getrefcount(keys) <= SOLE_REFERENCES:
+            # The slot exceeds the budget and no snapshot holds it, so free only part of it.
             popped = [keys.popitem()[1] for _ in range(budget)]
-            _keep_large(db, popped)
+            _queue_large(db, popped)
             if kept is not None:
                 kept.add(popped)
             return 0
         budget -= len(keys) + (len(values) % SLOTS_PER_KEY == 0)
         if keys:
-            _keep_large(db, keys.values())
+            _queue_large(db, keys.values())
             if kept is not None:
                 kept.add(keys.values())
         values.pop()
@@ -134,20 +137,20 @@ def _reap(db: Database, budget: int, kept: LongValues | None) -> int:
             budget -= 1
             continue
         budget -= len(expires.pop() or ()) + (len(expires) % SLOTS_PER_KEY == 0)
-    budget = _reap_index(expiry, budget)
+    budget = _free_index(expiry, budget)
     if budget > 0:
         del db.retired[0]
     return budget
 
 
-def _reap_index(expiry: ExpiryIndex, budget: int) -> int:
+def _free_index(expiry: ExpiryIndex, budget: int) -> int:
     for rim in (expiry.near, expiry.far):
         while budget > 0 and rim.buckets:
-            budget -= _reap_bucket(rim)
+            budget -= _free_bucket(rim)
     return budget
 
 
-def _reap_bucket(rim: Rim) -> int:
+def _free_bucket(rim: Rim) -> int:
     number = next(iter(rim.crowded), None)
     if number is None:
         return 1 + len(rim.buckets.popitem()[1])

@@ -1,6 +1,6 @@
-"""Who may want to know what commands do to the keys of a database. While nobody does, it costs them one look.
+"""The listeners that a database notifies of changes. With none attached, a write pays one check for each kind.
 
-Leaves to the caller: taking away who listens no more (state_machine/machine, state_machine/ready_keys).
+Leaves to the caller: detaching a listener that is no longer needed (state_machine/machine, state_machine/ready_keys).
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ class SlotSaver(Protocol):
     """A running snapshot (state_machine/snapshot)."""
 
     def save_before(self, slot: int) -> None:
-        """Save a slot's image now unless it is saved already."""
+        """Copy a slot before it changes, unless it is copied already."""
 
 
 class Interest(NamedTuple):
-    """The keys, of whatever database, whose changes somebody has to be told. Compiled code tells of no others."""
+    """The keys, in any database, that a watcher needs. Compiled code does not report changes of other keys."""
 
     keys: tuple[Collection[bytes], ...]
     """Dicts that their owner keeps up to date."""
@@ -28,54 +28,54 @@ class Interest(NamedTuple):
 
 
 class KeyWatches(SlotSaver, Protocol[Db]):
-    """Those who watch keys (tables/watched_keys, clients/tracking). Their ``save_before`` does nothing."""
+    """A watcher of keys, such as WATCH or client tracking. Its ``save_before`` does nothing."""
 
     interest: Interest
-    """Whoever replaces it lets the machine join its watchers anew."""
+    """After replacing this object, the watcher must make the machine attach its listeners again."""
 
     def changed(self, index: int, key: bytes) -> None:
-        """Learn that a key of the database ``index`` is there and changes, or comes to be."""
+        """Handle the creation or change of a key in database ``index``."""
 
     def expired_removed(self, index: int, key: bytes) -> None:
-        """Learn that this node has removed a key because its deadline had passed."""
+        """Handle this node's removal of an expired key."""
 
     def emptied(self, db: Db) -> None:
-        """Learn that a database is about to lose all keys."""
+        """Handle a flush, before the keys are dropped."""
 
     def swapped(self, left: Db, right: Db) -> None:
-        """Learn that two databases are about to exchange their keys."""
+        """Handle SWAPDB, before the keys are exchanged."""
 
 
 class BlockedClientListener(Protocol[Db]):
-    """Those who wait for keys to be filled (state_machine/tables/blocked_clients)."""
+    """The blocked clients (state_machine/tables/blocked_clients)."""
 
     def filled(self, index: int, key: bytes) -> None:
-        """Learn that a key of the database ``index`` came to be, or holds another value than before."""
+        """Handle a key in database ``index`` that is new or has a new value."""
 
     def lost(self, index: int, key: bytes) -> None:
-        """Learn that a key of the database ``index`` is gone, or holds another type than before."""
+        """Handle a key in database ``index`` that was deleted or has changed its type."""
 
     def emptied(self, index: int) -> None:
-        """Learn that a database has lost all keys."""
+        """Handle a flush, after the keys were dropped."""
 
     def swapped(self, left: Db, right: Db) -> None:
-        """Learn that two databases have exchanged their keys."""
+        """Handle SWAPDB, after the keys were exchanged."""
 
 
 class Savers:
-    """Several walks at one time."""
+    """Several savers behind one ``Database.saver``."""
 
     def __init__(self, *savers: SlotSaver) -> None:
         self._savers = savers
 
     def save_before(self, slot: int) -> None:
-        """Let each save the slot."""
+        """Forward to each saver."""
         for saver in self._savers:
             saver.save_before(slot)
 
 
 class Watchers(Generic[Db]):
-    """Several who hear of changes at one time."""
+    """Several watchers behind one ``Database.watches``."""
 
     def __init__(self, *watchers: KeyWatches[Db]) -> None:
         self._watchers = watchers
@@ -88,40 +88,40 @@ class Watchers(Generic[Db]):
         """Do nothing, as each of them does."""
 
     def changed(self, index: int, key: bytes) -> None:
-        """Tell each."""
+        """Forward to each watcher."""
         for watcher in self._watchers:
             watcher.changed(index, key)
 
     def expired_removed(self, index: int, key: bytes) -> None:
-        """Tell each."""
+        """Forward to each watcher."""
         for watcher in self._watchers:
             watcher.expired_removed(index, key)
 
     def emptied(self, db: Db) -> None:
-        """Tell each."""
+        """Forward to each watcher."""
         for watcher in self._watchers:
             watcher.emptied(db)
 
     def swapped(self, left: Db, right: Db) -> None:
-        """Tell each."""
+        """Forward to each watcher."""
         for watcher in self._watchers:
             watcher.swapped(left, right)
 
 
 class KeyEventListener(Protocol[Db]):
-    """Those who listen to what happens to keys (state_machine/tables/notifications)."""
+    """The receiver of keyspace events (state_machine/tables/notifications)."""
 
     def changing(self, db: Db, key: bytes) -> None:
-        """Learn that a key is about to change, or has changed in place."""
+        """Handle a key that is about to change, or has changed in place."""
 
     def came(self, db: Db, key: bytes) -> None:
-        """Learn that a key is new."""
+        """Handle a new key."""
 
     def remove_expired(self, db: Db, slot: int, key: bytes) -> None:
-        """Remove a key whose deadline has passed, and say so."""
+        """Remove an expired key and emit the ``expired`` event."""
 
     def happened(self, db: Db, kind: bytes, name: bytes, key: bytes) -> None:
-        """Learn of an event of a class (keyspace/events)."""
+        """Handle an event; ``kind`` is its class (keyspace/events)."""
 
     def emptied(self, db: Db) -> None:
-        """Learn that a database has lost all keys."""
+        """Handle a flush, after the keys were dropped."""

@@ -1,8 +1,7 @@
-"""Lets a node apply and load more long strings than it has memory for, if they are mostly padding.
+"""Lets a node apply and load more long strings than fit into its memory, provided they are mostly padding.
 
-Guarantees: nothing happens below the bound, and the state is the same with or without it (keyspace/sparse_string).
-Leaves to the caller: setting the bound (dispatch/leader/admitted_writes), and naming the keys that were written or
-loaded.
+Guarantees: nothing happens below the bound, and the replicated state is unaffected (keyspace/sparse_string).
+Leaves to the caller: setting the bound (dispatch/leader/admitted_writes), and passing the written or loaded keys.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ NO_BOUND: Final = 1 << 62
 
 
 class Overflow:
-    """That of one machine."""
+    """The memory bound of one machine, above which long strings are stored as sparse strings."""
 
     def __init__(self, databases: Sequence[Database]) -> None:
         self._databases = databases
@@ -30,7 +29,7 @@ class Overflow:
 
     @staticmethod
     def shrink(db: Database, keys: Iterable[bytes]) -> None:
-        """Keep the strings at some keys in less memory, where that can be done."""
+        """Convert the strings at ``keys`` to sparse strings where that saves memory."""
         for key in keys:
             value = db.peek(key)
             if type(value) is bytearray and (sparse := SparseString.of(value)) is not None:

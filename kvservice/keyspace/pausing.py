@@ -1,14 +1,13 @@
-"""Long work that pauses now and then, so that the event loop has a turn.
+"""Lets long commands pause, so that the event loop can run in between.
 
-A command calls ``pause`` between two pieces of its work, at any depth. If it runs as a ``Sliced``, that may end the
-slice: the work keeps its stack in a greenlet until the next one. Everywhere else ``pause`` does nothing::
+A command calls ``pause`` between two pieces of its work, at any call depth. If the command runs under ``Sliced``, that
+may end the time slice, and a greenlet keeps the stack until the next slice. Otherwise ``pause`` does nothing::
 
     for members in pieces(args[2:]):     # pauses between two pieces
         added += stored.put_all(members, 0)
 
-Guarantees: a pause changes no result. Work of one piece never pauses. There is no second thread.
-Leaves to the caller: that nobody sees or changes what is half done (dispatch/slicing/long_entries,
-dispatch/slicing/speculator).
+Guarantees: pausing never changes a result. Work that fits into one piece never pauses. No second thread is used.
+Leaves to the caller: keeping others from reading or changing half-finished work (dispatch/slicing).
 """
 
 from __future__ import annotations
@@ -26,13 +25,13 @@ Item = TypeVar("Item")
 
 
 class _Worker(greenlet):
-    """Runs one work after the other. A new greenlet for each entry would cost more than a short entry does."""
+    """A reusable greenlet. Creating one per log entry would cost more than applying a short entry."""
 
     work: Callable[[], None] | None
     is_over: Callable[[], bool] | None
 
     def run(self) -> None:
-        """Do the work that is given, and wait for the next."""
+        """Run the assigned job, then wait for the next."""
         while True:
             assert self.work is not None
             self.work()
@@ -40,20 +39,20 @@ class _Worker(greenlet):
             self.leave()
 
     def leave(self) -> None:
-        """Return to who began this slice."""
+        """Switch back to the greenlet that started this slice."""
         assert self.parent is not None
         self.parent.switch()
 
 
 class Sliced:
-    """One work at a time, of which a slice ends at the first ``pause`` at which ``is_over`` says so."""
+    """Runs one job at a time in slices. A slice ends at the first ``pause`` at which ``is_over`` returns True."""
 
     def __init__(self, is_over: Callable[[], bool]) -> None:
         self._is_over = is_over
         self._paused: _Worker | None = None
 
     def begin(self, work: Callable[[], None]) -> bool:
-        """Run the first slice; tell whether more are to come. Raise what the work raises. Hot."""
+        """Run the first slice; return whether more follow. The job's exceptions propagate. Hot."""
         caller: Any = getcurrent()
         worker: _Worker = caller.__dict__.pop("spare", None) or _Worker()
         worker.work, worker.is_over = work, self._is_over
@@ -66,7 +65,7 @@ class Sliced:
         return self._run(worker, getcurrent())
 
     def abandon(self) -> None:
-        """End the work where it has paused, if it has."""
+        """Abort the paused job, if there is one."""
         worker, self._paused = self._paused, None
         if worker is not None:
             worker.parent = getcurrent()
@@ -76,7 +75,7 @@ class Sliced:
         worker.parent = caller
         worker.switch()
         if worker.work is None:
-            # A greenlet belongs to its thread, so the one that waits for work is kept by its caller.
+            # A greenlet belongs to one thread, so the idle worker is cached on the calling greenlet.
             caller.spare = worker
             return False
         self._paused = worker
@@ -84,7 +83,7 @@ class Sliced:
 
 
 def pause() -> None:
-    """Let the slice end here if it is over."""
+    """End the current slice here if its time is up."""
     worker = getcurrent()
     if type(worker) is _Worker and worker.is_over is not None and worker.is_over():
         worker.leave()
@@ -99,7 +98,7 @@ def paced(parts: Iterable[Item]) -> Iterator[Item]:
 
 
 def pieces(items: Sequence[Item], together: int = 1) -> Iterable[Sequence[Item]]:
-    """Return items in pieces, with a pause between each two. So many items as ``together`` says are one element."""
+    """Split items into pieces, with a pause between them. ``together`` items count as one element."""
     size = PIECE * together
     if len(items) <= size:
         return (items,)
@@ -112,13 +111,13 @@ def each(items: Sequence[Item]) -> Iterable[Item]:
 
 
 def each_of(items: Iterable[Item]) -> Iterator[Item]:
-    """Do what ``each`` does for items that are not counted, and made a piece at a time."""
+    """Do what ``each`` does for an iterable of unknown length, which is consumed one piece at a time."""
     rest = iter(items)
     return chain.from_iterable(paced(iter(lambda: list(islice(rest, PIECE)), [])))
 
 
 def summed(method: Callable[[Sequence[bytes], int], int], args: Sequence[bytes], first: int, together: int = 1) -> int:
-    """Return ``method(args, first)``, which counts what it did to the arguments from a position on; piece by piece."""
+    """Return ``method(args, first)``, a count over ``args[first:]``. Many arguments are handled in pieces."""
     if len(args) <= PIECE:
         return method(args, first)
     return sum([method(piece, 0) for piece in pieces(args[first:], together)])

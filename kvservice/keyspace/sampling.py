@@ -1,12 +1,12 @@
-"""Keys drawn at random: for RANDOMKEY, and for eviction, which looks at a few keys and not at all of them.
+"""Random keys, for RANDOMKEY and for eviction sampling.
 
-``Sampler`` draws every key with the same chance: it keeps the running sums of the slots' sizes for some thousand draws.
-Each draw is apart from the last, because neighbours in a slot are of similar age, and five neighbours tell an LRU
-policy hardly more than one. ``draw_key`` keeps nothing and prefers keys of slots that have few, and keys behind gaps.
+``Sampler`` draws each key with equal probability, using prefix sums of the slot sizes that it reuses for a few thousand
+draws. The draws are independent, because neighbours in a slot have similar ages: five neighbours tell an LRU policy
+little more than one. ``draw_key`` keeps no state, and favours keys in small slots and in slots that follow empty ones.
 
-Guarantees: a draw is bounded: one pass over the slots, and ``WALK_MAX`` keys of one slot. In a slot of more keys (one
-hash tag) only those near its ends are drawn, for a dict cannot be entered in its middle without walking there.
-Leaves to the caller: whether the keys are live.
+Guarantees: a draw takes at most one pass over the slots and ``WALK_MAX`` keys of one slot. A dict has no random access,
+so in a larger slot (one hash tag) only the keys near either end are drawn.
+Leaves to the caller: checking whether the key has expired.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ Slots = Sequence[Mapping[bytes, Any] | None]
 WALK_MAX: Final = 2048
 TRIES_MAX: Final = 8
 DRAWS_MAX: Final = 4096
-"""Draws from one set of sums: taking the sums costs 0.5 ms, which is an eighth of a microsecond for each draw."""
+"""Draws before the sums are recomputed. That takes 0.5 ms, or an eighth of a microsecond per draw."""
 
 
 class Sampler:
-    """Draws keys of one list of slots, each with the same chance. ``fraction()`` is a random number in [0, 1)."""
+    """Draws keys uniformly from a list of slots. ``fraction()`` returns a random number in [0, 1)."""
 
     __slots__ = ("draws_left", "fraction", "slots", "sums")
 
@@ -46,7 +46,7 @@ class Sampler:
         return None if slot is None else key_at(slots[slot], self.fraction())
 
     def draw_slot(self, slots: Slots) -> int | None:
-        """Return a random slot that is not empty, the likelier the more keys it has; None only if all are empty."""
+        """Return a random non-empty slot, weighted by its number of keys; None only if all are empty."""
         if slots is not self.slots or self.draws_left <= 0:
             self._take_sums(slots)
         for _ in range(TRIES_MAX):
@@ -54,7 +54,7 @@ class Sampler:
             slot = bisect_right(self.sums, int(self.fraction() * self.sums[-1]))
             if slot < SLOTS and slots[slot]:
                 return slot
-        # Most of what the sums counted is gone.
+        # The sums are stale: most of the keys that they counted are gone.
         self._take_sums(slots)
         slot = bisect_right(self.sums, int(self.fraction() * self.sums[-1]))
         return slot if slot < SLOTS else None

@@ -1,4 +1,4 @@
-"""Hash slots: which of the 16,384 slots a key lives in, and which shard holds the slot.
+"""Hash slots: maps a key to one of 16,384 slots. Background work groups the slots into 16 slot ranges.
 
 Reference: Redis Cluster specification, "Keys hash tags"; CRC-16/XMODEM is ``binascii.crc_hqx`` with start value 0.
 """
@@ -12,7 +12,7 @@ SLOTS: Final = 16384
 SHARDS: Final = 16
 SLOTS_PER_SHARD: Final = SLOTS // SHARDS
 OPENING: Final = ord("{")
-"""As an integer: looking for it is one memchr of 15 ns, where looking for ``b"{"`` takes 100 ns and more."""
+"""An integer, because searching for it is one memchr of 15 ns. Searching for ``b"{"`` takes 100 ns or more."""
 
 
 def slot_of(key: bytes) -> int:

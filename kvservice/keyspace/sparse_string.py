@@ -1,12 +1,12 @@
-"""A long string that is mostly padding, held in little memory.
+"""A compact representation of a long string that is mostly padding.
 
 Earlier versions let a few short commands, such as ``SETBIT key 120000000 1``, into the log although their strings did
-not fit into the memory of the node. Such an entry may have been acknowledged, so it cannot be skipped. A node that is
-far above its limit therefore keeps the long strings that commands have changed in place in this form
-(keyspace/overflow). Admission keeps a node from getting there otherwise.
+not fit into the node's memory. Such an entry may have been acknowledged, so it cannot be skipped. A node that is far
+above its limit therefore stores long strings that were changed in place this way (keyspace/overflow). Apart from such
+entries, admission control keeps a node from getting that far.
 
-Guarantees: no command can tell it from the ``bytearray`` that it stands for, also not by the memory that is reported.
-It never changes. A command that needs the bytes copies them, which takes milliseconds.
+Guarantees: no command can distinguish it from the ``bytearray`` that it replaces, not even by reported memory. It is
+immutable. A command that needs the bytes copies them, which takes milliseconds.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Final
 PIECE_BYTES: Final = 16 * 1024
 LENGTH_MIN: Final = 256 * 1024
 SAVING_MIN: Final = 4
-"""A string keeps its usual form unless this one is so many times smaller."""
+"""A string is converted only if that makes it this many times smaller."""
 
 
 class SparseString:
@@ -30,7 +30,7 @@ class SparseString:
 
     @classmethod
     def of(cls, text: bytearray) -> SparseString | None:
-        """Return a string in this form; None if that saves too little."""
+        """Convert a string; return None if that saves too little."""
         if len(text) < LENGTH_MIN:
             return None
         distinct: dict[bytes, bytes] = {}

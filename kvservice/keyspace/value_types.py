@@ -1,8 +1,8 @@
-"""What the keyspace must know of a data type: one `Kind` for each Python class that a key may hold.
+"""What the keyspace must know about a data type: one ``ValueType`` for each Python class that a key can hold.
 
-Guarantees: TYPE, OBJECT ENCODING, COPY and snapshots read this table and nothing else, so that a new data type is one
-``register`` call with its functions. ``frozen`` and ``thawed`` are each other's inverse.
-Leaves to the caller: strings, which are everywhere, are told apart by their Python type before this table is asked.
+Guarantees: TYPE, OBJECT ENCODING, COPY and snapshots use only this table, so a new data type needs one ``register``
+call. ``frozen`` and ``thawed`` are inverses of each other.
+Leaves to the caller: hot paths recognize strings by their Python type before they consult this table.
 """
 
 from __future__ import annotations
@@ -24,34 +24,34 @@ class ValueType(NamedTuple):
     type_name: bytes
     """What TYPE answers, and what SCAN … TYPE compares with."""
     code: int
-    """Names the kind in a snapshot; never reused for another one."""
+    """Identifies the class in a snapshot; never reused for another one."""
     encoding: Callable[[Any], bytes]
     """What OBJECT ENCODING answers."""
     copied: Callable[[Any], Any]
     """Returns an independent copy; the value itself if it cannot change."""
     frozen: Callable[[Any], Any]
-    """Returns the value as plain lists, dicts, ints, floats and bytes, which share nothing that can change with it."""
+    """Serializes the value into lists, dicts, ints, floats and bytes that share nothing mutable with it."""
     thawed: Callable[[Any], Any]
-    """Returns the value of its frozen form."""
+    """Rebuilds a value from the result of ``frozen``."""
 
 
 COLLECTIONS_LEVEL: Final = 2
-"""The feature level from which on there are collections: that of all commands that make one."""
+"""The feature level that introduced collections, and so the level of every command that creates one."""
 
 VALUE_TYPES: Final[dict[type, ValueType]] = {}
 VALUE_TYPES_BY_CODE: Final[dict[int, ValueType]] = {}
 
 
-def register(value_class: type, kind: ValueType) -> None:
-    """Make a class of values known."""
+def register(value_class: type, value_type: ValueType) -> None:
+    """Register a class of values."""
     assert value_class not in VALUE_TYPES, f"{value_class.__name__} is registered already"
-    assert kind.code not in VALUE_TYPES_BY_CODE, f"two kinds have the code {kind.code}"
-    VALUE_TYPES[value_class] = kind
-    VALUE_TYPES_BY_CODE[kind.code] = kind
+    assert value_type.code not in VALUE_TYPES_BY_CODE, f"two types have the code {value_type.code}"
+    VALUE_TYPES[value_class] = value_type
+    VALUE_TYPES_BY_CODE[value_type.code] = value_type
 
 
 def type_of(value: Value) -> ValueType:
-    """Return the kind of a stored value."""
+    """Return the type of a stored value."""
     return VALUE_TYPES[type(value)]
 
 
@@ -69,7 +69,7 @@ def _frozen(value: Collection) -> list[Any]:
 
 
 def content_of(value: Value) -> Value | tuple[int, int, int]:
-    """Return what is equal for equal values: of a collection its form, length and digest."""
+    """Return something that compares equal for equal values: for a collection, its encoding, length and digest."""
     if type(value) in COLLECTIONS:
         return value.form, len(value), value.digest()  # type: ignore[union-attr,arg-type]
     return bytes(value) if type(value) is SparseString else value
@@ -86,8 +86,8 @@ def _thawing(value_class: type[Collection]) -> Callable[[Any], Collection]:
 
 
 def register_collection(value_class: type[Collection], type_name: bytes, code: int, encodings: Sequence[bytes]) -> None:
-    """Make a class of collections known; ``encodings`` are the names of their forms."""
-    encoding = lambda value: encodings[value.form]  # noqa: E731 - it says all
+    """Register a class of collections; ``encodings`` names each value of its ``form``."""
+    encoding = lambda value: encodings[value.form]  # noqa: E731
     register(value_class, ValueType(type_name, code, encoding, value_class.copy, _frozen, _thawing(value_class)))
 
 

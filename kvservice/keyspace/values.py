@@ -2,7 +2,7 @@
 
 A string has no wrapper object. Its Python type is its encoding: ``int`` is Redis's int, ``bytes`` is embstr or raw by
 length, ``bytearray`` is raw: a string that was changed in place (APPEND, SETRANGE, SETBIT), which stays raw. A
-``SparseString`` stands for a ``bytearray``, and is counted as that.
+``SparseString`` stands for a ``bytearray``, and is counted like one.
 
 Guarantees: ``cost_of`` follows CPython's allocator (16-byte steps), so that the sums agree with the process's growth.
 Leaves to the caller: never storing a ``bytes`` that spells a canonical 64-bit integer where Redis would store an int.
@@ -29,29 +29,29 @@ INT_TEXT_BYTES_MAX: Final = 20
 """A longer text spells no 64-bit integer."""
 
 EXPIRY_BYTES: Final = 76
-"""What a deadline costs: an int object (32) and an entry of the expiry index (measured: 20 to 52). The entry of the
-slot's dict is measured with that dict (keyspace/memory)."""
+"""The cost of an expiry time: an int object (32) and an entry in the expiry index (measured: 20 to 52). The entry in
+the slot's dict is measured with that dict (keyspace/memory)."""
 
 
 def key_cost(key: bytes) -> int:
-    """Return the bytes that CPython allocates for ``key``. Hot paths spell it out: they save the call."""
+    """Return the bytes that CPython allocates for ``key``. Hot paths inline this formula."""
     return (len(key) + 48) & -16
 
 
 def cost_of(value: Value) -> int:
     """Return the bytes that CPython allocates for ``value``."""
-    kind = type(value)
-    if kind is bytes:
+    value_class = type(value)
+    if value_class is bytes:
         return (len(value) + 48) & -16  # type: ignore[arg-type]
-    if kind is int:
+    if value_class is int:
         return 32
-    if kind is bytearray:
+    if value_class is bytearray:
         return 64 + ((len(value) + 16) & -16)  # type: ignore[arg-type]
     return value.cost  # type: ignore[union-attr]
 
 
 def compact(text: bytes) -> bytes | int:
-    """Return the stored form of a string that a client sent: an int if it spells a canonical 64-bit integer."""
+    """Return a client's string as it is stored: as an int if it is a canonical 64-bit integer."""
     size = len(text)
     if size > INT_TEXT_BYTES_MAX or size == 0:
         return text

@@ -1,5 +1,5 @@
-# Lists, sets, hashes and sorted sets from their bodies, as rdb_collections.collection_of reads them. Part of
-# rdb_compiled.pyx. Streams, the formats before Redis 7.0 and rare scores are left to the twin.
+# Reads lists, sets, hashes and sorted sets from their bodies. Included by compiled.pyx. Streams, the formats before
+# Redis 7.0 and rare scores are left to the Python fallback, ``collections.collection_of``.
 
 cdef enum:
     PIECE = 500  # members that exist as Python objects at one time
@@ -26,38 +26,38 @@ cdef _Limits _limits_of(object thresholds, tuple node_limits) except *:
 
 
 def collection_of(bytes body, thresholds, tuple node_limits):
-    """Return the collection that a body holds, or None if the twin has to read it."""
+    """Return the collection that a body holds, or None if the Python fallback has to read it."""
     cdef _Limits limits = _limits_of(thresholds, node_limits)
     return _collection(body, &limits)
 
 
 cdef object _collection(bytes body, const _Limits* limits):
     cdef _Reader reader = _reader_of(body, 0)
-    cdef uint8_t kind = reader.take(1)[0]
-    if kind == HASH_LISTPACK:
+    cdef uint8_t rdb_type = reader.take(1)[0]
+    if rdb_type == HASH_LISTPACK:
         return _packed_hash(reader.listpack(), limits)
-    if kind == SORTED_SET_LISTPACK:
+    if rdb_type == SORTED_SET_LISTPACK:
         return _packed_sorted_set(reader.listpack(), limits)
-    if kind == SET_LISTPACK:
+    if rdb_type == SET_LISTPACK:
         return _packed_set(reader.listpack(), LISTPACK, limits.set_entries)
-    if kind == SET_INTSET:
+    if rdb_type == SET_INTSET:
         return _packed_set(_texts_of_intset(reader.string()), INTSET, limits.intset_entries)
-    if kind == QUICKLIST:
+    if rdb_type == QUICKLIST:
         return _quicklist(reader, limits)
-    if kind == SET:
+    if rdb_type == SET:
         return _set(reader, limits)
-    if kind == HASH:
+    if rdb_type == HASH:
         return _hash(reader, limits)
-    if kind == SORTED_SET:
+    if rdb_type == SORTED_SET:
         return _sorted_set(reader, limits)
     return None
 
 
-cdef object _finished(object value, Py_ssize_t count, int form):
+cdef object _finished(object value, Py_ssize_t count, int encoding):
     if not count or len(value) != count:
         raise ValueError("nothing, or a member twice")
-    if form:
-        value.form = form
+    if encoding:
+        value.form = encoding
     return value
 
 
@@ -97,10 +97,10 @@ cdef object _hash(_Reader reader, const _Limits* limits):
     return _finished(value, count, LARGE if count > limits.hash_entries or longest > limits.hash_bytes else SMALL)
 
 
-cdef object _packed_set(list texts, int form, int64_t entries_max):
+cdef object _packed_set(list texts, int encoding, int64_t entries_max):
     value = Set()
     value.extend(texts)
-    return _finished(value, len(texts), HASHTABLE if len(texts) > entries_max else form)
+    return _finished(value, len(texts), HASHTABLE if len(texts) > entries_max else encoding)
 
 
 cdef list _texts_of_intset(bytes packed):
@@ -147,7 +147,7 @@ cdef object _set(_Reader reader, const _Limits* limits):
 
 
 cdef object _score_of(bytes text):
-    """Return the score that a text spells; None for an infinity, -0, and a text with other letters."""
+    """Parse a score. Return None for what Python must handle: infinity, -0, and unexpected characters."""
     cdef char letter
     cdef int64_t number = 0
     cdef double score
@@ -156,7 +156,7 @@ cdef object _score_of(bytes text):
     for letter in text:
         if letter not in b"0123456789+-.eE":
             return None
-    # Of texts with these letters, float takes the same as the twin's pattern.
+    # For these characters, ``float`` accepts exactly what the pattern in rdb/values.py accepts.
     score = PyFloat_FromString(text)
     return None if score == 0 and signbit(score) else score
 
@@ -196,16 +196,16 @@ cdef object _sorted_set(_Reader reader, const _Limits* limits):
 
 cdef object _quicklist(_Reader reader, const _Limits* limits):
     cdef Py_ssize_t nodes = _count(reader), count = 0, size = 0
-    cdef uint64_t kind
+    cdef uint64_t container
     cdef list texts = []
     value = List()
     for _ in range(nodes):
         if count:
             pause()
-        kind = reader.length()
-        if kind not in (PLAIN_NODE, PACKED_NODE):
+        container = reader.length()
+        if container not in (PLAIN_NODE, PACKED_NODE):
             raise ValueError("no node")
-        texts = [reader.string()] if kind == PLAIN_NODE else reader.listpack()
+        texts = [reader.string()] if container == PLAIN_NODE else reader.listpack()
         value.extend(texts)
         count += len(texts)
     if nodes == 1 and _node_end(texts, 0, limits.node_bytes, limits.node_entries, &size) == count:

@@ -1,11 +1,11 @@
-"""Collections of the keyspace in the RDB format, and back.
+"""Converts the keyspace's collections to and from the RDB format.
 
-Written are the types of Redis 7.0, so that it and all later versions restore them.
+It writes the types of Redis 7.0, so that this and every later version can restore them.
 
-Guarantees: reading gives a collection with the encoding that Redis 7.2 would choose, or BadPayload, also where a member
-comes twice. Writing gives the bytes of Redis 7.0 for what was made there in the same order; sets and large hashes have
-no order there. It goes in pieces, so that whoever writes a large collection may do other things in between.
-Leaves to the caller: that a collection does not change while it is written.
+Guarantees: reading returns a collection with the encoding that Redis 7.2 would choose, or raises BadPayload, also for a
+duplicate member. Writing produces the bytes that Redis 7.0 would after the same commands, except for the order of sets
+and large hashes, which Redis leaves undefined. Writing yields pieces, so the caller can pause between them.
+Leaves to the caller: keeping a collection unchanged while it is written.
 Reference: redis/src/rdb.c, rdbSaveObject and rdbLoadObject.
 """
 
@@ -47,18 +47,18 @@ from kvservice.structures import Collection, Hash, List, Set, SortedSet, Stream
 from persistence.compiled import load
 
 SMALL, LARGE = 0, 1
-"""Forms of a list, hash or sorted set."""
+"""The encodings of a list, hash or sorted set."""
 INTSET, LISTPACK, HASHTABLE = range(3)
-"""Forms of a set."""
+"""The encodings of a set."""
 
 NODE_BYTES: Final = (4096, 8192, 16384, 32768, 65536)
-"""Bytes of a list's node, by list-max-listpack-size from -1 on. A positive one is its number of elements."""
+"""The size limit of a list node for list-max-listpack-size -1 to -5. A positive setting counts elements."""
 COUNTED_NODE_BYTES: Final = 8192
 
 PIECE: Final = 500
-"""Members written at once: some 0.2 ms."""
+"""Members per piece: about 0.2 ms."""
 LIST_PIECE: Final = 4000
-"""The same for a list: as many small elements as a node has."""
+"""Elements per piece of a list: as many small elements as fit into a node."""
 
 CLASSES: Final[dict[bytes, type[Collection]]] = {b"list": List, b"set": Set, b"hash": Hash, b"zset": SortedSet}
 
@@ -69,7 +69,7 @@ _compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 
 def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
-    """Yield a collection piece by piece, beginning with the byte of its type; an empty piece is work done."""
+    """Yield a collection's body in pieces. An empty piece only gives the caller a chance to pause."""
     if isinstance(value, Stream):
         return stream_pieces(value)
     if isinstance(value, List):
@@ -97,17 +97,17 @@ def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
 
 
 def score_text(score: float) -> bytes:
-    """Return a score as Redis 7.0 writes it into a small sorted set, which knows no -0."""
+    """Format a score as Redis 7.0 writes it into a small sorted set, where -0 becomes 0."""
     return b"%.17g" % (score + 0.0)
 
 
-def _packed(kind: int, packed: bytes) -> Iterator[bytes]:
-    yield bytes((kind,))
+def _packed(rdb_type: int, packed: bytes) -> Iterator[bytes]:
+    yield bytes((rdb_type,))
     yield encoded_bytes(packed)
 
 
-def _unpacked(kind: int, size: int, encoded: Callable[[int, int], bytes]) -> Iterator[bytes]:
-    yield bytes((kind,)) + encoded_length(size)
+def _unpacked(rdb_type: int, size: int, encoded: Callable[[int, int], bytes]) -> Iterator[bytes]:
+    yield bytes((rdb_type,)) + encoded_length(size)
     for first in range(0, size, PIECE):
         yield encoded(first, min(PIECE, size - first))
 
@@ -134,7 +134,7 @@ def _list(value: List, node_size: int) -> Iterator[bytes]:
 
 
 def node_limits(node_size: int) -> tuple[int, int]:
-    """Return the bytes and elements that a list's node may have by a list-max-listpack-size."""
+    """Return the maximum bytes and elements of a list node for a list-max-listpack-size."""
     if node_size >= 0:
         return COUNTED_NODE_BYTES, max(node_size, 1)
     return NODE_BYTES[min(-node_size, len(NODE_BYTES)) - 1], NO_LIMIT
@@ -161,29 +161,29 @@ def _collection_in_python(body: bytes, limits: EncodingLimits) -> Collection:
     reader = reader_of(body)
     value = CLASSES[reader.type_name]()
     count = 0
-    items: Any  # of the kind that the class takes
+    items: Any  # whatever the class's ``extend`` takes
     for items in paced(reader.read(body, 1)):
         count += len(items)
         value.extend(items)
     if not count or len(value) != count:
-        raise BadPayload  # nothing, or a member twice
+        raise BadPayload  # empty, or a duplicate member
     if isinstance(value, List):
-        value.form = _list_form(body, value, limits.list_max_listpack_size)
+        value.form = _list_encoding(body, value, limits.list_max_listpack_size)
     elif isinstance(value, Set):
-        value.form = _set_form(body[0], value, limits)
+        value.form = _set_encoding(body[0], value, limits)
     elif isinstance(value, Hash):
-        # What was packed was short enough.
+        # Redis does not check the element lengths of a value that arrives packed.
         longest = limits.hash_max_listpack_value if body[0] == HASH else NO_LIMIT
-        value.form = _form(value, limits.hash_max_listpack_entries, longest)
+        value.form = _encoding(value, limits.hash_max_listpack_entries, longest)
     elif isinstance(value, SortedSet):
         longest = limits.zset_max_listpack_value if body[0] in (SORTED_SET, TEXT_SORTED_SET) else NO_LIMIT
-        value.form = _form(value, limits.zset_max_listpack_entries, longest)
+        value.form = _encoding(value, limits.zset_max_listpack_entries, longest)
         if value.form == SMALL:
             value = _without_negative_zero(value)
     return value
 
 
-def _form(value: Hash | SortedSet, entries_max: int, bytes_max: int) -> int:
+def _encoding(value: Hash | SortedSet, entries_max: int, bytes_max: int) -> int:
     if len(value) > entries_max:
         return LARGE
     if bytes_max == NO_LIMIT:
@@ -193,13 +193,13 @@ def _form(value: Hash | SortedSet, entries_max: int, bytes_max: int) -> int:
 
 
 def _without_negative_zero(value: SortedSet) -> SortedSet:
-    """Return a small sorted set as Redis has it, which knows no -0 there."""
-    plain = SortedSet()
-    plain.extend([(member, score + 0.0) for member, score in value.items()])
-    return plain
+    """Replace scores of -0 with 0, as Redis does in a small sorted set."""
+    normalized = SortedSet()
+    normalized.extend([(member, score + 0.0) for member, score in value.items()])
+    return normalized
 
 
-def _list_form(body: bytes, value: List, node_size: int) -> int:
+def _list_encoding(body: bytes, value: List, node_size: int) -> int:
     if body[0] in (QUICKLIST, QUICKLIST_ZIPLISTS) and length_at(body, 1)[0] != 1:
         return LARGE
     bytes_max, count_max = node_limits(node_size)
@@ -208,14 +208,14 @@ def _list_form(body: bytes, value: List, node_size: int) -> int:
     return SMALL if end == len(value) and len(node) <= bytes_max else LARGE
 
 
-def _set_form(kind: int, value: Set, limits: EncodingLimits) -> int:
+def _set_encoding(rdb_type: int, value: Set, limits: EncodingLimits) -> int:
     count = len(value)
-    if kind == SET_LISTPACK:
+    if rdb_type == SET_LISTPACK:
         return LISTPACK if count <= limits.set_max_listpack_entries else HASHTABLE
     if count > limits.set_max_intset_entries:
         return HASHTABLE
     members = value.items()
-    if kind == SET_INTSET or all(type(compact(member)) is int for member in members):
+    if rdb_type == SET_INTSET or all(type(compact(member)) is int for member in members):
         return INTSET
     is_small = count <= limits.set_max_listpack_entries and max(map(len, members)) <= limits.set_max_listpack_value
     return LISTPACK if is_small else HASHTABLE

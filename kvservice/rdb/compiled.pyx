@@ -1,8 +1,6 @@
-"""The compiled twins of the loops in kvservice/rdb/strings.py, rdb_file.py and listpack.py.
+"""The compiled loops of rdb/strings.py, file.py and listpack.py, which have the Python fallbacks.
 
-Those of rdb_collections.py and importing.py are in files of their own that are compiled with this one.
-
-Whoever reads gets ValueError where their twins raise BadPayload.
+collections.pxi and storing.pxi are included at the end. Readers raise ValueError where the fallbacks raise BadPayload.
 """
 
 cimport cython
@@ -25,7 +23,7 @@ from kvservice.keyspace.pausing import pause
 cdef object Hash = structures.Hash, List = structures.List, Set = structures.Set, SortedSet = structures.SortedSet
 cdef object NO_VALUES = database.NO_VALUES, NO_EXPIRY_TIMES = database.NO_EXPIRY_TIMES
 
-cdef enum:  # types of values, and of the nodes of a list, as in rdb_values.py
+cdef enum:  # types of values, and of the nodes of a list, as in values.py
     SET = 2
     HASH = 4
     SORTED_SET = 5
@@ -43,12 +41,12 @@ cdef enum:
     LENGTH_BYTES_MAX = 5
     SCORE_BYTES = 8
     HEADER_BYTES = 6
-    ROOM_OF_ELEMENT = 8
+    ELEMENT_OVERHEAD = 8
     END = 0xFF
 
 
 cdef bint _integer(const uint8_t* text, Py_ssize_t size, int64_t* number) noexcept:
-    """Tell whether a text is a 64-bit integer as Redis writes it, and which."""
+    """Parse a canonical 64-bit integer into ``number``; return whether the text is one."""
     cdef Py_ssize_t at = size > 0 and text[0] == c"-", first = at
     cdef uint64_t value = 0
     if at == size or size - at > DIGITS_MAX or (text[at] == c"0" and size > 1):
@@ -120,7 +118,7 @@ cdef uint8_t* _write_string(uint8_t* to, bytes text) except NULL:
 
 
 def encoded_strings(list texts) -> bytes:
-    """Return strings behind each other."""
+    """Encode and concatenate strings."""
     cdef Py_ssize_t room = 0
     cdef bytes text
     for text in texts:
@@ -134,7 +132,7 @@ def encoded_strings(list texts) -> bytes:
 
 
 def encoded_scored(list pairs) -> bytes:
-    """Return strings with a score behind each."""
+    """Encode and concatenate pairs of string and score."""
     cdef Py_ssize_t room = 0
     cdef bytes text
     cdef double score
@@ -153,14 +151,14 @@ def encoded_scored(list pairs) -> bytes:
 @cython.final
 @cython.freelist(4)
 cdef class _Reader:
-    """A place in a payload."""
+    """A cursor in a payload."""
 
     cdef const uint8_t* start
     cdef Py_ssize_t at, end
-    cdef Py_ssize_t saved  # by compression, in the strings that were skipped
+    cdef Py_ssize_t saved  # bytes that compression saved in the skipped strings
 
     cdef inline const uint8_t* take(self, uint64_t size) except NULL:
-        """Return where the next bytes are, and pass over them."""
+        """Return a pointer to the next ``size`` bytes, and advance past them."""
         if size > <uint64_t>(self.end - self.at):
             raise ValueError("it ends too early")
         self.at += <Py_ssize_t>size
@@ -235,14 +233,14 @@ cdef inline _Reader _reader_of(bytes body, Py_ssize_t at):
 
 
 def strings_at(bytes body, Py_ssize_t position, Py_ssize_t count) -> tuple[list[bytes], int]:
-    """Return so many strings from a position on, and where they end."""
+    """Read ``count`` strings; return them and their end position."""
     cdef _Reader reader = _reader_of(body, position)
     cdef list texts = [reader.string() for _ in range(count)]
     return texts, reader.at
 
 
 def scored_at(bytes body, Py_ssize_t position, Py_ssize_t count) -> tuple[list[tuple[bytes, float]], int]:
-    """Return so many strings, each with the score behind it, from a position on, and where they end."""
+    """Read ``count`` pairs of string and score; return them and their end position."""
     cdef _Reader reader = _reader_of(body, position)
     cdef list pairs = []
     cdef double score
@@ -261,7 +259,7 @@ def scored_at(bytes body, Py_ssize_t position, Py_ssize_t count) -> tuple[list[t
 
 
 cdef uint64_t _skip_string(_Reader reader) except? 0xFFFFFFFFFFFFFFFF:
-    """Skip a string; return its length as rdb_file.string_bytes does."""
+    """Skip a string; return its length as file.string_bytes does."""
     cdef uint8_t first = reader.take(1)[0]
     cdef uint64_t size = 0, stored
     if 0xC0 <= first <= 0xC2:
@@ -280,48 +278,48 @@ cdef uint64_t _skip_string(_Reader reader) except? 0xFFFFFFFFFFFFFFFF:
 
 cdef struct _Key:
     bint has_expiry
-    int64_t deadline_ms
-    uint8_t kind
+    int64_t expiry_ms
+    uint8_t rdb_type
     Py_ssize_t name_at, value_at
     uint64_t string_bytes
 
 
 cdef int _skip_key(_Reader reader, _Key* key) except -1:
-    """Skip a key, and note where its parts are. The numbers are those of rdb_file.py and rdb_values.py."""
-    cdef uint8_t kind = reader.take(1)[0]
+    """Skip a key, and note where its parts are. The numbers are those of file.py and values.py."""
+    cdef uint8_t rdb_type = reader.take(1)[0]
     cdef uint64_t count
-    key.has_expiry = kind == 0xFC
+    key.has_expiry = rdb_type == 0xFC
     if key.has_expiry:
-        memcpy(&key.deadline_ms, reader.take(8), 8)
-        kind = reader.take(1)[0]
-    if kind == 0xF8:
+        memcpy(&key.expiry_ms, reader.take(8), 8)
+        rdb_type = reader.take(1)[0]
+    if rdb_type == 0xF8:
         reader.length()
-        kind = reader.take(1)[0]
-    elif kind == 0xF9:
-        kind = reader.take(2)[1]
-    key.kind, key.name_at = kind, reader.at
+        rdb_type = reader.take(1)[0]
+    elif rdb_type == 0xF9:
+        rdb_type = reader.take(2)[1]
+    key.rdb_type, key.name_at = rdb_type, reader.at
     _skip_string(reader)
     key.value_at = reader.at
-    if kind in (0, 10, 11, 12, 13, 16, 17, 20):
+    if rdb_type in (0, 10, 11, 12, 13, 16, 17, 20):
         key.string_bytes = _skip_string(reader)
         return 0
-    if kind not in (1, 2, 4, 5, 14, 18):
+    if rdb_type not in (1, 2, 4, 5, 14, 18):
         raise ValueError("no usual key")
     count = reader.length()
     while count:
         count -= 1
-        if kind == 18:
+        if rdb_type == 18:
             reader.length()
         _skip_string(reader)
-        if kind == 4:
+        if rdb_type == 4:
             _skip_string(reader)
-        elif kind == 5:
+        elif rdb_type == 5:
             reader.take(SCORE_BYTES)
     return 0
 
 
 def skip_keys(bytes content, Py_ssize_t at, Py_ssize_t bytes_max, Py_ssize_t count_max) -> tuple[int, int, int]:
-    """Return how many whole keys stand at a position within the limits, their expanded size, and where they end."""
+    """Skip complete keys within the limits; return their number, their uncompressed size, and their end position."""
     cdef _Reader reader = _reader_of(content, at)
     cdef _Key key
     cdef Py_ssize_t count = 0, size = 0, start = at
@@ -341,7 +339,7 @@ def read_keys(
     bytes records, Py_ssize_t at, list strings, list others, Py_ssize_t count_max, Py_ssize_t key_bytes_max,
     uint64_t value_bytes_max,
 ) -> int:
-    """Add keys to the two lists as rdb_file.keys_in does; return where the first one left out begins."""
+    """Append keys to the two lists as ``file.keys_in`` does; return the position of the first key left out."""
     cdef _Reader reader = _reader_of(records, at)
     cdef _Key key
     cdef Py_ssize_t end
@@ -351,14 +349,14 @@ def read_keys(
             _skip_key(reader, &key)
             end, reader.at = reader.at, key.name_at
             name = reader.string()
-            deadline_ms = <object>key.deadline_ms if key.has_expiry else None
-            if key.kind == 0 and len(name) <= key_bytes_max and key.string_bytes <= value_bytes_max:
-                strings.append((deadline_ms, name, reader.string()))
+            expiry_ms = <object>key.expiry_ms if key.has_expiry else None
+            if key.rdb_type == 0 and len(name) <= key_bytes_max and key.string_bytes <= value_bytes_max:
+                strings.append((expiry_ms, name, reader.string()))
             else:
                 body = PyBytes_FromStringAndSize(NULL, 1 + end - key.value_at)
-                PyBytes_AS_STRING(body)[0] = <char>key.kind
+                PyBytes_AS_STRING(body)[0] = <char>key.rdb_type
                 memcpy(PyBytes_AS_STRING(body) + 1, reader.start + key.value_at, end - key.value_at)
-                others.append((deadline_ms, name, body))
+                others.append((expiry_ms, name, body))
             at = reader.at = end
     except ValueError:
         pass
@@ -368,12 +366,12 @@ def read_keys(
 # -- listpacks ---------------------------------------------------------------------------------------------------------
 
 
-cdef inline int _width_behind(uint64_t size) noexcept:
-    """Return how many groups of 7 bits say the size of an element, as Redis counts them."""
+cdef inline int _backlen_width(uint64_t size) noexcept:
+    """Return the number of 7-bit groups in an element's backlen, as Redis counts them."""
     return 1 if size < 128 else 2 if size < 16383 else 3 if size < 2097151 else 4 if size < 268435455 else 5
 
 
-cdef void _write_behind(uint8_t* to, uint64_t size, int width) noexcept:
+cdef void _write_backlen(uint8_t* to, uint64_t size, int width) noexcept:
     cdef int at = width
     while at:
         at -= 1
@@ -382,7 +380,7 @@ cdef void _write_behind(uint8_t* to, uint64_t size, int width) noexcept:
 
 
 cdef inline int _width_of_integer(int64_t number) noexcept:
-    """Return how many bytes an integer has with its head."""
+    """Return the size of an integer element, including its header."""
     if 0 <= number < 128:
         return 1
     if -4096 <= number < 4096:
@@ -400,13 +398,13 @@ cdef Py_ssize_t _width_of_entry(bytes text) noexcept:
     if _integer(<const uint8_t*>PyBytes_AS_STRING(text), size, &number):
         return _width_of_integer(number) + 1
     width = size + (1 if size < 64 else 2 if size < 4096 else 5)
-    return width + _width_behind(width)
+    return width + _backlen_width(width)
 
 
 cdef uint8_t* _write_entry(uint8_t* to, bytes text) noexcept:
     cdef Py_ssize_t size = PyBytes_GET_SIZE(text)
     cdef int64_t number = 0
-    cdef int head, behind
+    cdef int head, backlen
     cdef uint32_t size_32
     if _integer(<const uint8_t*>PyBytes_AS_STRING(text), size, &number):
         size = _width_of_integer(number)
@@ -432,20 +430,20 @@ cdef uint8_t* _write_entry(uint8_t* to, bytes text) noexcept:
         memcpy(to + 1, &size_32, 4)
     memcpy(to + head, PyBytes_AS_STRING(text), size)
     size += head
-    behind = _width_behind(size)
-    _write_behind(to + size, size, behind)
-    return to + size + behind
+    backlen = _backlen_width(size)
+    _write_backlen(to + size, size, backlen)
+    return to + size + backlen
 
 
 cdef Py_ssize_t _node_end(
     list texts, Py_ssize_t first, Py_ssize_t bytes_max, Py_ssize_t count_max, Py_ssize_t* node_bytes
 ) except -1:
-    """Return where the next node of a list begins, and note how many bytes this one has."""
+    """Return the index at which the next list node starts, and store this node's size in ``node_bytes``."""
     cdef Py_ssize_t size = HEADER_BYTES + 1, end = first
     cdef bytes text
     while end < len(texts):
         text = texts[end]
-        if end > first and (size + PyBytes_GET_SIZE(text) + ROOM_OF_ELEMENT > bytes_max or end - first >= count_max):
+        if end > first and (size + PyBytes_GET_SIZE(text) + ELEMENT_OVERHEAD > bytes_max or end - first >= count_max):
             break
         size += _width_of_entry(text)
         end += 1
@@ -481,7 +479,7 @@ cdef list _texts_of_listpack(_Reader reader):
     cdef const uint8_t* head = reader.take(HEADER_BYTES + 1)
     cdef uint32_t size = head[0] | head[1] << 8 | head[2] << 16 | <uint32_t>head[3] << 24
     cdef Py_ssize_t count = head[4] | head[5] << 8, start
-    cdef uint8_t[5] behind
+    cdef uint8_t[5] backlen
     cdef int width
     cdef list texts = []
     reader.at = HEADER_BYTES
@@ -491,9 +489,9 @@ cdef list _texts_of_listpack(_Reader reader):
     while reader.at < reader.end:
         start = reader.at
         texts.append(_element(reader))
-        width = _width_behind(reader.at - start)
-        _write_behind(behind, reader.at - start, width)
-        if memcmp(reader.take(width), behind, width):
+        width = _backlen_width(reader.at - start)
+        _write_backlen(backlen, reader.at - start, width)
+        if memcmp(reader.take(width), backlen, width):
             raise ValueError("another size behind an element")
     if count != len(texts) and count != 0xFFFF:
         raise ValueError("another number of elements")

@@ -1,10 +1,10 @@
-"""The records of Redis's RDB files: where each one ends, and the keys in them.
+"""The records of an RDB file: finds where each one ends, and extracts the keys.
 
-Format: "REDIS" and a version of four digits, then records. A record begins with a byte: a type, followed by key and
-value, or one of the opcodes below. A deadline, an idle time or a frequency belongs to the key that follows it. The last
-record is END, followed by the CRC-64 of all bytes before, or by 0 if the server computes none.
-Guarantees: whatever the bytes, the result is right or BadPayload is raised; CutShort if more bytes might help.
-Leaves to the caller: what values hold (rdb/values), and reading a whole file (migration/rdb_reader).
+Format: "REDIS" and a four-digit version, then records. A record starts with one byte: either a value type, followed by
+key and value, or one of the opcodes below. An expiry time, idle time or frequency applies to the key that follows it.
+The last record is END, followed by the CRC-64 of all preceding bytes, or by 0 if the server computes no checksum.
+Guarantees: for any input, the result is correct or BadPayload is raised; CutShort if more bytes might help.
+Leaves to the caller: decoding values (rdb/values), and reading a whole file (migration/rdb_reader).
 Reference: redis/src/rdb.c, rdbLoadRioWithLoadingCtx.
 """
 
@@ -23,32 +23,32 @@ SLOT_SIZES, FUNCTIONS, MODULE_STATE, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF4, 0
 DEADLINE_MS, DEADLINE_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
 
 Key = tuple[int | None, bytes, bytes]
-"""Deadline in ms, name and value."""
+"""Expiry time in ms, name and value."""
 Skip = Callable[[bytes, int], int]
-"""Takes bytes and the position where something begins; returns where it ends."""
+"""Takes the content and the start of an item; returns the item's end."""
 
 _compiled: Final[Any] = load("kvservice.rdb.compiled")
 
 
 def head_at(content: bytes, at: int) -> tuple[tuple[int | None, int, bytes], int]:
-    """Return the deadline, type and name of the key at a position, and where its value begins."""
-    deadline_ms = None
-    while (mark := byte_at(content, at)) in (DEADLINE_MS, DEADLINE_S, IDLE, FREQUENCY):
+    """Return the expiry time, type and name of the key at a position, and where its value starts."""
+    expiry_ms = None
+    while (opcode := byte_at(content, at)) in (DEADLINE_MS, DEADLINE_S, IDLE, FREQUENCY):
         at += 1
-        if mark == IDLE:
+        if opcode == IDLE:
             at = skip_length(content, at)
-        elif mark == FREQUENCY:
+        elif opcode == FREQUENCY:
             at += 1
         else:
-            width, unit_ms = (8, 1) if mark == DEADLINE_MS else (4, 1000)
-            deadline_ms = int.from_bytes(bytes_at(content, at, width), "little", signed=True) * unit_ms
+            width, unit_ms = (8, 1) if opcode == DEADLINE_MS else (4, 1000)
+            expiry_ms = int.from_bytes(bytes_at(content, at, width), "little", signed=True) * unit_ms
             at += width
     name, at = string_at(content, at + 1)
-    return (deadline_ms, mark, name), at
+    return (expiry_ms, opcode, name), at
 
 
 def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max: int) -> tuple[list[Key], list[Key]]:
-    """Return the strings within the limits with their texts, and all other keys with bodies as DUMP has them."""
+    """Return two lists: the string keys within the limits, with their values, and all others, with their bodies."""
     strings: list[Key] = []
     others: list[Key] = []
     at = 0
@@ -57,14 +57,14 @@ def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max:
             at = _compiled.read_keys(records, at, strings, others, count_max, key_bytes_max, value_bytes_max)
             if at == len(records):
                 break
-        (deadline_ms, kind, name), first = head_at(records, at)
-        if kind not in VALUES or len(strings) + len(others) == count_max:
+        (expiry_ms, rdb_type, name), first = head_at(records, at)
+        if rdb_type not in VALUES or len(strings) + len(others) == count_max:
             raise BadPayload
-        at = VALUES[kind](records, first)
-        if kind == types.STRING and len(name) <= key_bytes_max and string_bytes(records, first) <= value_bytes_max:
-            strings.append((deadline_ms, name, string_at(records, first)[0]))
+        at = VALUES[rdb_type](records, first)
+        if rdb_type == types.STRING and len(name) <= key_bytes_max and string_bytes(records, first) <= value_bytes_max:
+            strings.append((expiry_ms, name, string_at(records, first)[0]))
         else:
-            others.append((deadline_ms, name, bytes((kind,)) + records[first:at]))
+            others.append((expiry_ms, name, bytes((rdb_type,)) + records[first:at]))
     return strings, others
 
 
@@ -84,12 +84,12 @@ def string_bytes(content: bytes, at: int) -> int:
     return length_at(content, skip_length(content, at + 1) if first == LZF else at)[0]
 
 
-def expanded_bytes(kind: int, element: bytes) -> int:
-    """Return about how long an element of a type, or a value that is one string, is without compression."""
+def expanded_bytes(rdb_type: int, element: bytes) -> int:
+    """Estimate the uncompressed size of one element of a type, or of a value that is a single string."""
     at = 0
-    if kind == types.QUICKLIST:
+    if rdb_type == types.QUICKLIST:
         at = skip_length(element, 0)
-    elif kind == types.HASH or kind in STREAM_STATES:
+    elif rdb_type == types.HASH or rdb_type in STREAM_STATES:
         at = skip_string(element, 0)
     return max(len(element), string_bytes(element, at))
 
@@ -116,12 +116,12 @@ def skip_length(content: bytes, at: int) -> int:
 
 
 def fixed(size: int) -> Skip:
-    """Return what skips so many bytes."""
+    """Return a function that skips ``size`` bytes."""
     return lambda content, at: _within(content, at + size)
 
 
 def sequence(*parts: Skip) -> Skip:
-    """Return what skips several parts, one after the other."""
+    """Return a function that skips several parts in order."""
 
     def skip(content: bytes, at: int) -> int:
         for part in parts:
@@ -132,7 +132,7 @@ def sequence(*parts: Skip) -> Skip:
 
 
 def counted(*parts: Skip) -> Skip:
-    """Return what skips a count and as many sequences of parts."""
+    """Return a function that skips a count, followed by that many sequences of ``parts``."""
     one = sequence(*parts)
 
     def skip(content: bytes, at: int) -> int:
@@ -156,16 +156,16 @@ def _text_score(content: bytes, at: int) -> int:
     return _within(content, at + (1 if size in types.TEXT_INFINITIES else 1 + size))
 
 
-def _stream_state(kind: int) -> Skip:
+def _stream_state(rdb_type: int) -> Skip:
     entry_id = sequence(skip_length, skip_length)
     pending = counted(fixed(ID_BYTES + 8), skip_length)
-    consumers = counted(skip_string, fixed(16 if kind == STREAM_7_2 else 8), counted(fixed(ID_BYTES)))
-    since_7 = () if kind == STREAM_5 else (entry_id, entry_id, skip_length)
-    read = () if kind == STREAM_5 else (skip_length,)
+    consumers = counted(skip_string, fixed(16 if rdb_type == STREAM_7_2 else 8), counted(fixed(ID_BYTES)))
+    since_7 = () if rdb_type == STREAM_5 else (entry_id, entry_id, skip_length)
+    read = () if rdb_type == STREAM_5 else (skip_length,)
     return sequence(skip_length, entry_id, *since_7, counted(skip_string, entry_id, *read, pending, consumers))
 
 
-STREAM_STATES: Final = {kind: _stream_state(kind) for kind in (STREAM_5, STREAM_7_0, STREAM_7_2)}
+STREAM_STATES: Final = {rdb_type: _stream_state(rdb_type) for rdb_type in (STREAM_5, STREAM_7_0, STREAM_7_2)}
 """The counters and groups that follow the nodes of a stream."""
 
 ELEMENTS: Final[dict[int, Skip]] = {
@@ -178,11 +178,11 @@ ELEMENTS: Final[dict[int, Skip]] = {
     types.QUICKLIST: sequence(skip_length, skip_string),
     **dict.fromkeys(STREAM_STATES, sequence(skip_string, skip_string)),
 }
-"""One element or node of the types whose value begins with a count."""
+"""Skips one element or node, for the types whose value starts with a count."""
 
 VALUES: Final[dict[int, Skip]] = {
     **dict.fromkeys((types.STRING, *types.READERS), skip_string),
-    **{kind: counted(element) for kind, element in ELEMENTS.items()},
-    **{kind: sequence(counted(ELEMENTS[kind]), state) for kind, state in STREAM_STATES.items()},
+    **{rdb_type: counted(element) for rdb_type, element in ELEMENTS.items()},
+    **{rdb_type: sequence(counted(ELEMENTS[rdb_type]), state) for rdb_type, state in STREAM_STATES.items()},
 }
-"""The whole value of each type that Redan can store. A type without a count is packed into one string."""
+"""Skips a whole value, for each type that Redan can store. A type without a count is packed into one string."""

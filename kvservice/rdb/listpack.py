@@ -1,11 +1,10 @@
-"""Listpacks and intsets: how Redis packs the elements of small collections into one string.
+"""Listpacks and intsets: how Redis packs the elements of a small collection into one string.
 
-Format of a listpack: its bytes (4 bytes) and elements (2; 65,535 where there are more), little endian, then the
-elements, then 0xFF. Behind each element stands how many bytes it has, in groups of 7 bits, so that it can be read
-backwards.
-Format of an intset: bytes of a number (4) and how many there are (4), then the numbers in order, little endian.
-Guarantees: a reader returns the elements or raises BadPayload, whatever the bytes: also for what Redis would find only
-when it comes upon it, such as a wrong size behind an element. The same elements give the same bytes as in Redis.
+Listpack format: total size (4 bytes) and element count (2 bytes; 65,535 means unknown), little endian, then the
+elements, then 0xFF. Each element ends with its own size in 7-bit groups (the backlen), so it can be read backwards.
+Intset format: the width of a number (4 bytes) and the count (4 bytes), then the sorted numbers, little endian.
+Guarantees: for any input, a reader returns the elements or raises BadPayload. That includes damage that Redis would
+notice only on access, such as a wrong backlen. The same elements produce the same bytes as in Redis.
 Reference: redis/src/listpack.c and intset.c.
 """
 
@@ -23,20 +22,20 @@ from persistence.compiled import load
 HEADER: Final = Struct("<IH")
 END: Final = 0xFF
 COUNT_MAX: Final = 0xFFFF
-"""Stands for so many and more."""
+"""In the header, this count means "this many or more"."""
 
 INT13, TEXT12, TEXT32 = 0xC0, 0xE0, 0xF0
 SHORT_TEXT: Final = 0x80
 INTEGERS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
-"""Bytes of the integer behind each of these first bytes."""
+"""The width of the integer that follows each of these encoding bytes."""
 
 INTSET_HEADER: Final = Struct("<II")
 NUMBERS: Final = {2: "h", 4: "i", 8: "q"}
-"""The format of a number in an intset, by its bytes."""
+"""The struct format of an intset's numbers, by width."""
 
 NO_LIMIT: Final = 1 << 32
-ROOM_OF_ELEMENT: Final = 8
-"""So much Redis expects an element to take besides its text."""
+ELEMENT_OVERHEAD: Final = 8
+"""The overhead per element that Redis assumes when it checks whether a list node is full."""
 
 
 def listpack_of(texts: list[bytes]) -> bytes:
@@ -50,7 +49,7 @@ def listpack_from_in_python(texts: list[bytes], first: int, bytes_max: int, coun
     size = HEADER.size + 1
     for position in range(first, len(texts)):
         text = texts[position]
-        if entries and (size + len(text) + ROOM_OF_ELEMENT > bytes_max or len(entries) >= count_max):
+        if entries and (size + len(text) + ELEMENT_OVERHEAD > bytes_max or len(entries) >= count_max):
             break
         entry = _entry(text)
         entries.append(entry)
@@ -62,7 +61,7 @@ def listpack_from_in_python(texts: list[bytes], first: int, bytes_max: int, coun
 def _entry(text: bytes) -> bytes:
     number = compact(text)
     entry = _integer(number) if type(number) is int else _text(text)
-    return entry + _size_behind(len(entry))
+    return entry + _backlen(len(entry))
 
 
 def _integer(number: int) -> bytes:
@@ -87,11 +86,11 @@ def _text(text: bytes) -> bytes:
     return bytes((TEXT32,)) + size.to_bytes(4, "little") + text
 
 
-def _size_behind(size: int) -> bytes:
+def _backlen(size: int) -> bytes:
     if size < 1 << 7:
         return bytes((size,))
     groups = [size & 0x7F | 0x80]
-    # Redis gives the largest size of two, three and four groups one group more.
+    # Redis uses one more group for the largest size that would fit into two, three or four groups.
     while size >= (1 << 7 * len(groups)) - (len(groups) > 1):
         groups.append(size >> 7 * len(groups) & 0x7F | 0x80)
     groups[-1] &= 0x7F
@@ -116,9 +115,9 @@ def texts_of_listpack_in_python(packed: bytes) -> list[bytes]:
     at = HEADER.size
     while at < end:
         text, width = _text_at(packed, at)
-        behind = _size_behind(width)
-        at += width + len(behind)
-        if at > end or packed[at - len(behind) : at] != behind:
+        backlen = _backlen(width)
+        at += width + len(backlen)
+        if at > end or packed[at - len(backlen) : at] != backlen:
             raise BadPayload
         texts.append(text)
     if size != len(packed) or count not in (len(texts), COUNT_MAX):
@@ -127,7 +126,7 @@ def texts_of_listpack_in_python(packed: bytes) -> list[bytes]:
 
 
 def _text_at(packed: bytes, at: int) -> tuple[bytes, int]:
-    """Return an element, which may be cut off, and how many bytes it has with its head."""
+    """Return an element, possibly truncated, and its size including its header."""
     first = packed[at]
     if first < SHORT_TEXT:
         return b"%d" % first, 1

@@ -1,13 +1,12 @@
-"""LZF, the compression of strings in the RDB format.
+"""LZF, the string compression of the RDB format.
 
-Format: tokens, one after the other. A first byte below 32 says that so many bytes and one more follow as they are. In
-    any other, the upper three bits are a length, and 7 means that the next byte is to be added to it; the lower five
-    bits and the byte after that are a distance. They stand for a copy of length + 2 bytes, which begins distance + 1
-    bytes back in the text so far and may run into itself.
-Guarantees: ``expanded`` returns as many bytes as are wanted or raises ValueError, and makes no more than the tokens can
-    stand for. Python and the compiled module read the same. Only the latter writes LZF, with the bytes of Redis: in
-    Python a long string would hold up everybody.
-Leaves to the caller: storing a string as it is where ``compress`` returns None.
+Format: a sequence of tokens. A first byte n below 32 is followed by n + 1 literal bytes. Any other token is a back
+    reference: the upper three bits are a length (7 means: add the next byte), and the lower five bits with the byte
+    after that are a distance. It copies length + 2 bytes from distance + 1 bytes back, and may overlap its own output.
+Guarantees: ``expanded`` returns exactly the requested size or raises ValueError, and never allocates more than the
+    input can expand to. Python and the compiled module decompress alike. Only the compiled module compresses, to the
+    same bytes as Redis, because in Python a long string would stall the event loop.
+Leaves to the caller: storing a string uncompressed when ``compress`` returns None.
 """
 
 from __future__ import annotations
@@ -19,14 +18,14 @@ from kvservice.keyspace.values import STRING_BYTES_MAX
 from persistence.compiled import load
 
 RATIO_MAX: Final = 90
-"""Three bytes stand for 264 bytes at most."""
+"""Three bytes expand to at most 264."""
 LITERAL: Final = 32
 LONG: Final = 7 << 5
 DISTANCE_HIGH: Final = 31
 
 
 def decompress_in_python(packed: bytes, size: int) -> bytes:
-    """Return the text of ``size`` bytes that was compressed. Raise ValueError where there is none."""
+    """Decompress to exactly ``size`` bytes. Raise ValueError if the input is invalid."""
     text = bytearray()
     at, end, length = 0, len(packed), 0
     try:
@@ -58,18 +57,18 @@ def decompress_in_python(packed: bytes, size: int) -> bytes:
 
 
 def no_compression(text: bytes) -> bytes | None:
-    """Return None: the string is to be stored as it is."""
+    """Return None, so that the string is stored uncompressed."""
     return None
 
 
 _compiled: Final[Any] = load("kvservice.rdb.lzf_compiled")
 decompress: Final[Callable[[bytes, int], bytes]] = _compiled.decompress if _compiled else decompress_in_python
 compress: Final[Callable[[bytes], bytes | None]] = _compiled.compress if _compiled else no_compression
-"""Returns a shorter form of a string, by four bytes at least, or None."""
+"""Returns the compressed string, or None unless that saves at least four bytes."""
 
 
 def expanded(packed: bytes, size: int) -> bytes:
-    """Return the text of ``size`` bytes that was compressed. Raise ValueError where there is none."""
+    """Decompress to exactly ``size`` bytes. Raise ValueError if the input is invalid."""
     if not 0 < size <= min(STRING_BYTES_MAX, len(packed) * RATIO_MAX):
         raise ValueError("it cannot stand for a text of this size")
     return decompress(packed, size)

@@ -1,6 +1,6 @@
-"""The compiled twin of kvservice/rdb/lzf.py, which has the format.
+"""Compiled LZF. rdb/lzf.py describes the format and has the Python fallback.
 
-``compress`` looks for copies exactly where Redis does, so that a payload has the same bytes.
+``compress`` looks for matches exactly where Redis does, so that a payload has the same bytes.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -18,14 +18,14 @@ cdef enum:
     LAST_BYTES = 3
     TABLE_SIZE = 1 << 16
 
-# Where three bytes stood last, by a hash of them. It serves one text after the other without being emptied: positions
-# go on counting, and what is below ``_first`` is of an earlier text.
+# The last position of each three-byte sequence, by hash. The table is reused without clearing it: positions keep
+# counting across inputs, and those below ``_first`` belong to an earlier input.
 cdef uint32_t[TABLE_SIZE] _last
 cdef uint32_t _first = 1
 
 
 def decompress(bytes packed, Py_ssize_t size) -> bytes:
-    """Return the text of ``size`` bytes that was compressed. Raise ValueError where there is none."""
+    """Decompress to exactly ``size`` bytes. Raise ValueError if the input is invalid."""
     cdef bytes text = PyBytes_FromStringAndSize(NULL, size)
     cdef const uint8_t* source = <const uint8_t*>PyBytes_AS_STRING(packed)
     cdef uint8_t* target = <uint8_t*>PyBytes_AS_STRING(text)
@@ -51,7 +51,7 @@ def decompress(bytes packed, Py_ssize_t size) -> bytes:
         at += 2
         if start < 0 or length + count > size:
             raise ValueError("a copy from before the text or past its end")
-        # Byte by byte, for a copy may run into itself.
+        # Byte by byte, because a back reference may overlap its own output.
         for step in range(count):
             target[length + step] = target[start + step]
         length += count
@@ -61,7 +61,7 @@ def decompress(bytes packed, Py_ssize_t size) -> bytes:
 
 
 def compress(bytes text) -> bytes | None:
-    """Return a shorter form of a string, by four bytes at least, or None."""
+    """Return the compressed string, or None unless that saves at least four bytes."""
     global _first
     cdef Py_ssize_t size = len(text), room = size - SAVED_BYTES_MIN
     if room <= 0:
@@ -83,8 +83,8 @@ cdef inline uint32_t* _place(const uint8_t* three) noexcept:
 
 
 cdef Py_ssize_t _compress(const uint8_t* source, Py_ssize_t size, uint8_t* target, Py_ssize_t room) noexcept:
-    """Write the tokens of a text; return how many bytes they take, 0 where there is no room for them."""
-    # ``written`` counts the first byte of the open run of literals, which says how many they are once it is closed.
+    """Write the tokens of a string; return their size, or 0 if they do not fit into ``room``."""
+    # ``written`` includes the length byte of the open literal run, which is filled in when the run ends.
     cdef Py_ssize_t at = 0, written = 1, literals = 0, start, count, most, distance
     cdef uint32_t* place
     while at < size:
@@ -93,7 +93,7 @@ cdef Py_ssize_t _compress(const uint8_t* source, Py_ssize_t size, uint8_t* targe
             start = <Py_ssize_t>place[0] - _first
             place[0] = _first + <uint32_t>at
             distance = at - start - 1
-            # Redis copies nothing from the very beginning of a text.
+            # Redis never matches the very first byte of the input.
             if start > 0 and distance < DISTANCE_MAX and (
                 source[start] == source[at] and source[start + 1] == source[at + 1] and source[start + 2] == source[at + 2]
             ):
@@ -103,7 +103,7 @@ cdef Py_ssize_t _compress(const uint8_t* source, Py_ssize_t size, uint8_t* targe
                     written -= 1
                 if written + 4 >= room:
                     return 0
-                # Copies end two bytes before the text does, but Redis looks at its limits only after some bytes.
+                # A match ends two bytes before the input does, but Redis's unrolled loop checks that limit only later.
                 most = min(size - at - 2, <Py_ssize_t>COPY_BYTES_MAX)
                 most = max(most, <Py_ssize_t>(UNLIMITED_BYTES if most >= UNLIMITED_FROM else COPY_BYTES_MIN))
                 count = COPY_BYTES_MIN

@@ -1,16 +1,16 @@
-"""Streams in the RDB format, and back.
+"""Converts streams to and from the RDB format.
 
-Format: nodes, each with the id that it began with and a listpack; what the stream remembers; its groups, each with all
-entries that are not confirmed, and its consumers with the ids of theirs. Redis 5 wrote less of it (15), 7.0 added
-counters (19), 7.2 when a consumer was active (21).
-A listpack: how many entries are there and how many deleted, the fields of the first one, 0; then for each entry its
-marks, how far its id is from the first one, its texts, and how many elements that were. An entry with the fields of the
-first one has its values only.
+Format: the nodes, each a master id and a listpack; the stream's counters; its consumer groups, each with its pending
+entries and its consumers with their pending ids. Redis 5 wrote type 15, 7.0 added counters (19), and 7.2 added each
+consumer's active time (21).
+A node's listpack: the number of live and of deleted entries, the fields of the first entry, and 0. Then for each entry
+its flags, its id relative to the master id, its fields and values, and its number of listpack elements. An entry with
+the same fields as the first stores only its values.
 
-Written is what Redis 7.0 writes, so that it and all later versions restore it; deleted entries are left out.
+It writes what Redis 7.0 writes, so that this and every later version can restore it. Deleted entries are omitted.
 
-Guarantees: reading gives a stream or BadPayload, whatever the bytes.
-Leaves to the caller: that a stream does not change while it is written.
+Guarantees: for any input, reading returns a stream or raises BadPayload.
+Leaves to the caller: keeping a stream unchanged while it is written.
 Reference: redis/src/rdb.c, rdbSaveObject and rdbLoadObject; redis/src/t_stream.c.
 """
 
@@ -49,10 +49,10 @@ STREAM_5, STREAM_7_0, STREAM_7_2 = 15, 19, 21
 TYPES: Final = frozenset({STREAM_5, STREAM_7_0, STREAM_7_2})
 
 DELETED, SAME_FIELDS = 1, 2
-"""Marks of an entry."""
+"""The flags of an entry."""
 TIME_BYTES: Final = 8
 UNKNOWN: Final = (1 << 64) - 1
-"""Stands for a count of read entries that is not known."""
+"""A group's ``entries-read`` when it is unknown."""
 COUNTER_MAX: Final = 1 << 63
 PIECE: Final = 500
 
@@ -61,16 +61,16 @@ PIECE: Final = 500
 
 
 def stream_pieces(stream: Stream) -> Iterator[bytes]:
-    """Yield a stream piece by piece, beginning with the byte of its type."""
+    """Yield a stream's body in pieces."""
     nodes = stream.entries.nodes()
     yield bytes((STREAM_7_0,)) + encoded_length(len(nodes))
     for node in nodes:
         yield encoded_string(_id_bytes(node.first_id)) + encoded_string(_listpack(node))
-    remembered = (stream.last_id, stream.entries.first or 0, stream.deleted_id)
+    ids = (stream.last_id, stream.entries.first or 0, stream.deleted_id)
     yield b"".join(
         (
             encoded_length(len(stream.entries)),
-            *map(_encoded_id, remembered),
+            *map(_encoded_id, ids),
             encoded_length(stream.added),
             encoded_length(len(stream.groups)),
         )
@@ -143,7 +143,7 @@ class _Reader:
         return number
 
     def counter(self) -> int:
-        """Return a number that may be counted on."""
+        """Return a counter, which must fit into a signed 64-bit integer."""
         number = self.length()
         if number >= COUNTER_MAX:
             raise BadPayload
@@ -190,7 +190,7 @@ def stream_of(body: bytes) -> Stream:
 
 def extend_stream(stream: Stream, body: bytes, *, is_last: bool) -> None:
     """Add the nodes of a body to a stream. Only the last body has counters and groups. Raise BadPayload."""
-    kind, reader = byte_at(body, 0), _Reader(body)
+    rdb_type, reader = byte_at(body, 0), _Reader(body)
     for _ in paced(range(reader.count())):
         first = reader.text()
         if len(first) != ID_BYTES:
@@ -201,20 +201,20 @@ def extend_stream(stream: Stream, body: bytes, *, is_last: bool) -> None:
         stream.load_node(node)
         stream.last_id, stream.added = node.ids[-1], len(stream.entries)
     if is_last:
-        _read_state(reader, stream, kind)
+        _read_state(reader, stream, rdb_type)
     reader.end()
 
 
-def _read_state(reader: _Reader, stream: Stream, kind: int) -> None:
+def _read_state(reader: _Reader, stream: Stream, rdb_type: int) -> None:
     count, stream.last_id = reader.length(), reader.entry_id()
     if count != len(stream.entries) or stream.last_id < (stream.entries.last or 0):
         raise BadPayload
     stream.added = count
-    if kind != STREAM_5:
-        reader.entry_id()  # of the first entry, which is there
+    if rdb_type != STREAM_5:
+        reader.entry_id()  # the first id, which the nodes already have
         stream.deleted_id, stream.added = reader.entry_id(), reader.counter()
     for _ in range(reader.count()):
-        _read_group(reader, stream, kind)
+        _read_group(reader, stream, rdb_type)
 
 
 def _node_of(first_id: int, texts: list[bytes]) -> Node:
@@ -228,9 +228,9 @@ def _node_of(first_id: int, texts: list[bytes]) -> Node:
         bodies: list[bytes] = []
         last_id, had = 0, 0
         while at < len(texts):
-            marks, milliseconds, sequence = map(int, texts[at : at + 3])
+            flags, milliseconds, sequence = map(int, texts[at : at + 3])
             at += 3
-            if marks & SAME_FIELDS:
+            if flags & SAME_FIELDS:
                 values = texts[at : at + field_count]
                 entry = [text for pair in zip(fields, values, strict=True) for text in pair]
                 at, elements = at + field_count, field_count + 3
@@ -241,9 +241,9 @@ def _node_of(first_id: int, texts: list[bytes]) -> Node:
             if int(texts[at]) != elements or not entry or len(entry) % 2:
                 raise BadPayload
             at += 1
-            last_id = _moved(first_id, milliseconds, sequence)
+            last_id = _id_at(first_id, milliseconds, sequence)
             had += 1
-            if not marks & DELETED:
+            if not flags & DELETED:
                 ids.append(last_id)
                 bodies.append(body_of(entry))
     except (ValueError, IndexError):
@@ -254,15 +254,15 @@ def _node_of(first_id: int, texts: list[bytes]) -> Node:
     return Node(ids, bodies, Kept(first_id, fields, last_id, had, size))
 
 
-def _moved(first_id: int, milliseconds: int, sequence: int) -> int:
-    """Return the id that is so far from another one."""
+def _id_at(first_id: int, milliseconds: int, sequence: int) -> int:
+    """Return the id at an offset from the master id."""
     first_ms, first_sequence = parts_of_id(first_id)
     return (first_ms + milliseconds & SEQUENCE_MAX) << SEQUENCE_BITS | first_sequence + sequence & SEQUENCE_MAX
 
 
-def _read_group(reader: _Reader, stream: Stream, kind: int) -> None:
+def _read_group(reader: _Reader, stream: Stream, rdb_type: int) -> None:
     name, last_id = reader.text(), reader.entry_id()
-    read = stream.count_up_to(last_id) if kind == STREAM_5 else reader.length()
+    read = stream.count_up_to(last_id) if rdb_type == STREAM_5 else reader.length()
     group = Group(last_id, None if read is None or read >= COUNTER_MAX else read)
     if name in stream.groups:
         raise BadPayload
@@ -276,7 +276,7 @@ def _read_group(reader: _Reader, stream: Stream, kind: int) -> None:
         if consumer in group.consumers:
             raise BadPayload
         seen_ms = reader.time_ms()
-        active_ms = reader.time_ms() if kind == STREAM_7_2 else seen_ms
+        active_ms = reader.time_ms() if rdb_type == STREAM_7_2 else seen_ms
         stream.add_consumer(group, consumer, seen_ms).active_ms = active_ms
         for _ in each(range(reader.count())):
             entry_id = reader.raw_id()
@@ -285,4 +285,4 @@ def _read_group(reader: _Reader, stream: Stream, kind: int) -> None:
                 raise BadPayload
             stream.deliver(group, entry_id, Delivery(consumer, *given))
     if len(deliveries):
-        raise BadPayload  # somebody has each
+        raise BadPayload  # every pending entry must belong to a consumer

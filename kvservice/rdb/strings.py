@@ -1,9 +1,9 @@
-"""Lengths and strings of the RDB format, of which every payload of DUMP is made.
+"""Lengths and strings of the RDB format, the building blocks of every DUMP payload.
 
-Format of a string: an integer of 1, 2 or 4 bytes (little endian), LZF-compressed bytes, or a length and bytes. A length
-has 6, 14, 32 or 64 bits, big endian; the upper two bits of its first byte say which.
-Guarantees: whoever reads gets what was written or BadPayload, whatever the bytes; no length is believed beyond what the
-bytes can hold. Numbers and short strings are written as Redis writes them, and with the compiled LZF all are.
+A string is an integer of 1, 2 or 4 bytes (little endian), LZF-compressed bytes, or a length followed by bytes. A length
+has 6, 14, 32 or 64 bits, big endian; the upper two bits of its first byte select the width.
+Guarantees: for any input, a reader returns what was written or raises BadPayload, and never trusts a length that the
+input cannot hold. Numbers and short strings are written exactly as Redis does; with the compiled LZF, all strings are.
 Reference: Redis RDB format, "Length encoding" and "String encoding".
 """
 
@@ -33,7 +33,7 @@ Found = TypeVar("Found")
 
 
 class BadPayload(ValueError):  # noqa: N818 - becomes RequestError where the command is known
-    """The bytes are nothing that the RDB format has in their place."""
+    """The bytes are not valid RDB."""
 
 
 class CutShort(BadPayload):
@@ -42,21 +42,21 @@ class CutShort(BadPayload):
     def __init__(self, needed_bytes: int) -> None:
         super().__init__()
         self.needed_bytes = needed_bytes
-        """How many there have to be at least."""
+        """The minimum length that the input needs."""
 
 
 def encoded_string(text: bytes) -> bytes:
-    """Return a string as the RDB format has it."""
+    """Encode a string; as an integer if it is a small one."""
     number = compact(text)
     if type(number) is int:
-        for code, form in INTEGERS.items():
-            if -(1 << (8 * form.size - 1)) <= number < 1 << (8 * form.size - 1):
-                return bytes((code,)) + form.pack(number)
+        for code, layout in INTEGERS.items():
+            if -(1 << (8 * layout.size - 1)) <= number < 1 << (8 * layout.size - 1):
+                return bytes((code,)) + layout.pack(number)
     return encoded_bytes(text)
 
 
 def encoded_bytes(text: bytes) -> bytes:
-    """Return a string that is not to be written as an integer."""
+    """Encode a string without trying the integer encodings."""
     if len(text) >= COMPRESSED_BYTES_MIN:
         packed = compress(text)
         if packed:
@@ -65,17 +65,17 @@ def encoded_bytes(text: bytes) -> bytes:
 
 
 def encoded_strings_in_python(texts: list[bytes]) -> bytes:
-    """Return strings behind each other."""
+    """Encode and concatenate strings."""
     return b"".join(map(encoded_string, texts))
 
 
 def encoded_scored_in_python(pairs: list[Scored]) -> bytes:
-    """Return strings with a score behind each."""
+    """Encode and concatenate pairs of string and score."""
     return b"".join([encoded_string(member) + SCORE.pack(score) for member, score in pairs])
 
 
 def encoded_length(size: int) -> bytes:
-    """Return a length, or a number of elements."""
+    """Encode a length or a count."""
     if size < 1 << 6:
         return bytes((size,))
     if size < 1 << 14:
@@ -88,12 +88,12 @@ def encoded_length(size: int) -> bytes:
 def string_at(body: bytes, position: int) -> tuple[bytes, int]:
     """Return the string at a position, and where it ends. Raise BadPayload."""
     first = byte_at(body, position)
-    form = INTEGERS.get(first)
-    if form is not None:
-        end = position + 1 + form.size
+    layout = INTEGERS.get(first)
+    if layout is not None:
+        end = position + 1 + layout.size
         if end > len(body):
             raise CutShort(end)
-        return b"%d" % int(form.unpack_from(body, position + 1)[0]), end
+        return b"%d" % int(layout.unpack_from(body, position + 1)[0]), end
     if first == LZF:
         packed_size, position = length_at(body, position + 1)
         size, position = length_at(body, position)
@@ -107,26 +107,26 @@ def string_at(body: bytes, position: int) -> tuple[bytes, int]:
 
 
 def strings_at(body: bytes, position: int, count: int) -> tuple[list[bytes], int]:
-    """Return so many strings from a position on, and where they end. Raise BadPayload."""
+    """Read ``count`` strings; return them and their end position. Raise BadPayload."""
     return _read(_strings_at, body, position, count)
 
 
 def scored_at(body: bytes, position: int, count: int) -> tuple[list[Scored], int]:
-    """Return so many strings, each with the score behind it, and where they end. Raise BadPayload."""
+    """Read ``count`` pairs of string and score; return them and their end position. Raise BadPayload."""
     return _read(_scored_at, body, position, count)
 
 
-def _read(twin: Callable[[bytes, int, int], Found], body: bytes, position: int, count: int) -> Found:
+def _read(read: Callable[[bytes, int, int], Found], body: bytes, position: int, count: int) -> Found:
     if count > len(body) - position:
         raise BadPayload  # each takes a byte at least
     try:
-        return twin(body, position, count)
+        return read(body, position, count)
     except ValueError:
         raise BadPayload from None
 
 
 def strings_at_in_python(body: bytes, position: int, count: int) -> tuple[list[bytes], int]:
-    """Return so many strings from a position on, and where they end. Raise BadPayload."""
+    """Read ``count`` strings; return them and their end position. Raise BadPayload."""
     texts: list[bytes] = []
     for _ in range(count):
         text, position = string_at(body, position)
@@ -135,7 +135,7 @@ def strings_at_in_python(body: bytes, position: int, count: int) -> tuple[list[b
 
 
 def scored_at_in_python(body: bytes, position: int, count: int) -> tuple[list[Scored], int]:
-    """Return so many strings, each with the score behind it, and where they end. Raise BadPayload."""
+    """Read ``count`` pairs of string and score; return them and their end position. Raise BadPayload."""
     pairs: list[Scored] = []
     for _ in range(count):
         member, position = string_at(body, position)
@@ -169,7 +169,7 @@ def byte_at(body: bytes, position: int) -> int:
 
 
 def bytes_at(body: bytes, position: int, size: int) -> bytes:
-    """Return so many bytes from a position on. Raise BadPayload."""
+    """Return ``size`` bytes from a position. Raise BadPayload."""
     if position + size > len(body):
         raise CutShort(position + size)
     return body[position : position + size]

@@ -1,12 +1,10 @@
-"""Lists, sets, hashes and sorted sets in the RDB format, as plain lists.
+"""Reads lists, sets, hashes and sorted sets from the RDB format into Python lists.
 
-A body is the byte of its type and what follows it. Read is what Redis 7.0 and 7.2 write and what earlier versions
-wrote; rdb/collections writes.
+It reads what Redis 7.2 and earlier versions write. rdb/collections does the writing.
 
-Guarantees: a collection that is not empty, or BadPayload, whatever the bytes.
-Leaves to the caller: refusing a set, hash or sorted set in which a member comes twice, which shows as the value is
-made.
-Not read: streams (rdb/streams), and values of modules.
+Guarantees: for any input, a non-empty collection or BadPayload.
+Leaves to the caller: rejecting duplicate members, which show when the collection is built.
+Not read here: streams (rdb/streams) and module values.
 Reference: redis/src/rdb.c, rdbLoadObject.
 """
 
@@ -37,12 +35,12 @@ LIST_ZIPLIST, SET_INTSET, SORTED_SET_ZIPLIST, HASH_ZIPLIST, QUICKLIST_ZIPLISTS =
 HASH_LISTPACK, SORTED_SET_LISTPACK, QUICKLIST, SET_LISTPACK = 16, 17, 18, 20
 
 PLAIN_NODE, PACKED_NODE = 1, 2
-"""What a node of a quicklist is: one element as it is, or a listpack."""
+"""The containers of a quicklist node: a single raw element, or a listpack."""
 
 Pair = tuple[bytes, bytes]
 Items = list[bytes] | list[Pair] | list[Scored]
 Pieces = Iterator[Items]
-"""Items in several lists, so that those of a million elements never take memory at once."""
+"""Items in several lists, so that a million of them are never in memory at once."""
 
 PIECE: Final = 500
 
@@ -63,7 +61,7 @@ class Reader(NamedTuple):
 
     type_name: bytes
     read: Callable[[bytes, int], Pieces]
-    """Takes a body and a position behind the byte of the type."""
+    """Takes a body and the position after its type byte."""
 
 
 def plain_of(body: bytes) -> Plain:
@@ -78,7 +76,7 @@ def plain_of(body: bytes) -> Plain:
 
 
 def reader_of(body: bytes) -> Reader:
-    """Return what reads a body. Raise BadPayload."""
+    """Return the reader for a body's type. Raise BadPayload."""
     reader = READERS.get(byte_at(body, 0))
     if reader is None:
         raise BadPayload
@@ -86,7 +84,7 @@ def reader_of(body: bytes) -> Reader:
 
 
 def _unpacked(pieces_at: Callable[[bytes, int, int], tuple[Items, int]]) -> Callable[[bytes, int], Pieces]:
-    """Return what reads items that stand behind their number."""
+    """Return a reader for items that are preceded by their count."""
 
     def read(body: bytes, at: int) -> Pieces:
         count, at = length_at(body, at)
@@ -100,7 +98,7 @@ def _unpacked(pieces_at: Callable[[bytes, int, int], tuple[Items, int]]) -> Call
 
 
 def _packed(items_of: Callable[[bytes], Items]) -> Callable[[bytes, int], Pieces]:
-    """Return what reads items that are packed into one string."""
+    """Return a reader for items that are packed into one string."""
 
     def read(body: bytes, at: int) -> Pieces:
         yield items_of(string_at(body, at)[0])
@@ -111,11 +109,11 @@ def _packed(items_of: Callable[[bytes], Items]) -> Callable[[bytes, int], Pieces
 def _quicklist(body: bytes, at: int) -> Pieces:
     count, at = length_at(body, at)
     for _ in range(count):
-        kind, at = length_at(body, at)
+        container, at = length_at(body, at)
         node, at = string_at(body, at)
-        if kind not in (PLAIN_NODE, PACKED_NODE):
+        if container not in (PLAIN_NODE, PACKED_NODE):
             raise BadPayload
-        yield [node] if kind == PLAIN_NODE else texts_of_listpack(node)
+        yield [node] if container == PLAIN_NODE else texts_of_listpack(node)
 
 
 def _quicklist_of_ziplists(body: bytes, at: int) -> Pieces:

@@ -1,8 +1,8 @@
-"""Ziplists: how Redis packed the elements of small collections before version 7.0. They are only read.
+"""Reads ziplists, in which Redis before 7.0 packed the elements of small collections.
 
-Format: bytes (4), where the last element begins (4), elements (2; 65,535 where there are more), little endian, then the
-elements, then 0xFF. In front of each element stands how many bytes the one before it has: one byte, or 254 and four.
-Guarantees: the elements or BadPayload, whatever the bytes.
+Format: total size (4 bytes), offset of the last element (4), element count (2; 65,535 means unknown), little endian,
+then the elements, then 0xFF. Each element starts with the size of the previous one: one byte, or 254 and four bytes.
+Guarantees: for any input, the elements or BadPayload.
 Reference: redis/src/ziplist.c.
 """
 
@@ -20,9 +20,9 @@ LONG_BEFORE: Final = 0xFE
 
 TEXT14, TEXT32, INTEGER = 0x40, 0x80, 0xC0
 INTEGERS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
-"""Bytes of the integer behind each of these first bytes."""
+"""The width of the integer that follows each of these encoding bytes."""
 SMALL: Final = range(0xF1, 0xFE)
-"""These stand for 0 to 12 by themselves."""
+"""These encoding bytes are themselves the values 0 to 12."""
 
 
 def texts_of_ziplist(packed: bytes) -> list[bytes]:
@@ -48,7 +48,7 @@ def texts_of_ziplist(packed: bytes) -> list[bytes]:
 
 
 def _text_at(packed: bytes, at: int) -> tuple[bytes, int]:
-    """Return an element, which may be cut off, and how many bytes it has with its head."""
+    """Return an element, possibly truncated, and its size including its header."""
     first = packed[at]
     if first < INTEGER:
         if first < TEXT14:

@@ -1,12 +1,12 @@
-"""Hashes, lists, sets, sorted sets and streams as the keyspace holds them.
+"""The data structures behind hashes, lists, sets, sorted sets and streams.
 
-Members keep the positions in which they came. Up to 16 members a removal closes the gap; beyond, the last member takes
-the free place. So the order is a function of the commands alone: random members are ``at(chance)``, the same on every
-node, and a scan goes from the last position down, its cursor being how many are left. Copies share memory until one
-of them changes, so a copy of a million members takes 3 ms.
+Members keep their insertion positions. With up to 16 members a removal closes the gap; with more, the last member moves
+into it. The order therefore depends only on the commands: a random member is ``at(random position)``, the same on every
+node, and a scan goes from the last position down, with the number of remaining members as its cursor. Copies share
+memory until one of them changes (copy-on-write), so copying a million members takes 3 ms.
 
-Guarantees: the compiled classes and their twins in Python give the same answers, order and digests.
-Leaves to the caller: chance, limits of size, and all that is in commands.
+Guarantees: the compiled classes and their Python fallbacks give the same results, order and digests.
+Leaves to the caller: random choices, size limits, and the semantics of commands.
 """
 
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -24,7 +24,7 @@ else:
 
 Collection: TypeAlias = Hash | List | Set | SortedSet | Stream
 Members: TypeAlias = Hash | Set | SortedSet
-"""Those whose items have places, which ``at`` takes."""
+"""The collections whose items have positions that ``at`` accepts."""
 COLLECTIONS: Final[frozenset[type]] = frozenset({Hash, List, Set, SortedSet, Stream})
 
 LARGE_BYTES: Final = 16 * 1024

@@ -1,9 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""What an entry of a stream takes in a listpack, and what commands answer of many entries.
+"""Compiled helpers for stream entries: their size in a listpack, packing them, and building replies from them.
 
-The twins are in stream_nodes.py and in commands/streams/ids.py.
-
-Guarantees: the same numbers and answers as the twins.
+Guarantees: the same sizes and replies as the Python fallbacks in stream_nodes.py and commands/streams/ids.py.
 """
 
 from bisect import bisect_right
@@ -52,7 +50,7 @@ cdef inline Py_ssize_t number_bytes(int64_t number) noexcept nogil:
 
 
 cdef bint spelled(const char *text, Py_ssize_t size, int64_t *number) noexcept nogil:
-    """Tell whether a text spells a number of 64 bits in the usual way, and which."""
+    """Parse a canonical 64-bit integer into ``number``; return whether the text is one."""
     cdef bint is_negative = text[0] == c"-"
     cdef Py_ssize_t at = 1 if is_negative else 0
     cdef uint64_t found = 0, digit
@@ -107,7 +105,7 @@ cdef Py_ssize_t measured(Id first, list fields, Id entry, list texts) except -1:
 
 
 def entry_bytes(first_id, list fields, entry_id, texts):
-    """Return what an entry takes in the listpack of a node that began with an id and fields."""
+    """Return the size of an entry in the listpack of a node with this master id and these fields."""
     return measured(id_of(first_id), fields, id_of(entry_id), list(texts))
 
 
@@ -116,7 +114,7 @@ cdef inline int width_of(Py_ssize_t size) noexcept:
 
 
 cdef char *put_size(char *out, unsigned char head, Py_ssize_t size, int width) noexcept:
-    """Write the head of an array or a binary, and its size; return where they end."""
+    """Write the MessagePack header of an array or a binary; return its end."""
     cdef int at
     out[0] = <char>head
     for at in range(width):
@@ -145,7 +143,7 @@ cdef bytes packed(list texts):
 
 
 def body_of(texts):
-    """Pack texts as MessagePack does, into as many bytes as that takes."""
+    """Pack strings as a MessagePack array, in a buffer of exactly the needed size."""
     return packed(list(texts))
 
 
@@ -174,7 +172,7 @@ cdef list texts_at(const unsigned char *place):
 
 
 cdef char *put_before(char *end, uint64_t number) noexcept nogil:
-    """Write a number so that it ends there; return where it begins."""
+    """Write a decimal number that ends at ``end``; return its start."""
     while True:
         end -= 1
         end[0] = <char>(48 + number % 10)
@@ -193,22 +191,22 @@ cdef bytes shown(Id entry):
 
 
 cdef list answer_of(object number, object body):
-    """Return an entry as commands answer it."""
+    """Return an entry as a reply."""
     cdef list texts = texts_at(<const unsigned char *>PyBytes_AS_STRING(body))
     cdef list entry = [shown(id_of(number)), texts]
-    # Lists of texts are in no cycle. The collector would walk over those of a long answer again and again.
+    # These lists cannot be part of a cycle. The garbage collector would traverse those of a long reply repeatedly.
     PyObject_GC_UnTrack(<void *>texts)
     PyObject_GC_UnTrack(<void *>entry)
     return entry
 
 
 def answered(list entries):
-    """Return entries, each an id and what its texts were packed into, as commands answer them."""
+    """Turn pairs of id and packed entry into replies."""
     return [answer_of(number, body) for number, body in entries]
 
 
 cdef list answered_behind(object entries, object known, Py_ssize_t count, list ids):
-    """Return up to ``count`` entries behind an id as commands answer them. ``ids`` gets their ids, unless it is None."""
+    """Return up to ``count`` entries after an id as replies, and append their ids to ``ids`` unless it is None."""
     cdef list blocks = entries._blocks, answer = [], numbers, bodies
     cdef Py_ssize_t at = max(0, <Py_ssize_t>bisect_right(entries._firsts, known) - 1), start, place
     while at < len(blocks) and len(answer) < count:
@@ -223,5 +221,5 @@ cdef list answered_behind(object entries, object known, Py_ssize_t count, list i
 
 
 def answered_after(entries, known, Py_ssize_t count):
-    """Return up to ``count`` entries behind an id as commands answer them."""
+    """Return up to ``count`` entries after an id as replies."""
     return answered_behind(entries, known, count, None)

@@ -1,9 +1,9 @@
-"""Hashes, sets and sorted sets in Python alone: same answers, order and digests as packed.pyx, more memory.
+"""The Python fallback of packed.pyx for hashes, sets and sorted sets: same results, order and digests, more memory.
 
-Items stand in runs (runs.py). The dicts that find a member are cut in ``PARTS`` so that copies can share them, and
-because a single dict of a million keys would hold everybody up when it grows.
+Items are stored in runs (runs.py). The dict that finds a member's position is split into ``PARTS``, so that copies can
+share the parts, and because resizing one dict of a million keys would stall the event loop.
 
-Guarantees and what is left to the caller: see the package.
+Guarantees, and what is left to the caller: see the package.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ PARTS: Final = 256
 KEY: Final = 0x85EBCA6B
 
 ITEM_BYTES: Final = 175
-"""What an item of a table costs besides its texts: a pair, its place in a run and in a dict."""
+"""The overhead of an item: a tuple, and its entries in a run and in a dict."""
 SCORED_BYTES: Final = 340
-"""The same of a sorted set, which has each score twice, and each member in order as well."""
+"""The same for a sorted set, which stores each score twice and each member in score order too."""
 
 score_bytes: Final = Struct("<d").pack
 score_of: Final = Struct("<d").unpack
@@ -44,7 +44,7 @@ class Table(Packed):
         self.rows: Runs[tuple[bytes, bytes]] = Runs()
         self.places: list[dict[bytes, int]] = [{}]
         self.shared: set[int] = set()
-        """Which parts of ``places`` a copy has too."""
+        """The parts of ``places`` that are shared with a copy."""
         self.n = self.total = 0
 
     def __len__(self) -> int:
@@ -89,7 +89,7 @@ class Table(Packed):
         return True
 
     def remove(self, key: bytes) -> bool:
-        """Take a member away; return whether it was there."""
+        """Remove a member; return whether it existed."""
         if key not in self._part(key):
             return False
         at = self._own_part(key).pop(key)
@@ -113,7 +113,7 @@ class Table(Packed):
         return True
 
     def copy(self) -> Self:
-        """Return an equal collection that changes apart from this one."""
+        """Return an independent copy."""
         new = type(self)()
         new.rows, new.places, new.n, new.total = self.rows.copy(), self.places.copy(), self.n, self.total
         new.heap, new.form = self.heap, self.form
@@ -121,15 +121,15 @@ class Table(Packed):
         return new
 
     def remove_all(self, args: Sequence[bytes], first: int) -> int:
-        """Take away the members that a command names from one argument on; return how many were there."""
+        """Remove the members in ``args[first:]``; return how many existed."""
         return sum(map(self.remove, args[first:]))
 
     def digest(self) -> int:
-        """Return a number over members, values and positions."""
+        """Return a checksum of members, values and positions."""
         return self.total & ALL
 
     def free(self, blocks: int) -> bool:
-        """Free a part of a collection that nobody uses any more; return whether there is more."""
+        """Free a part of a dropped collection; return whether more is left."""
         if len(self.places) > 1:
             del self.places[-max(1, blocks // PARTS) :]
             return True
@@ -151,11 +151,11 @@ class Hash(Table):
         return self._write(key, value)
 
     def get_all(self, args: Sequence[bytes], first: int) -> list[bytes | None]:
-        """Return the values of the fields that a command names from one argument on."""
+        """Return the values of the fields in ``args[first:]``."""
         return list(map(self.get, args[first:]))
 
     def put_all(self, args: Sequence[bytes], first: int) -> int:
-        """Set the fields of a command, each in front of its value, from one argument on; return how many are new."""
+        """Set the alternating fields and values in ``args[first:]``; return how many fields are new."""
         return sum(map(self._write, args[first::2], args[first + 1 :: 2]))
 
     def at(self, position: int) -> tuple[bytes, bytes]:
@@ -169,13 +169,13 @@ class Hash(Table):
         return self.rows.items(first, count)
 
     def extend(self, items: list[tuple[bytes, bytes]]) -> None:
-        """Put what ``items`` returned behind the others."""
+        """Append items as ``items`` returns them."""
         for key, value in items:
             self._write(key, value)
 
 
 class Set(Table):
-    """Members."""
+    """A set of strings."""
 
     __slots__ = ()
 
@@ -190,11 +190,11 @@ class Set(Table):
         return self._write(key, b"")
 
     def get_all(self, args: Sequence[bytes], first: int) -> list[bool]:
-        """Return which of the members that a command names from one argument on are there."""
+        """Return for each member in ``args[first:]`` whether it exists."""
         return list(map(self.get, args[first:]))
 
     def put_all(self, args: Sequence[bytes], first: int) -> int:
-        """Add the members that a command names from one argument on; return how many are new."""
+        """Add the members in ``args[first:]``; return how many are new."""
         return sum(map(self.put, args[first:]))
 
     def at(self, position: int) -> bytes:
@@ -208,7 +208,7 @@ class Set(Table):
         return [key for key, _ in self.rows.items(first, count)]
 
     def extend(self, items: list[bytes]) -> None:
-        """Put what ``items`` returned behind the others."""
+        """Append items as ``items`` returns them."""
         for key in items:
             self._write(key, b"")
 
@@ -246,13 +246,13 @@ class SortedSet(Table):
         return self._write(key, score_bytes(score))
 
     def get_all(self, args: Sequence[bytes], first: int) -> list[float | None]:
-        """Return the scores of the members that a command names from one argument on."""
+        """Return the scores of the members in ``args[first:]``."""
         return list(map(self.get, args[first:]))
 
     def put_all(self, args: Sequence[bytes], first: int, scores: list[float]) -> tuple[int, int]:
-        """Set the scores of members, the first of which is an argument of a command, and each other one two behind.
+        """Set the scores of the members in ``args[first::2]``.
 
-        Return how many are new, and how many have another score than before, with the new ones.
+        Return how many members are new, and how many are new or changed.
         """
         new = changed = 0
         for key, score in zip(args[first::2], scores, strict=True):
@@ -261,14 +261,14 @@ class SortedSet(Table):
         return new, changed
 
     def remove(self, key: bytes) -> bool:
-        """Take a member away; return whether it was there."""
+        """Remove a member; return whether it existed."""
         score = self.get(key)
         if score is not None:
             self.order.delete(*self._find((score, key)))
         return super().remove(key)
 
     def take(self, first: int, count: int) -> list[tuple[bytes, float]]:
-        """Take members away from a rank on; return them with their scores, lowest first."""
+        """Remove ``count`` members starting at a rank; return them with their scores, lowest first."""
         taken = self.range(first, count)
         for key, _score in taken:
             self.remove(key)
@@ -282,21 +282,21 @@ class SortedSet(Table):
         return key, score_of(value)[0]
 
     def items(self, first: int = 0, count: int = ALL) -> list[tuple[bytes, float]]:
-        """Return members and scores from a position on, in no order of theirs."""
+        """Return members and scores from a position on, not in score order."""
         return [(key, score_of(value)[0]) for key, value in self.rows.items(first, count)]
 
     def extend(self, items: list[tuple[bytes, float]]) -> None:
-        """Put what ``items`` returned behind the others."""
+        """Append items as ``items`` returns them."""
         for key, score in items:
             self.put(key, score)
 
     def below(self, score: float, key: bytes = b"", equal: bool = False) -> int:
-        """Return how many members are in front of (score, key); with ``equal``, also the equal one.
+        """Return how many members sort before (score, key); ``equal`` includes an equal member.
 
-        Without a key: how many have a lower score; with ``equal``, also those that have this one. The rank of a member
-        is ``below(get(member), member)``; ranges by score or text are ranges between two such ranks.
+        Without a key, count the lower scores; ``equal`` then includes all members with this score. A member's rank
+        is ``below(get(member), member)``; ranges by score or name are ranges between two such ranks.
         """
-        if not key and equal:  # Behind all with this score: in front of the next number.
+        if not key and equal:  # Count all members with this score too.
             i = max(0, bisect_right(self.order.runs, score, key=lambda run: run[0][0]) - 1)
             offset = bisect_right(self.order.runs[i], score, key=lambda item: item[0]) if self.order.runs else 0
         else:
@@ -312,11 +312,11 @@ class SortedSet(Table):
         return [key for _score, key in self.order.items(first, count)]
 
     def copy(self) -> Self:
-        """Return an equal collection that changes apart from this one."""
+        """Return an independent copy."""
         new = super().copy()
         new.order = self.order.copy()
         return new
 
     def free(self, blocks: int) -> bool:
-        """Free a part of a collection that nobody uses any more; return whether there is more."""
+        """Free a part of a dropped collection; return whether more is left."""
         return self.order.free(blocks) or super().free(blocks)

@@ -1,4 +1,4 @@
-"""Lists in Python alone: same answers, order and digests as packed.pyx, more memory."""
+"""The Python fallback of packed.pyx for lists: same results, order and digests, more memory."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from typing import Final
 from kvservice.structures.runs import ALL, BASE, Packed, Runs, crc
 
 TEXT_BYTES: Final = 48
-"""What a text costs besides its bytes."""
+"""The overhead of an element."""
 EMPTY_LIST_BYTES: Final = 360
 LISTPACK_EMPTY: Final = 7
-"""Bytes of a listpack without texts."""
+"""The size of an empty listpack."""
 
 
 def listpack_width(text: bytes) -> int:
-    """Return the bytes that a text takes in a listpack: with its head, and with its size behind it."""
+    """Return the size of an element in a listpack, including its header and backlen."""
     digits = text.removeprefix(b"-")
     if len(text) <= 20 and digits.isdigit() and (digits[0] != 48 or text == b"0"):
         number = int(text)
@@ -29,7 +29,7 @@ def listpack_width(text: bytes) -> int:
 
 
 class List(Packed):
-    """Texts behind each other."""
+    """A list of strings."""
 
     __slots__ = ("listpack", "n", "texts")
 
@@ -39,7 +39,7 @@ class List(Packed):
         self.texts: Runs[bytes] = Runs()
         self.n = 0
         self.listpack = LISTPACK_EMPTY
-        """What ``listpack_bytes`` returns; 0 if it is not known."""
+        """Caches ``listpack_bytes``; 0 if unknown."""
 
     def __len__(self) -> int:
         return self.n
@@ -51,26 +51,26 @@ class List(Packed):
         return self.texts.locate(position)
 
     def at(self, position: int) -> bytes:
-        """Return the text at a position."""
+        """Return the element at a position."""
         if not 0 <= position < self.n:
             raise IndexError(position)
         i, offset = self._locate(position)
         return self.texts.runs[i][offset]
 
     def insert(self, position: int, text: bytes) -> None:
-        """Put a text in front of the one at a position; ``len`` is the position behind the last one."""
+        """Insert an element before a position; the position ``len`` appends."""
         self.texts.insert(*self._locate(position), text)
         self.heap += TEXT_BYTES + len(text)
         self.n += 1
         self.listpack += self.listpack and listpack_width(text)
 
     def push(self, args: Sequence[bytes], first: int, left: bool) -> None:
-        """Put the texts that a command names from one argument on at the first end, or at the last one, one by one."""
+        """Push the elements in ``args[first:]`` one by one onto the head or the tail."""
         for text in args[first:]:
             self.insert(0 if left else self.n, text)
 
     def remove(self, position: int) -> bytes:
-        """Take away the text at a position, and return it."""
+        """Remove and return the element at a position."""
         if not 0 <= position < self.n:
             raise IndexError(position)
         text = self.texts.delete(*self._locate(position))
@@ -80,11 +80,11 @@ class List(Packed):
         return text
 
     def pop(self, count: int, left: bool) -> list[bytes]:
-        """Take away up to ``count`` texts from the first end, or from the last one; the outermost comes first."""
+        """Remove and return up to ``count`` elements from the head or the tail, outermost first."""
         return [self.remove(0 if left else self.n - 1) for _ in range(min(count, self.n))]
 
     def drop(self, count: int, left: bool) -> None:
-        """Take away up to ``count`` texts from the first end, or from the last one: whole blocks where it can."""
+        """Discard up to ``count`` elements from the head or the tail, in whole blocks where possible."""
         runs = self.texts.runs
         while count > 0 and runs:
             run = runs[0 if left else -1]
@@ -101,16 +101,13 @@ class List(Packed):
         self.listpack = 0
 
     def find(self, text: bytes, count: int, reach: int, left: bool) -> list[int]:
-        """Return up to ``count`` positions of a text among the first ``reach`` ones, or among the last ones.
-
-        Those that are nearest to that end come first.
-        """
+        """Return up to ``count`` positions of a value within ``reach`` of the head or the tail, nearest first."""
         first = 0 if left else max(0, self.n - reach)
         positions = [first + at for at, other in enumerate(self.items(first, reach)) if other == text]
         return (positions if left else positions[::-1])[:count]
 
     def remove_at(self, positions: list[int]) -> None:
-        """Take away the texts at some positions, which are in order: a block is gone through once."""
+        """Remove the elements at ascending positions, visiting each block once."""
         left = positions.copy()
         first = self.n
         for i in reversed(range(len(self.texts.runs))):
@@ -125,27 +122,27 @@ class List(Packed):
                     del self.texts.runs[i]
 
     def listpack_bytes(self) -> int:
-        """Return how long the listpack of all texts is: Redis goes by it. It is kept as long as texts come singly."""
+        """Return the list's size as a listpack, which decides its encoding. Only bulk removals force a recount."""
         self.listpack = self.listpack or LISTPACK_EMPTY + sum(map(listpack_width, self.items()))
         return self.listpack
 
     def items(self, first: int = 0, count: int = ALL) -> list[bytes]:
-        """Return texts from a position on."""
+        """Return up to ``count`` elements, starting at a position."""
         return self.texts.items(first, count)
 
     def extend(self, items: list[bytes]) -> None:
-        """Put texts behind the others."""
+        """Append elements."""
         self.push(items, 0, left=False)
 
     def copy(self) -> List:
-        """Return an equal list that changes apart from this one."""
+        """Return an independent copy."""
         new = List()
         new.texts, new.n, new.heap, new.form = self.texts.copy(), self.n, self.heap, self.form
         new.listpack = self.listpack
         return new
 
     def digest(self) -> int:
-        """Return a number over texts and positions. Runs remember theirs until they change."""
+        """Return a checksum of elements and positions. Each run caches its own until it changes."""
         total, x = 0, 1
         for run in self.texts.runs:
             if run.digest is None:
@@ -157,5 +154,5 @@ class List(Packed):
         return total & ALL
 
     def free(self, blocks: int) -> bool:
-        """Free a part of a list that nobody uses any more; return whether there is more."""
+        """Free a part of a dropped list; return whether more is left."""
         return self.texts.free(blocks)

@@ -1,9 +1,9 @@
-"""Numbers in order, each with a value: the entries of a stream, and what a group of its consumers has not confirmed.
+"""A sorted map from integer ids to values, for a stream's entries and for pending entries lists.
 
-Numbers mostly come in rising order and go from the front. They stand in blocks of at most ``FULL``, which copies share
-until one of them changes, so a copy of a million takes as long as copying ten thousand references.
+Ids mostly arrive in ascending order and leave from the front. They are stored in copy-on-write blocks of at most
+``FULL`` ids, so copying a million of them copies ten thousand references.
 
-Guarantees: finding, adding and removing take O(log n), at both ends O(1).
+Guarantees: lookup, insert and removal take O(log n), and O(1) at either end.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Held = TypeVar("Held")
 
 
 class Block(Generic[Held]):
-    """Some numbers with their values, and who may change them."""
+    """A block of ids with their values, and the owner that may change it in place."""
 
     __slots__ = ("digest", "ids", "owner", "values")
 
@@ -34,26 +34,26 @@ class Block(Generic[Held]):
         self.digest: int | None = None
 
     def owned_by(self, owner: object) -> Block[Held]:
-        """Return an equal block that only ``owner`` changes."""
+        """Return a copy of the block that belongs to ``owner``."""
         return Block(self.ids.copy(), self.values.copy(), owner)
 
     def content_digest(self) -> int:
-        """Return a number over all that it has."""
+        """Return a checksum of the content."""
         return sum([google_crc32c.value(repr(pair).encode()) for pair in zip(self.ids, self.values, strict=True)])
 
 
 class IdMap(Generic[Held]):
-    """The numbers of one stream, group or consumer."""
+    """The ids of one stream, consumer group or consumer, each with a value."""
 
     __slots__ = ("_blocks", "_firsts", "_hint", "_owner", "n")
 
     def __init__(self) -> None:
         self._blocks: list[Block[Held]] = []
         self._firsts: list[int] = []
-        """The first number of each block."""
+        """The first id of each block."""
         self._owner = object()
         self._hint = (0, 0)
-        """A position and the block that begins there: positions are mostly asked for one after the other."""
+        """The start position and index of the last block found, because positions are mostly read in sequence."""
         self.n = 0
 
     def __len__(self) -> int:
@@ -68,7 +68,7 @@ class IdMap(Generic[Held]):
         return place < len(ids) and ids[place] == number
 
     def copy(self) -> Self:
-        """Return an equal map; from now on neither changes what both have."""
+        """Return a copy. Both sides give up ownership of the blocks that they now share."""
         new = type(self)()
         new._blocks, new._firsts, new.n = self._blocks.copy(), self._firsts.copy(), self.n
         self._owner = object()
@@ -81,10 +81,10 @@ class IdMap(Generic[Held]):
         block.digest = None
         return block
 
-    # -- one number ---------------------------------------------------------------------------------------------------
+    # -- one id -------------------------------------------------------------------------------------------------------
 
     def get(self, number: int) -> Held | None:
-        """Return the value of a number, or None."""
+        """Return the value of an id, or None."""
         at = bisect_right(self._firsts, number) - 1
         if at < 0:
             return None
@@ -93,7 +93,7 @@ class IdMap(Generic[Held]):
         return block.values[place] if place < len(block.ids) and block.ids[place] == number else None
 
     def put(self, number: int, value: Held) -> bool:
-        """Give a number a value; tell whether it is new. Hot where it is the highest."""
+        """Set the value of an id; return whether the id is new. Hot for the highest id."""
         at = bisect_right(self._firsts, number) - 1
         if at < 0:
             if not self._blocks or len(self._blocks[0].ids) >= FULL:
@@ -108,6 +108,7 @@ class IdMap(Generic[Held]):
             return False
         if len(ids) >= FULL:
             if place == len(ids):
+                # Start a new block instead of splitting, so that ascending ids leave full blocks.
                 self._begin(at + 1, number, value)
                 return True
             half = FULL // 2
@@ -131,7 +132,7 @@ class IdMap(Generic[Held]):
         self._hint = (0, 0)
 
     def pop(self, number: int) -> Held | None:
-        """Take a number away; return its value, or None if it was not there."""
+        """Remove an id; return its value, or None if it was absent."""
         if number not in self:
             return None
         at = bisect_right(self._firsts, number) - 1
@@ -151,16 +152,16 @@ class IdMap(Generic[Held]):
 
     @property
     def first(self) -> int | None:
-        """The lowest number."""
+        """The lowest id."""
         return self._firsts[0] if self._firsts else None
 
     @property
     def last(self) -> int | None:
-        """The highest number."""
+        """The highest id."""
         return self._blocks[-1].ids[-1] if self._blocks else None
 
     def between(self, first: int, last: int, count: int = ALL) -> list[tuple[int, Held]]:
-        """Return up to ``count`` numbers from ``first`` to ``last`` with their values, both included."""
+        """Return up to ``count`` ids with their values, from ``first`` to ``last`` inclusive."""
         found: list[tuple[int, Held]] = []
         at = max(0, bisect_right(self._firsts, first) - 1)
         while len(found) < count and at < len(self._blocks) and self._firsts[at] <= last:
@@ -172,7 +173,7 @@ class IdMap(Generic[Held]):
         return found
 
     def between_reversed(self, last: int, first: int, count: int = ALL) -> list[tuple[int, Held]]:
-        """Return up to ``count`` numbers from ``last`` down to ``first`` with their values, both included."""
+        """Return up to ``count`` ids with their values, from ``last`` down to ``first`` inclusive."""
         found: list[tuple[int, Held]] = []
         at = bisect_right(self._firsts, last) - 1
         while len(found) < count and at >= 0 and self._blocks[at].ids[-1] >= first:
@@ -184,7 +185,7 @@ class IdMap(Generic[Held]):
         return found
 
     def put_above(self, numbers: list[int], value: Held) -> None:
-        """Give numbers one value, which rise and are above all others. Hot."""
+        """Append ascending ids that are above all others, all with the same value. Hot."""
         room = FULL - len(self._blocks[-1].ids) if self._blocks else 0
         if room > 0:
             block = self._own(len(self._blocks) - 1)
@@ -198,7 +199,7 @@ class IdMap(Generic[Held]):
         self._hint = (0, 0)
 
     def _runs(self, numbers: list[int]) -> Iterator[tuple[int, list[int]]]:
-        """Yield rising numbers in runs, each behind the position of the only block that can have them; -1 for none."""
+        """Group ascending ids by the only block that can hold them; yield (block index or -1, ids)."""
         start = 0
         while start < len(numbers):
             at = bisect_right(self._firsts, numbers[start]) - 1
@@ -207,7 +208,7 @@ class IdMap(Generic[Held]):
             start = end
 
     def values_of(self, numbers: list[int]) -> list[Held | None]:
-        """Return the values of rising numbers; None for one that is not there."""
+        """Return the values of ascending ids; None for an absent id."""
         found: list[Held | None] = []
         for at, run in self._runs(numbers):
             if at >= 0 and run == self._blocks[at].ids:
@@ -217,9 +218,9 @@ class IdMap(Generic[Held]):
         return found
 
     def change_all(self, numbers: list[int], change: Callable[[Held], Held]) -> None:
-        """Give rising numbers, which are all there, what ``change`` makes of their values.
+        """Apply ``change`` to the values of ascending ids, which must all exist.
 
-        Neighbours that share a value share the new one too.
+        Neighbours that share a value object also share the new one.
         """
         old = new = None
         for at, run in self._runs(numbers):
@@ -231,7 +232,7 @@ class IdMap(Generic[Held]):
                 values[place] = new
 
     def pop_all(self, other: IdMap[None]) -> None:
-        """Take away the numbers of another map, which are all there."""
+        """Remove the ids of another map, which must all exist here."""
         emptied = False
         for at, run in [*self._runs([number for block in other._blocks for number in block.ids])]:
             if len(run) == len(self._blocks[at].ids):
@@ -249,7 +250,7 @@ class IdMap(Generic[Held]):
         self._hint = (0, 0)
 
     def drop_first(self, count: int) -> list[Held]:
-        """Take away the lowest numbers; return their values."""
+        """Remove the lowest ids; return their values."""
         values: list[Held] = []
         whole = 0
         for block in self._blocks:
@@ -269,14 +270,14 @@ class IdMap(Generic[Held]):
         return values
 
     def below(self, number: int) -> int:
-        """Return how many numbers are below one."""
+        """Return how many ids are below ``number``."""
         at = bisect_left(self._firsts, number) - 1
         if at < 0:
             return 0
         return sum([len(block.ids) for block in self._blocks[:at]]) + bisect_left(self._blocks[at].ids, number)
 
     def items(self, position: int, count: int) -> list[tuple[int, Held]]:
-        """Return some numbers with their values from a position on."""
+        """Return up to ``count`` ids with their values, starting at a position."""
         found: list[tuple[int, Held]] = []
         start, at = self._block_at(position)
         offset = position - start
@@ -288,7 +289,7 @@ class IdMap(Generic[Held]):
         return found
 
     def _block_at(self, position: int) -> tuple[int, int]:
-        """Return where the block of a position begins, and which it is."""
+        """Return the start position and the index of the block that holds a position."""
         start, at = self._hint if position >= self._hint[0] else (0, 0)
         while at < len(self._blocks) and position >= start + len(self._blocks[at].ids):
             start += len(self._blocks[at].ids)
@@ -301,7 +302,7 @@ class IdMap(Generic[Held]):
             yield from zip(block.ids, block.values, strict=True)
 
     def digest(self) -> int:
-        """Return a number over all blocks, which remember theirs until they change."""
+        """Return a checksum of all blocks. Each block caches its own until it changes."""
         total = 0
         for block in self._blocks:
             if block.digest is None:
@@ -310,6 +311,6 @@ class IdMap(Generic[Held]):
         return total * FACTOR & ALL
 
     def free(self, blocks: int) -> bool:
-        """Drop about so many blocks; tell whether there are more."""
+        """Free about ``blocks`` blocks; return whether more are left."""
         del self._blocks[-max(1, blocks) :], self._firsts[-max(1, blocks) :]
         return bool(self._blocks)

@@ -1,14 +1,13 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Hashes, lists, sets and sorted sets in packed blocks, which copies share until one of them changes.
+"""Hashes, lists, sets and sorted sets in packed copy-on-write blocks.
 
-A block is one allocation with some dozen texts behind each other, each behind a byte with its length. A small
-collection is one block; a large one is an array of blocks, and an index from the hash of a member to its position. To
-copy a collection is to count references to blocks: whoever changes a shared block first makes a copy of that block
-alone.
+A block is one allocation with a few dozen strings, each prefixed by a length byte. A small collection is one block. A
+large one is an array of blocks, plus an index from a member's hash to its position. Copying a collection only
+increments the reference counts of its blocks, and a write to a shared block first copies that one block.
 
-This file has the blocks; tables, sorted sets and lists are in files of their own that are compiled with it.
+This file has the blocks. Tables (hashes and sets), sorted sets and lists are in the included .pxi files.
 
-Guarantees: the same answers, order and digests as twin.py; Python's garbage collector sees none of it.
+Guarantees: the same results, order and digests as fallback.py. Python's garbage collector does not track any of it.
 """
 import os
 
@@ -56,25 +55,25 @@ cdef extern from *:
 
 cdef enum:
     ROWS = 16  # members in a block of a table
-    BARE = 128  # up to so many members are searched without an index
-    SPLIT = 4096  # an index of more members has PARTS, which grow one by one: nobody waits for all of it
+    BARE = 128  # up to this many members are searched linearly, without an index
+    SPLIT = 4096  # a larger index is split into PARTS that grow separately, so that no resize takes long
     PARTS = 256
     RUN_TEXTS = 64  # in a block of a list
     RUN_BYTES = 2048
     POOLED_BYTES = 480  # Python's allocator pools up to 512 bytes; blocks of this size leave the least of a pool unused
     FAN = 128  # members in a leaf, and children in a page, of a sorted set
-    LONG = 255  # length byte of a text that stays a Python object, so that it is copied neither in nor out
-    ROW = 512  # bytes that hold any row, and a leaf of ROWS members
-    LISTPACK_EMPTY = 7  # bytes of one without texts
+    LONG = 255  # length byte of a string that stays a Python object, so that it is never copied
+    ROW = 512  # a buffer size that fits any row, and a leaf of ROWS members
+    LISTPACK_EMPTY = 7  # size of an empty listpack
 
-cdef uint64_t TOO_MUCH = 1 << 63  # the first number behind those of 64 bits with a sign
+cdef uint64_t TOO_MUCH = 1 << 63  # the first number above the signed 64-bit range
 cdef uint32_t BASE = 0x9E3779B1, KEY = 0x85EBCA6B  # of digests, which are sums modulo 2**32
 cdef uint32_t BASE_INVERSE = pow(0x9E3779B1, -1, 1 << 32)
 cdef uint64_t SEED = int.from_bytes(os.urandom(8), "little")
 crc_init()
 
 cdef struct Block:
-    uint32_t refs, used  # collections that have it; bytes of texts behind this head
+    uint32_t refs, used  # collections that share the block; bytes of strings after this header
     uint32_t digest  # 0: not known
     uint16_t count, longs  # rows; texts that are Python objects
 
@@ -90,7 +89,7 @@ cdef struct Node:  # of a sorted set's order: a leaf (level 0) or a page
     uint32_t refs
     uint16_t n, level
 
-cdef packed struct Item:  # a leaf's items end behind `pos`; a page's begin with the first member below
+cdef packed struct Item:  # a leaf stores only `score` and `pos`; in a page they are those of the child's first member
     double score
     uint32_t pos, count
     Node *child
@@ -130,7 +129,7 @@ cdef inline uint32_t write(uint8_t *p, bytes text) noexcept:
     return width(p)
 
 cdef uint32_t refer(const uint8_t *p, uint32_t size, int by) noexcept:
-    """Count the long texts in some bytes, and change their references."""
+    """Count the long strings in a byte range, and change their reference counts by the sign of ``by``."""
     cdef const uint8_t *end = p + size
     cdef uint32_t found = 0
     while p < end:
@@ -156,17 +155,17 @@ cdef uint64_t held(const uint8_t *p, uint32_t size) noexcept:
 # -- blocks ------------------------------------------------------------------------------------------------------------
 
 cdef class Packed:
-    """What tables and lists have in common: blocks behind each other."""
+    """The base of tables and lists: a sequence of blocks."""
     cdef Blocks blocks  # an array with room at both ends; while ``room`` is 0, the only block itself
     cdef uint64_t heap
     cdef uint32_t n, first, count, room
     cdef uint16_t parts  # of a table's index
     cdef uint8_t pairs  # whether a row has two texts
-    cdef public uint8_t form  # how Redis would store it, which never goes back: 0 is its smallest encoding
+    cdef public uint8_t form  # the encoding that Redis would use; 0 is the most compact one
     cdef uint32_t total  # digest of a table with more than ROWS members, kept as it changes
 
     def __dealloc__(self):
-        # Not ``free``: a subclass has its own, and what that looks at is gone already.
+        # Not ``self.free``: a subclass overrides it and uses fields that are already destroyed.
         free_blocks(self, 0xFFFFFFFF)
 
     def __len__(self):
@@ -177,11 +176,11 @@ cdef class Packed:
 
     @property
     def cost(self):
-        """Bytes of memory, kept as they change; what copies share counts in each of them."""
+        """Memory in bytes, updated on every change. Shared blocks count in each copy."""
         return 64 + self.heap
 
     def free(self, uint32_t blocks):
-        """Free some blocks of a collection that nobody uses any more; return whether there are more."""
+        """Free some blocks of a dropped collection; return whether more is left."""
         return free_blocks(self, blocks)
 
 cdef bint free_blocks(Packed t, uint32_t blocks) noexcept:
@@ -213,13 +212,14 @@ cdef void share(Packed t, Packed new) noexcept:
         cell(t, i)[0].refs += 1
 
 cdef void add_block(Packed t, uint32_t i) noexcept:
-    """Put an empty block in front of block ``i``."""
+    """Insert an empty block before block ``i``."""
     cdef uint32_t size = t.room, first
     cdef Block **blocks
     cdef Block *b = <Block *>checked(PyMem_Calloc(1, size_for(0)))
     b.refs = 1
     t.heap += size_for(0)
     if t.count and (t.room == 0 or (t.first == 0 if i == 0 else t.first + t.count == t.room)):
+        # No room at the needed end: centre the blocks in a new array, a larger one unless the old is mostly empty.
         if t.count * 3 >= size:
             size = size * 2 + 4
         first = (size - t.count) / 2
@@ -253,15 +253,15 @@ cdef void drop_block(Packed t, uint32_t i) noexcept:
         memmove(cell(t, i), cell(t, i + 1), (t.count - i) * 8)
 
 cdef uint32_t change(Packed t, uint32_t i, uint32_t at, uint8_t *old, uint32_t was, uint8_t *new, uint32_t size) noexcept:
-    """Put a row in the place of another one, in block ``i`` from byte ``at`` on; either may be empty. Return ``was``.
+    """Replace the row at byte ``at`` of block ``i``; either row may be empty. Return ``was``, the old row's size.
 
-    The old row is copied out, and its references to long texts go to the caller; those of the new row come from there.
+    The old row is copied to ``old``. The caller takes over its references to long strings and gives up the new row's.
     """
     cdef Block **place = cell(t, i)
     cdef Block *b = place[0]
     cdef uint8_t *p
     cdef uint32_t used = b.used + size - was, room = size_for(b.used), need = size_for(used), gained, lost
-    if b.refs > 1:
+    if b.refs > 1:  # Copy on write.
         b.refs -= 1
         place[0] = <Block *>memcpy(checked(PyMem_Malloc(room)), b, sizeof(Block) + b.used)
         b = place[0]

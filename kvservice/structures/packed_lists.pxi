@@ -1,16 +1,16 @@
-# Lists: blocks of texts behind each other. Part of packed.pyx.
+# Lists: a sequence of blocks of strings. Included by packed.pyx.
 
 cdef class List(Packed):
-    """Texts behind each other."""
-    cdef uint64_t listpack  # what ``listpack_bytes`` returns; 0: not known
-    cdef bint is_summed  # whether ``total`` is the digest: it follows changes at both ends
+    """A list of strings."""
+    cdef uint64_t listpack  # caches ``listpack_bytes``; 0 if unknown
+    cdef bint is_summed  # whether ``total`` is current; only changes at the two ends update it
 
     def __cinit__(self):
         self.listpack = LISTPACK_EMPTY
         self.is_summed = True
 
     def at(self, int64_t position):
-        """Return a text by its position: counts blocks from the nearer end."""
+        """Return the element at a position, counting blocks from the nearer end."""
         cdef uint32_t i, p
         if not 0 <= position < self.n:
             raise IndexError(position)
@@ -18,26 +18,26 @@ cdef class List(Packed):
         return taken(<uint8_t *>(cell(self, i)[0] + 1) + p)
 
     def insert(self, uint32_t position, bytes text):
-        """Put a text in front of the one at a position; ``len`` is the position behind the last one."""
+        """Insert an element before a position; the position ``len`` appends."""
         insert_text(self, position, text)
 
     def push(self, args, Py_ssize_t first, bint left):
-        """Put the texts that a command names from one argument on at the first end, or at the last one, one by one."""
+        """Push the elements in ``args[first:]`` one by one onto the head or the tail."""
         for i in range(first, len(args)):
             insert_text(self, 0 if left else self.n, args[i])
 
     def remove(self, uint32_t position):
-        """Take away the text at a position, and return it."""
+        """Remove and return the element at a position."""
         if position >= self.n:
             raise IndexError(position)
         return remove_text(self, position)
 
     def pop(self, uint32_t count, bint left):
-        """Take away up to ``count`` texts from the first end, or from the last one; the outermost comes first."""
+        """Remove and return up to ``count`` elements from the head or the tail, outermost first."""
         return [remove_text(self, 0 if left else self.n - 1) for _ in range(min(count, self.n))]
 
     def drop(self, uint32_t count, bint left):
-        """Take away up to ``count`` texts from the first end, or from the last one: whole blocks where it can."""
+        """Discard up to ``count`` elements from the head or the tail, in whole blocks where possible."""
         cdef uint32_t left_over = min(count, self.n), size
         while left_over:
             size = cell(self, 0 if left else self.count - 1)[0].count
@@ -51,10 +51,7 @@ cdef class List(Packed):
             left_over -= size
 
     def find(self, bytes text, uint32_t count, uint32_t reach, bint left):
-        """Return up to ``count`` positions of a text among the first ``reach`` ones, or among the last ones.
-
-        Those that are nearest to that end come first.
-        """
+        """Return up to ``count`` positions of a value within ``reach`` of the head or the tail, nearest first."""
         cdef list found = [], here
         cdef uint32_t i = 0 if left else self.count, first = 0 if left else self.n, row
         cdef uint32_t begin = 0 if left or reach >= self.n else self.n - reach, end = min(reach, self.n) if left else self.n
@@ -80,7 +77,7 @@ cdef class List(Packed):
         return found[:count]
 
     def remove_at(self, list positions):
-        """Take away the texts at some positions, which are in order: a block is gone through once."""
+        """Remove the elements at ascending positions, visiting each block once."""
         cdef uint32_t i = self.count, first = self.n, at = len(positions), begin
         while at:
             i -= 1
@@ -95,7 +92,7 @@ cdef class List(Packed):
             at = begin
 
     def listpack_bytes(self):
-        """Return how long the listpack of all texts is: Redis goes by it. It is kept as long as texts come singly."""
+        """Return the list's size as a listpack, which decides its encoding. Only bulk removals force a recount."""
         cdef uint32_t i
         cdef uint8_t *p
         cdef Block *b
@@ -110,7 +107,7 @@ cdef class List(Packed):
         return self.listpack
 
     def items(self, uint32_t first=0, uint32_t count=0xFFFFFFFF):
-        """Return texts from a position on."""
+        """Return up to ``count`` elements, starting at a position."""
         cdef list found = []
         cdef uint32_t i, p, left = min(count, self.n - first) if first < self.n else 0
         cdef Block *b
@@ -126,18 +123,18 @@ cdef class List(Packed):
         return found
 
     def extend(self, list items):
-        """Put texts behind the others."""
+        """Append elements."""
         self.push(items, 0, False)
 
     def copy(self):
-        """Return an equal list that changes apart from this one."""
+        """Return an independent copy."""
         cdef List new = List.__new__(List)
         share(self, new)
         new.listpack, new.is_summed = self.listpack, self.is_summed
         return new
 
     def digest(self):
-        """Return a number over texts and positions. Blocks remember theirs until they change."""
+        """Return a checksum of elements and positions. Each block caches its own until it changes."""
         cdef uint32_t total = 0, x = 1, i
         cdef Block *b
         if self.is_summed:
@@ -173,10 +170,10 @@ cdef uint32_t base_to(uint32_t exponent) noexcept:
     return power
 
 cdef inline bint is_full(Block *b, uint32_t size) noexcept:
-    """Tell whether a block has no room for a text of so many bytes."""
+    """Return whether a block has no room for an element of ``size`` bytes."""
     if b.count == RUN_TEXTS or b.used + size > RUN_BYTES:
         return True
-    # Blocks of Python's allocator lie side by side. Those of the C library have a head each, and gaps between them.
+    # Prefer sizes that Python's allocator pools without gaps. The C library adds a header to each, and fragments.
     return b.count >= RUN_TEXTS // 2 and size_for(b.used + size) > max(size_for(b.used), <uint32_t>POOLED_BYTES)
 
 cdef void insert_text(List t, uint32_t position, bytes text) noexcept:
@@ -188,12 +185,13 @@ cdef void insert_text(List t, uint32_t position, bytes text) noexcept:
         i = locate(t, position, &p)
         b = cell(t, i)[0]
         if is_full(b, size):
-            # A full block is summed now. Otherwise the first digest behind a change in the middle would read all texts.
+            # Compute a full block's digest now, or the first digest after a change in the middle would read all
+            # elements.
             block_digest(b)
             if p:
                 i += 1
             add_block(t, i)
-            if p < b.used and p:  # In the middle of a full block: what is behind goes to the new one.
+            if p < b.used and p:  # Inserting inside a full block: move its tail to the new block.
                 while p < b.used:
                     moved = width(<uint8_t *>(b + 1) + p)
                     moved = change(t, i - 1, p, none, moved, none, 0)
@@ -233,7 +231,7 @@ cdef object remove_text(List t, uint32_t position):
     return text
 
 cdef void sift(List t, uint32_t i, uint32_t first, list positions):
-    """Take some texts out of a block whose first one has the position ``first``."""
+    """Remove some elements from block ``i``, whose first element has the position ``first``."""
     cdef uint32_t row, next = 0, gone = len(positions), size
     cdef uint8_t none[ROW]
     cdef uint32_t p = 0
@@ -255,7 +253,7 @@ cdef inline bint is_text(const uint8_t *p, bytes text) noexcept:
     return n == <size_t>PyBytes_GET_SIZE(text) and memcmp(s, PyBytes_AS_STRING(text), n) == 0
 
 cdef uint32_t listpack_width(const uint8_t *p) noexcept:
-    """Return the bytes that a text takes in a listpack: with its head, and with its size behind it."""
+    """Return the size of an element in a listpack, including its header and backlen."""
     cdef size_t n, i
     cdef const char *s = start(p, &n)
     cdef bint minus = n > 1 and s[0] == b"-"
@@ -276,7 +274,7 @@ cdef uint32_t listpack_width(const uint8_t *p) noexcept:
     return n + (1 if n < 1 << 7 else 2 if n < (1 << 14) - 1 else 3 if n < (1 << 21) - 1 else 4 if n < (1 << 28) - 1 else 5)
 
 cdef uint32_t locate(List t, uint32_t position, uint32_t *offset) noexcept:
-    """Return the block of a position, and the byte where its text begins."""
+    """Return the block that holds a position, and store the element's byte offset in ``offset``."""
     cdef uint32_t i = 0, end = t.n
     cdef uint8_t *p
     if position >= t.n:

@@ -1,4 +1,4 @@
-# Sorted sets: a table of scores, and a tree with counts that has its positions in order. Part of packed.pyx.
+# Sorted sets: a table of scores, and a counted B-tree of its positions in score order. Included by packed.pyx.
 
 cdef class SortedSet(Table):
     """Members with a score. The tree is there if and only if there are more than ROWS members."""
@@ -17,7 +17,7 @@ cdef class SortedSet(Table):
         return None if at < 0 else score_at(self, at)
 
     def extend(self, list items):
-        """Put what ``items`` returned behind the others."""
+        """Append items as ``items`` returns them."""
         for key, score in items:
             self.put(key, score)
 
@@ -26,9 +26,9 @@ cdef class SortedSet(Table):
         return put_score(self, key, score) == NEW
 
     def put_all(self, args, Py_ssize_t first, list scores):
-        """Set the scores of members, the first of which is an argument of a command, and each other one two behind.
+        """Set the scores of the members in ``args[first::2]``.
 
-        Return how many are new, and how many have another score than before, with the new ones.
+        Return how many members are new, and how many are new or changed.
         """
         cdef uint32_t before = self.n, changed = 0
         for i in range(len(scores)):
@@ -36,14 +36,14 @@ cdef class SortedSet(Table):
         return self.n - before, changed
 
     def take(self, uint32_t first, uint32_t count):
-        """Take members away from a rank on; return them with their scores, lowest first."""
+        """Remove ``count`` members starting at a rank; return them with their scores, lowest first."""
         cdef list taken = self.range(first, count)
         for key, _ in taken:
             remove_member(self, key)
         return taken
 
     def free(self, uint32_t blocks):
-        """Free some blocks and nodes of a set that nobody uses any more; return whether there are more."""
+        """Free some blocks and nodes of a dropped set; return whether more is left."""
         cdef uint32_t nodes = 0
         while self.root != NULL and self.root.level and self.root.refs == 1 and self.root.n and nodes < blocks:
             self.root.n -= 1
@@ -52,10 +52,10 @@ cdef class SortedSet(Table):
         return free_blocks(self, blocks - min(nodes, blocks))
 
     def below(self, double score, bytes key=b"", bint equal=False):
-        """Return how many members are in front of (score, key); with ``equal``, also the equal one.
+        """Return how many members sort before (score, key); ``equal`` includes an equal member.
 
-        Without a key: how many have a lower score; with ``equal``, also those that have this one. The rank of a member
-        is ``below(get(member), member)``; ranges by score or text are ranges between two such ranks.
+        Without a key, count the lower scores; ``equal`` then includes all members with this score. A member's rank
+        is ``below(get(member), member)``; ranges by score or name are ranges between two such ranks.
         """
         cdef uint8_t space[ROW]
         cdef Node *d = order_of(self, <Node *>space)
@@ -85,7 +85,7 @@ cdef class SortedSet(Table):
         return found
 
     def copy(self):
-        """Return an equal collection that changes apart from this one."""
+        """Return an independent copy."""
         cdef SortedSet new = Table.copy(self)
         new.root = self.root
         if new.root != NULL:
@@ -98,7 +98,7 @@ cdef enum:
     NEW = 2
 
 cdef int put_score(SortedSet t, bytes key, double score) except -1:
-    """Set a member's score; return what that did."""
+    """Set a member's score; return SAME, CHANGED or NEW."""
     cdef int64_t at = find(t, key)
     cdef uint32_t i
     if at >= 0 and score_at(t, at) == score:
@@ -114,7 +114,7 @@ cdef int put_score(SortedSet t, bytes key, double score) except -1:
     return CHANGED if at >= 0 else NEW
 
 cdef int remove_scored(SortedSet t, uint32_t at) except -1:
-    """Take the member at a position away."""
+    """Remove the member at a position."""
     cdef uint32_t last = t.n - 1
     if t.root != NULL:
         order_remove(t, at)
@@ -166,7 +166,7 @@ cdef Node *own_node(Node **place) noexcept:
     return place[0]
 
 cdef void resize(SortedSet t, Node **place, uint32_t at, int by) noexcept:
-    """Open a gap of so many items in a node that is owned, or close it."""
+    """Open a gap of ``by`` items in an unshared node, or close one if ``by`` is negative."""
     cdef Node *d = place[0]
     cdef size_t was = node_size(d, d.n), size = node_size(d, d.n + by)
     cdef uint32_t end = d.n
@@ -182,7 +182,7 @@ cdef void resize(SortedSet t, Node **place, uint32_t at, int by) noexcept:
     t.heap += size - was
 
 cdef uint32_t upto(Table t, Node *d, double score, const char *s, size_t n, int equal) noexcept:
-    """Count items in front of (score, s); ``equal`` 1: and the equal one; 2: and all with this score."""
+    """Count the items before (score, s). ``equal`` 1 includes an equal item, and 2 all items with this score."""
     cdef uint32_t low = 0, high = d.n, middle
     cdef const char *other
     cdef size_t m
@@ -206,7 +206,7 @@ cdef uint32_t upto(Table t, Node *d, double score, const char *s, size_t n, int 
     return low
 
 cdef void refresh(Node *d, uint32_t i) noexcept:
-    """Say in a page what its child begins with, and how many members are below."""
+    """Update a page's item with its child's first member and member count."""
     cdef Item *x = item(d, i)
     cdef uint32_t j
     x.score, x.pos, x.count = item(x.child, 0).score, item(x.child, 0).pos, x.child.n
@@ -216,7 +216,7 @@ cdef void refresh(Node *d, uint32_t i) noexcept:
             x.count += item(x.child, j).count
 
 cdef Node *insert_below(SortedSet t, Node **place, uint32_t at, double score, const char *s, size_t n) noexcept:
-    """Insert a position; return a new neighbour to the right, if the node was full."""
+    """Insert a position; return the new right sibling if the node had to be split."""
     cdef Node *d = own_node(place)
     cdef Node *extra = NULL
     cdef Node *right = NULL
@@ -272,7 +272,7 @@ cdef void remove_below(SortedSet t, Node **place, uint32_t at, double score, con
         if child.n and (i == 0 or child.n + item(d, i - 1).child.n > FAN / 2):
             refresh(d, i)
             return
-        if child.n:  # Two that are half full together become one.
+        if child.n:  # Merge siblings that together are at most half full.
             left = &item(d, i - 1).child
             m = own_node(left).n
             resize(t, left, m, child.n)
@@ -294,7 +294,7 @@ cdef void order_remove(SortedSet t, uint32_t at) noexcept:
         PyMem_Free(top)
 
 cdef void order_move(SortedSet t, uint32_t at, uint32_t to) noexcept:
-    """Say in the tree that the member at a position is about to come to another one, which the tree has not."""
+    """Update the tree for a member that is about to move to the position ``to``, which the tree does not contain."""
     cdef size_t n
     cdef const char *s = start(row(t, at), &n)
     cdef double score = score_at(t, at)
@@ -311,7 +311,7 @@ cdef void order_move(SortedSet t, uint32_t at, uint32_t to) noexcept:
         place = &item(d, i).child
 
 cdef Node *order_of(SortedSet t, Node *spare) noexcept:
-    """Return the tree; of a small set a leaf that is made for the moment."""
+    """Return the tree, or for a small set a temporary leaf built in ``spare``."""
     cdef uint32_t at, i
     cdef size_t n
     cdef const char *s

@@ -1,4 +1,4 @@
-# Hashes and sets: tables of members, and an index where there are many. Part of packed.pyx.
+# Hashes and sets: tables of members, with a hash index when they are large. Included by packed.pyx.
 
 cdef class Table(Packed):
     """Members in the order of their positions, each with a value if ``pairs``: a hash, or a set."""
@@ -8,18 +8,18 @@ cdef class Table(Packed):
         drop_index(self)
 
     def remove(self, bytes key):
-        """Take a member away; return whether it was there."""
+        """Remove a member; return whether it existed."""
         return remove_member(self, key)
 
     def remove_all(self, args, Py_ssize_t first):
-        """Take away the members that a command names from one argument on; return how many were there."""
+        """Remove the members in ``args[first:]``; return how many existed."""
         cdef uint32_t before = self.n
         for i in range(first, len(args)):
             remove_member(self, args[i])
         return before - self.n
 
     def get_all(self, args, Py_ssize_t first):
-        """Return what ``get`` says of the members that a command names from one argument on."""
+        """Return the result of ``get`` for each member in ``args[first:]``."""
         return [self.get(args[i]) for i in range(first, len(args))]
 
     def at(self, int64_t position):
@@ -40,7 +40,7 @@ cdef class Table(Packed):
         return found
 
     def copy(self):
-        """Return an equal collection that changes apart from this one."""
+        """Return an independent copy."""
         cdef Table new = type(self).__new__(type(self))
         cdef uint32_t i, count = self.parts
         share(self, new)
@@ -53,7 +53,7 @@ cdef class Table(Packed):
         return new
 
     def digest(self):
-        """Return a number over members, values and positions."""
+        """Return a checksum of members, values and positions."""
         return self.total if self.n > ROWS else weight(self, 0, self.n)
 
 
@@ -77,7 +77,7 @@ cdef class Hash(Table):
         return put(self, find(self, key), key, value)
 
     def put_all(self, args, Py_ssize_t first):
-        """Set the fields of a command, each in front of its value, from one argument on; return how many are new."""
+        """Set the alternating fields and values in ``args[first:]``; return how many fields are new."""
         cdef uint32_t before = self.n
         cdef bytes key, value
         for i in range(first, len(args) - 1, 2):
@@ -86,13 +86,13 @@ cdef class Hash(Table):
         return self.n - before
 
     def extend(self, list items):
-        """Put what ``items`` returned behind the others."""
+        """Append items as ``items`` returns them."""
         for key, value in items:
             put(self, find(self, key), key, value)
 
 
 cdef class Set(Table):
-    """Members."""
+    """A set of strings."""
 
     def get(self, bytes key):
         """Return whether a member is there."""
@@ -103,7 +103,7 @@ cdef class Set(Table):
         return put(self, find(self, key), key, b"")
 
     def put_all(self, args, Py_ssize_t first):
-        """Add the members that a command names from one argument on; return how many are new."""
+        """Add the members in ``args[first:]``; return how many are new."""
         cdef uint32_t before = self.n
         cdef bytes key
         for i in range(first, len(args)):
@@ -112,7 +112,7 @@ cdef class Set(Table):
         return self.n - before
 
     def extend(self, list items):
-        """Put what ``items`` returned behind the others."""
+        """Append items as ``items`` returns them."""
         for key in items:
             put(self, find(self, key), key, b"")
 
@@ -142,7 +142,7 @@ cdef inline uint32_t hash_at(Table t, uint32_t at) noexcept:
     return hash_of(s, n, SEED)
 
 cdef uint32_t weight(Table t, uint32_t first, uint32_t end) noexcept:
-    """Return what some rows add to the digest: any of them can be taken out of the sum again."""
+    """Return what some rows add to the digest. It is a sum, so any row can be subtracted again."""
     cdef uint32_t at, h, total = 0
     cdef const char *s
     cdef uint8_t *p
@@ -190,7 +190,7 @@ cdef int64_t find(Table t, bytes key) noexcept:
         i = (i + 1) & x.mask
 
 cdef bint put(Table t, int64_t at, bytes key, bytes value) except -1:
-    """Write a row at a position, or behind the others if that is -1; return whether it is new."""
+    """Overwrite the row at a position, or append one if that is -1; return whether it is new."""
     cdef uint8_t old[ROW]
     cdef uint8_t new[ROW]
     cdef uint8_t *p
@@ -231,7 +231,7 @@ cdef bint remove_member(Table t, bytes key) except -1:
     return True
 
 cdef uint32_t swap(Table t, uint32_t at, uint8_t *old, uint8_t *new, uint32_t size) noexcept:
-    """Put a row in the place of the one at a position; return how long that was."""
+    """Replace the row at a position; return the old row's size."""
     cdef uint8_t *p = row(t, at)
     return change(t, at / ROWS, p - <uint8_t *>(cell(t, at / ROWS)[0] + 1), old, row_width(t, p), new, size)
 
@@ -243,8 +243,8 @@ cdef int remove_at(Table t, uint32_t at) except -1:
         move_in_index(t, hash_at(t, at), at, -1)
         if at != last:
             move_in_index(t, hash_at(t, last), last, at)
-    t.total -= weight(t, at, at + 1)  # Of no account while there are not more than ROWS.
-    if at == last or last < ROWS:
+    t.total -= weight(t, at, at + 1)  # ``total`` is unused up to ROWS members.
+    if at == last or last < ROWS:  # A single block closes the gap; otherwise the last row fills it.
         size = swap(t, at, old, old, 0)
     else:
         t.total -= weight(t, last, last + 1)
@@ -296,6 +296,7 @@ cdef void add_to_index(Table t, uint32_t h, uint32_t at) noexcept:
     cdef uint64_t i, j
     cdef uint64_t *cells
     if t.index == NULL or t.parts == 1 and t.index[0].used == SPLIT:
+        # Create the index, or split it into PARTS.
         old = t.index[0] if t.parts else NULL
         t.parts = PARTS if t.parts else 1
         PyMem_Free(t.index)
@@ -303,6 +304,7 @@ cdef void add_to_index(Table t, uint32_t h, uint32_t at) noexcept:
         for i in range(t.parts):
             t.index[i] = new_index(t, 31 if old else 255)
     else:
+        # Double a part that is three quarters full.
         x = own_index(part(t, h))
         old = x if x.used * 4 >= (<uint64_t>x.mask + 1) * 3 else NULL
         if old:
@@ -325,7 +327,7 @@ cdef void add_to_index(Table t, uint32_t h, uint32_t at) noexcept:
     x.used += 1
 
 cdef void move_in_index(Table t, uint32_t h, uint32_t at, int64_t to) noexcept:
-    """Give the member at a position another one; none if ``to`` is negative."""
+    """Change a member's position in the index, or remove the member if ``to`` is negative."""
     cdef Index *x = own_index(part(t, h))
     cdef uint64_t *cells = <uint64_t *>(x + 1)
     cdef uint64_t i = h & x.mask, j
@@ -336,7 +338,7 @@ cdef void move_in_index(Table t, uint32_t h, uint32_t at, int64_t to) noexcept:
         return
     x.used -= 1
     j = (i + 1) & x.mask
-    while cells[j]:  # Close the gap with the next cell whose own place is not behind it.
+    while cells[j]:  # Backward-shift deletion: fill the gap with the next cell that may move there.
         if ((j - (cells[j] >> 32)) & x.mask) >= ((j - i) & x.mask):
             cells[i] = cells[j]
             i = j

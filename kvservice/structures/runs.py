@@ -1,7 +1,7 @@
-"""Runs of items, of which the collections in Python alone are made.
+"""Copy-on-write chunked lists, from which the Python fallbacks of the collections are built.
 
-A run is a Python list of at most ``FULL`` items. Copies share runs until one of them changes; a run knows by its owner
-whether it may be changed in place. So a copy of a million members copies two thousand references.
+A run is a Python list of at most ``FULL`` items. Copies share a run until one of them changes it; only the run's owner
+may change it in place. Copying a million members therefore copies two thousand references.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 import google_crc32c
 
 ROWS: Final = 16
-"""Members in a block of the compiled twin, where ``free`` counts blocks."""
+"""Members per block in the compiled classes. ``free`` counts in such blocks."""
 FULL: Final = 512
 BASE: Final = 0x9E3779B1
 ALL: Final = 0xFFFFFFFF
@@ -28,7 +28,7 @@ def crc(text: bytes) -> int:
 
 
 class Run(list[Item]):
-    """Some items, and who may change them."""
+    """A chunk of items, and the owner that may change it in place."""
 
     __slots__ = ("digest", "owner")
 
@@ -39,7 +39,7 @@ class Run(list[Item]):
 
 
 class Runs(Generic[Item]):
-    """Items behind each other, in runs."""
+    """A sequence of items, stored in runs."""
 
     __slots__ = ("owner", "runs")
 
@@ -48,14 +48,14 @@ class Runs(Generic[Item]):
         self.owner = object()
 
     def copy(self) -> Runs[Item]:
-        """Return equal runs; from now on neither changes what both have."""
+        """Return a copy. Both sides give up ownership of the runs that they now share."""
         new: Runs[Item] = Runs()
         new.runs = self.runs.copy()
         self.owner = object()
         return new
 
     def own(self, i: int) -> Run[Item]:
-        """Return a run that may be changed."""
+        """Return a run for writing, after copying it if it is shared."""
         run = self.runs[i]
         if run.owner is not self.owner:
             run = self.runs[i] = Run(run, self.owner)
@@ -63,7 +63,7 @@ class Runs(Generic[Item]):
         return run
 
     def locate(self, position: int) -> tuple[int, int]:
-        """Return the run of a position, and the place in it."""
+        """Return the index of the run that holds a position, and the offset in that run."""
         for i, run in enumerate(self.runs):
             if position < len(run):
                 return i, position
@@ -77,7 +77,7 @@ class Runs(Generic[Item]):
             i = 0
         elif len(self.runs[i]) == FULL:
             run = self.own(i)
-            keep = {0: 0, FULL: FULL}.get(offset, FULL // 2)  # At an end a new run begins.
+            keep = {0: 0, FULL: FULL}.get(offset, FULL // 2)  # At either end, start a new run.
             self.runs.insert(i + 1, Run(run[keep:], self.owner))
             del run[keep:]
             if offset > keep or keep == FULL:
@@ -102,24 +102,24 @@ class Runs(Generic[Item]):
         return found
 
     def free(self, count: int) -> bool:
-        """Drop about so many blocks of the packed twin's size; tell whether there are more."""
+        """Free the equivalent of ``count`` compiled blocks; return whether more is left."""
         del self.runs[-max(1, count * ROWS // FULL) :]
         return bool(self.runs)
 
 
 class Packed:
-    """What all collections have."""
+    """The fields that all collections have."""
 
     __slots__ = ("form", "heap")
 
     def __init__(self) -> None:
         self.heap = EMPTY_BYTES
         self.form = 0
-        """How Redis would store it, which never goes back: 0 is its smallest encoding. Kept for the commands."""
+        """The encoding that Redis would use; 0 is the most compact one. The commands maintain it."""
 
     @property
     def cost(self) -> int:
-        """Bytes of memory, about; kept as they change."""
+        """Estimated memory in bytes, updated on every change."""
         return self.heap
 
     def __sizeof__(self) -> int:

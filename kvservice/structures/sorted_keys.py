@@ -1,10 +1,10 @@
-"""Keys in the order of their bytes, in blocks: what ranges are read from.
+"""Keys in byte order, stored in blocks. Range requests read from this structure.
 
-A block is a list, and beside the blocks stands the last key of each. So finding a place is a search among the last keys
-and one in a block, and putting a key there moves some hundred pointers. The keys are the objects that they came as.
+A block is a list, and a separate list holds each block's last key. A lookup is a binary search in that list and one in
+a block, and an insert moves a few hundred pointers. The key objects are stored without copying them.
 
-Guarantees: a key is there once. Adding one that is there and discarding one that is not change nothing.
-Leaves to the caller: freeing the blocks of very many keys in slices (``blocks``).
+Guarantees: each key is stored once. Adding an existing key or discarding a missing one changes nothing.
+Leaves to the caller: freeing ``blocks`` incrementally when there are very many keys.
 """
 
 from __future__ import annotations
@@ -14,26 +14,26 @@ from collections.abc import Collection
 from typing import Final
 
 BLOCK_KEYS_MAX: Final = 512
-"""A block that would get more is cut in two. From 64 to 2,048 keys, the time of an insert hardly differs."""
+"""A larger block is split. Insert time hardly differs between 64 and 2,048 keys."""
 BLOCK_KEYS_MIN: Final = BLOCK_KEYS_MAX // 8
-"""A block that has fewer joins a neighbour if both together fill no more than half a block."""
+"""A smaller block is merged with a neighbour if together they fill at most half a block."""
 BYTES_PER_KEY: Final = 9
-"""What a key takes here, with the room that blocks have for more."""
+"""The bytes per key, including the spare capacity of the blocks."""
 
 
 class SortedKeys:
-    """Some keys in order."""
+    """A sorted set of keys."""
 
     __slots__ = ("_lasts", "blocks")
 
     def __init__(self) -> None:
         self.blocks: list[list[bytes]] = []
-        """None is empty."""
+        """No block is empty."""
         self._lasts: list[bytes] = []
         """The last key of each block."""
 
     def add(self, key: bytes) -> None:
-        """Put a key into its place; hot."""
+        """Insert a key. Hot."""
         blocks, lasts = self.blocks, self._lasts
         number = bisect_left(lasts, key)
         if number < len(lasts):
@@ -51,19 +51,19 @@ class SortedKeys:
             blocks[-1].append(key)
             lasts[-1] = key
         else:
-            # Keys that come in order leave full blocks behind.
+            # Start a new block instead of splitting, so that ascending inserts leave full blocks.
             blocks.append([key])
             lasts.append(key)
 
     def append(self, keys: list[bytes]) -> None:
-        """Put keys, which are in order, behind all others."""
+        """Append sorted keys that are greater than all others."""
         for start in range(0, len(keys), BLOCK_KEYS_MAX):
             block = keys[start : start + BLOCK_KEYS_MAX]
             self.blocks.append(block)
             self._lasts.append(block[-1])
 
     def discard(self, key: bytes) -> None:
-        """Take a key out; hot."""
+        """Remove a key. Hot."""
         number = bisect_left(self._lasts, key)
         if number == len(self._lasts):
             return
@@ -78,7 +78,7 @@ class SortedKeys:
             self._lasts[number] = block[-1]
 
     def discard_all(self, keys: Collection[bytes]) -> None:
-        """Take many keys out that stand close together, faster than one by one."""
+        """Remove many adjacent keys, faster than one by one."""
         if not keys:
             return
         gone = frozenset(keys)
@@ -90,7 +90,7 @@ class SortedKeys:
             self._join(first)
 
     def exchange(self, key: bytes) -> None:
-        """Hold this object for a key that is there."""
+        """Replace a stored key with this equal object."""
         number = bisect_left(self._lasts, key)
         if number < len(self._lasts):
             block = self.blocks[number]
@@ -100,7 +100,7 @@ class SortedKeys:
                 self._lasts[number] = block[-1]
 
     def _join(self, number: int) -> None:
-        """Put a block that has lost keys together with a neighbour if both are small; drop it if it is empty."""
+        """Merge a shrunken block with a neighbour if both are small; drop it if it is empty."""
         blocks = self.blocks
         if not blocks[number]:
             del blocks[number], self._lasts[number]
@@ -112,7 +112,7 @@ class SortedKeys:
             del self._lasts[first]
 
     def from_first(self, first: bytes, end: bytes | None, count: int) -> list[bytes]:
-        """Return up to ``count`` keys from ``first`` on and before ``end``, in order; None for no end."""
+        """Return up to ``count`` keys of [first, end) in ascending order. An ``end`` of None is unbounded."""
         found: list[bytes] = []
         for number in range(bisect_left(self._lasts, first), len(self.blocks)):
             block = self.blocks[number]
@@ -124,7 +124,7 @@ class SortedKeys:
         return found
 
     def from_last(self, first: bytes, end: bytes | None, count: int) -> list[bytes]:
-        """Return up to ``count`` keys before ``end`` and from ``first`` on, the last one first; None for no end."""
+        """Return up to ``count`` keys of [first, end) in descending order. An ``end`` of None is unbounded."""
         found: list[bytes] = []
         number = len(self.blocks) if end is None else bisect_left(self._lasts, end) + 1
         for block in reversed(self.blocks[max(0, number - count - 1) : number]):

@@ -1,10 +1,10 @@
-"""The entries of a stream, in the nodes that Redis would have.
+"""The entries of a stream, grouped into the same nodes as in Redis.
 
-What ``MAXLEN ~`` takes away are whole nodes, so every member must have the same. A node takes entries until their
-listpack would be too long or has had too many; what was deleted from it counts on.
+``MAXLEN ~`` trims whole nodes, so every cluster member must group the entries alike. A node accepts entries until its
+listpack would be too large or has too many entries. Deleted entries still count.
 
-Guarantees: nodes are those of Redis 7.2 for the same commands and settings.
-Leaves to the caller: ids that rise, and packing texts.
+Guarantees: the nodes equal those of Redis 7.2 for the same commands and settings.
+Leaves to the caller: passing ascending ids, and packing fields and values.
 Reference: redis/src/t_stream.c, streamAppendItem; redis/src/listpack.c, lpEncodeGetType.
 """
 
@@ -24,13 +24,13 @@ SEQUENCE_MAX: Final = (1 << SEQUENCE_BITS) - 1
 
 NODE_ENTRIES_MAX: Final = 100
 NODE_BYTES_MAX: Final = 4096
-"""What Redis sets unless it is told otherwise; 0 = no limit."""
+"""The defaults of Redis; 0 means no limit."""
 LISTPACK_BYTES_MAX: Final = 1 << 30
 
 EMPTY_NODE_BYTES: Final = 13
-"""Of a listpack with two counts and the end of the fields."""
+"""The size of a listpack with only the two counts and the terminator of the fields."""
 NUMBER_BYTES: Final = ((12, 3), (15, 4), (23, 5), (31, 6))
-"""Bits of a number without its sign, and what it takes in a listpack with the size behind it."""
+"""Pairs of (bits without the sign, listpack bytes including the backlen)."""
 LONG_NUMBER_BYTES: Final = 10
 NUMBER_DIGITS_MAX: Final = 20
 INT64: Final = 1 << 63
@@ -38,21 +38,21 @@ _NUMBER: Final = re.compile(rb"0|-?[1-9][0-9]*")
 
 
 class Kept(NamedTuple):
-    """What a node remembers of all entries that it has had, whether they are there or not."""
+    """A node's metadata, deleted entries included. Its repr enters the digest, so its names must not change."""
 
     first_id: int
-    """Of the entry that it began with."""
+    """The id of the node's first entry: Redis's master id."""
     fields: list[bytes]
-    """Those of that entry: who has the same does not repeat them."""
+    """The fields of that entry. Later entries with the same fields do not repeat them."""
     last_id: int
     had: int
-    """How many there were."""
+    """The number of entries ever added to the node."""
     size: int
-    """Bytes of the listpack, as if both counts in it were short."""
+    """The size of the listpack, assuming that both counts in its header are below 128."""
 
 
 class Node(Block[bytes]):
-    """Some entries that stand together."""
+    """The entries that Redis would keep in one listpack."""
 
     __slots__ = ("fields", "first_id", "had", "last_id", "size")
 
@@ -62,21 +62,21 @@ class Node(Block[bytes]):
 
     @property
     def kept(self) -> Kept:
-        """What it remembers."""
+        """The node's metadata."""
         return Kept(self.first_id, self.fields, self.last_id, self.had, self.size)
 
     def owned_by(self, owner: object) -> Node:
-        """Return an equal node that only ``owner`` changes."""
+        """Return a copy of the node that belongs to ``owner``."""
         node = Node(self.ids.copy(), self.values.copy(), self.kept)
         node.owner = owner
         return node
 
     def content_digest(self) -> int:
-        """Return a number over all that it has."""
+        """Return a checksum of the content."""
         return int(google_crc32c.value(repr((self.kept, self.ids)).encode() + b"".join(self.values)))
 
     def takes(self, texts_bytes: int, entries_max: int, bytes_max: int) -> bool:
-        """Tell whether an entry may stand behind the others."""
+        """Return whether the node has room for another entry."""
         had, size = self.had, self.size
         if had >= 1 << 7:
             size += number_bytes(len(self.ids)) + number_bytes(had - len(self.ids)) - 4
@@ -84,12 +84,12 @@ class Node(Block[bytes]):
 
 
 class Entries(IdMap[bytes]):
-    """The entries of one stream, each with its texts in one piece."""
+    """The entries of one stream, each with its packed fields and values."""
 
     __slots__ = ()
 
     def add(self, entry_id: int, texts: Sequence[bytes], body: bytes, entries_max: int, bytes_max: int) -> None:
-        """Put an entry behind all others. Hot."""
+        """Append an entry. Hot."""
         blocks = self._blocks
         if blocks and cast("Node", blocks[-1]).takes(sum(map(len, texts)), entries_max, bytes_max):
             node = cast("Node", self._own(len(blocks) - 1))
@@ -106,14 +106,14 @@ class Entries(IdMap[bytes]):
         self.n += 1
 
     def begin(self, node: Node, entry_id: int) -> None:
-        """Put a node behind all others; the first entry that it has, or will have, has that id."""
+        """Append a node whose first entry has, or will have, the id ``entry_id``."""
         node.owner = self._owner
         self._blocks.append(node)
         self._firsts.append(entry_id)
         self.n += len(node.ids)
 
     def append(self, entry_id: int, body: bytes) -> None:
-        """Put an entry into the last node, which counts it already; who has a single piece does not know the node."""
+        """Load an entry into the last node, whose metadata already counts it. Create a node if there is none."""
         if not self._blocks:
             self.begin(Node([], [], Kept(entry_id, [], entry_id, 0, 0)), entry_id)
         node = self._own(len(self._blocks) - 1)
@@ -122,11 +122,11 @@ class Entries(IdMap[bytes]):
         self.n += 1
 
     def nodes(self) -> list[Node]:
-        """Return all nodes, which are not to be changed."""
+        """Return all nodes. The caller must not change them."""
         return cast("list[Node]", self._blocks)
 
     def nodes_of(self, position: int, count: int) -> Iterator[tuple[Node, int, int]]:
-        """Yield the nodes of some entries from a position on, and which of theirs these are."""
+        """Yield the nodes that hold ``count`` entries from a position, each with the slice of its entries."""
         start, at = self._block_at(position)
         offset = position - start
         while count > 0 and at < len(self._blocks):
@@ -138,14 +138,14 @@ class Entries(IdMap[bytes]):
 
 
 def from_first(first_id: int, entry_id: int) -> tuple[int, int]:
-    """Return how far an entry is from the first of its node, as its listpack has it: two numbers of 64 bits."""
+    """Return an id relative to the node's master id, as the listpack stores it: two signed 64-bit numbers."""
     milliseconds = (entry_id >> SEQUENCE_BITS) - (first_id >> SEQUENCE_BITS)
     sequence = (entry_id & SEQUENCE_MAX) - (first_id & SEQUENCE_MAX)
     return (milliseconds + INT64 & SEQUENCE_MAX) - INT64, (sequence + INT64 & SEQUENCE_MAX) - INT64
 
 
 def number_bytes(number: int) -> int:
-    """Return what a number takes in a listpack."""
+    """Return the size of a number in a listpack."""
     if 0 <= number < 1 << 7:
         return 2
     bits = (number if number >= 0 else ~number).bit_length()
@@ -153,19 +153,19 @@ def number_bytes(number: int) -> int:
 
 
 def text_bytes(text: bytes) -> int:
-    """Return what a text takes in a listpack, where one that spells a number stands as that. Hot."""
+    """Return the size of a string in a listpack, which stores a canonical integer as a number. Hot."""
     size = len(text)
     if size <= NUMBER_DIGITS_MAX and text[-1:].isdigit() and _NUMBER.fullmatch(text):
         number = int(text)
         if -INT64 <= number < INT64:
             return number_bytes(number)
     size += 1 if size < 1 << 6 else 2 if size < 1 << 12 else 5
-    # Behind it stands its size in groups of 7 bits.
+    # Add the backlen: the element's size in 7-bit groups.
     return size + (1 if size < 1 << 7 else next(groups for groups in range(2, 6) if size < (1 << 7 * groups) - 1))
 
 
 def entry_bytes_in_python(first_id: int, fields: list[bytes], entry_id: int, texts: Sequence[bytes]) -> int:
-    """Return what an entry takes in the listpack of a node that began with an id and fields."""
+    """Return the size of an entry in the listpack of a node with this master id and these fields."""
     milliseconds, sequence = from_first(first_id, entry_id)
     size = 2 + number_bytes(milliseconds) + number_bytes(sequence)
     count = len(texts) // 2

@@ -1,12 +1,13 @@
-"""Streams: entries in the order of their ids, and the groups of consumers that share them.
+"""Streams: entries ordered by id, and their consumer groups.
 
-An id is one number: milliseconds · 2^64 + sequence. The texts of an entry stand in one piece of MessagePack.
+An id is one integer: milliseconds · 2^64 + sequence. The fields and values of an entry are one MessagePack array.
 
-As for every collection, ``items`` gives all of a stream in pieces and ``extend`` takes them: each is a text whose first
-letter says what it is. The first piece is the stream itself, so ``len`` is never 0, and a stream without entries stays.
+As for every collection, ``items`` serializes the stream into pieces and ``extend`` reads them back. The first byte of a
+piece says what it holds. The first piece describes the stream itself, so ``len`` is never 0 and the key of a stream
+without entries is not deleted.
 
-Guarantees: a copy shares its blocks, and changes apart from its original.
-Leaves to the caller: ids that rise (``add``), and all that is in commands.
+Guarantees: a copy shares its blocks until they change, and is independent of the original.
+Leaves to the caller: passing ascending ids to ``add``, and the semantics of commands.
 """
 
 from __future__ import annotations
@@ -36,16 +37,16 @@ ID_MAX: Final = (1 << 128) - 1
 EMPTY_BYTES: Final = 900
 """What an empty stream costs."""
 ENTRY_BYTES: Final = 110
-"""What an entry costs besides its texts."""
+"""The overhead of an entry."""
 GROUP_BYTES: Final = 900
 CONSUMER_BYTES: Final = 500
 DELIVERY_BYTES: Final = 260
-"""What a delivery costs that was not confirmed: it stands with its group and with its consumer."""
+"""The cost of a pending entry, which is listed in both its group and its consumer."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _compiled: Final[Any] = load("kvservice.structures.entries_compiled")
 body_of: Final[Callable[[Sequence[bytes]], bytes]] = _compiled.body_of if _compiled else _encode
-"""Packs the texts of an entry into one piece."""
+"""Packs the fields and values of an entry into one bytes object."""
 texts_in: Final = msgspec.msgpack.Decoder(list[bytes]).decode
 """Unpacks them."""
 _kept_node: Final = msgspec.msgpack.Decoder(tuple[bytes, tuple[list[bytes], bytes, bytes, int, int]]).decode
@@ -53,49 +54,49 @@ _STREAM, _NODE, _ENTRY, _GROUP, _CONSUMER, _DELIVERY = b"S", b"N", b"E", b"G", b
 
 
 class Delivery(NamedTuple):
-    """An entry that a consumer got and has not confirmed."""
+    """A pending entry: delivered, but not acknowledged. Its repr enters the digest, so its names must not change."""
 
     consumer: bytes
     time_ms: int
-    """When it got it last."""
+    """Time of the last delivery."""
     times: int
-    """How often it was given out."""
+    """The delivery count."""
 
 
 class Consumer:
-    """One that reads for a group."""
+    """A consumer of a group."""
 
     __slots__ = ("active_ms", "pending", "seen_ms")
 
     def __init__(self, seen_ms: int, active_ms: int = -1) -> None:
         self.seen_ms = seen_ms
-        """When it last asked."""
+        """Time of its last attempt to read or claim."""
         self.active_ms = active_ms
-        """When it last got something; -1 if it never did."""
+        """Time of its last successful read or claim; -1 if there was none."""
         self.pending: IdMap[None] = IdMap()
 
     def copy(self) -> Consumer:
-        """Return an equal one that changes apart from this."""
+        """Return an independent copy."""
         new = Consumer(self.seen_ms, self.active_ms)
         new.pending = self.pending.copy()
         return new
 
 
 class Group:
-    """Consumers that share the entries of a stream."""
+    """A consumer group."""
 
     __slots__ = ("consumers", "last_id", "pending", "read")
 
     def __init__(self, last_id: int, read: int | None) -> None:
         self.last_id = last_id
-        """Of the last entry that was given out."""
+        """The id of the last delivered entry."""
         self.read = read
         """How many entries were read, as Redis counts them for the lag; None if that is not known."""
         self.pending: IdMap[Delivery] = IdMap()
         self.consumers: dict[bytes, Consumer] = {}
 
     def copy(self) -> Group:
-        """Return an equal one that changes apart from this."""
+        """Return an independent copy."""
         new = Group(self.last_id, self.read)
         new.pending = self.pending.copy()
         new.consumers = {name: consumer.copy() for name, consumer in self.consumers.items()}
@@ -109,9 +110,9 @@ class Stream:
 
     def __init__(self) -> None:
         self.entries = Entries()
-        """Texts of each entry, packed: ``texts_of`` unpacks them."""
+        """The packed fields and values of each entry; ``texts_of`` unpacks them."""
         self.last_id = 0
-        """The highest id that there ever was."""
+        """The highest id ever added."""
         self.deleted_id = 0
         """The highest id that was deleted."""
         self.added = 0
@@ -129,7 +130,7 @@ class Stream:
 
     @property
     def cost(self) -> int:
-        """Bytes of memory, about; kept as they change."""
+        """Estimated memory in bytes, updated on every change."""
         return self.heap
 
     def __sizeof__(self) -> int:
@@ -144,7 +145,7 @@ class Stream:
         entries_max: int = NODE_ENTRIES_MAX,
         bytes_max: int = NODE_BYTES_MAX,
     ) -> None:
-        """Add an entry whose id is above all others; nodes may have so many entries and bytes. Hot."""
+        """Append an entry with a new highest id. The last two arguments limit the size of a node. Hot."""
         body = body_of(texts)
         self.entries.add(entry_id, texts, body, entries_max, bytes_max)
         self.last_id = entry_id
@@ -152,7 +153,7 @@ class Stream:
         self.heap += ENTRY_BYTES + len(body)
 
     def remove(self, entry_id: int) -> bool:
-        """Delete an entry; tell whether it was there."""
+        """Delete an entry; return whether it existed."""
         body = self.entries.pop(entry_id)
         if body is None:
             return False
@@ -161,12 +162,12 @@ class Stream:
         return True
 
     def load_node(self, node: Node) -> None:
-        """Put a node with its entries behind all others."""
+        """Append a node with its entries."""
         self.entries.begin(node, node.ids[0])
         self.heap += ENTRY_BYTES * len(node.ids) + sum(map(len, node.values))
 
     def drop_first(self, count: int) -> None:
-        """Take away the oldest entries, as trimming does."""
+        """Remove the oldest entries, as trimming does."""
         bodies = self.entries.drop_first(count)
         self.heap -= ENTRY_BYTES * len(bodies) + sum(map(len, bodies))
 
@@ -184,7 +185,7 @@ class Stream:
         return None if body is None else texts_in(body)
 
     def count_up_to(self, entry_id: int) -> int | None:
-        """Return how many entries there ever were up to an id, or None where that is not certain."""
+        """Return how many entries were ever added up to an id, or None if deletions make that unknown."""
         first = self.entries.first
         if entry_id == self.last_id or (first is None and entry_id < self.last_id):
             return self.added
@@ -200,7 +201,7 @@ class Stream:
         self.heap += GROUP_BYTES + len(name)
 
     def remove_group(self, name: bytes) -> bool:
-        """Take a group away with its consumers; tell whether it was there."""
+        """Remove a group with its consumers; return whether it existed."""
         group = self.groups.get(name)
         if group is None:
             return False
@@ -216,14 +217,14 @@ class Stream:
         return consumer
 
     def remove_consumer(self, group: Group, name: bytes) -> int:
-        """Take a consumer away with what it has not confirmed; return how many entries that were."""
+        """Remove a consumer with its pending entries; return how many those were."""
         consumer = group.consumers.pop(name)
         group.pending.pop_all(consumer.pending)
         self.heap -= CONSUMER_BYTES + len(name) + DELIVERY_BYTES * len(consumer.pending)
         return len(consumer.pending)
 
     def deliver(self, group: Group, entry_id: int, delivery: Delivery) -> None:
-        """Note that a consumer has an entry now, whoever had it before."""
+        """Make an entry pending for a consumer, taking it from any previous owner."""
         before = group.pending.get(entry_id)
         if before is None:
             self.heap += DELIVERY_BYTES
@@ -233,7 +234,7 @@ class Stream:
         group.consumers[delivery.consumer].pending.put(entry_id, None)
 
     def deliver_all(self, group: Group, ids: list[int], delivery: Delivery) -> None:
-        """Note that a consumer has some entries now, in order. Hot where nobody had any behind the first."""
+        """Make ascending entries pending for a consumer. Hot when they are above all pending entries."""
         if (group.pending.last or 0) >= ids[0]:
             for entry_id in ids:
                 self.deliver(group, entry_id, delivery)
@@ -243,7 +244,7 @@ class Stream:
         self.heap += DELIVERY_BYTES * len(ids)
 
     def confirm(self, group: Group, entry_id: int) -> bool:
-        """Forget that a consumer has an entry; tell whether one had it."""
+        """Acknowledge an entry; return whether it was pending."""
         delivery = group.pending.pop(entry_id)
         if delivery is None:
             return False
@@ -251,10 +252,10 @@ class Stream:
         self.heap -= DELIVERY_BYTES
         return True
 
-    # -- as every collection ------------------------------------------------------------------------------------------
+    # -- the methods of all collections -------------------------------------------------------------------------------
 
     def copy(self) -> Stream:
-        """Return an equal stream that changes apart from this one."""
+        """Return an independent copy."""
         new = Stream()
         new.entries, new.groups = self.entries.copy(), {name: group.copy() for name, group in self.groups.items()}
         new.last_id, new.deleted_id, new.added = self.last_id, self.deleted_id, self.added
@@ -271,7 +272,7 @@ class Stream:
         return found
 
     def _parts(self) -> Iterator[tuple[int, Callable[[int, int], list[bytes]]]]:
-        """Yield what a stream consists of: how many pieces, and what returns some of them."""
+        """Yield each section of the stream as its number of pieces and a function that returns some of them."""
         head = _STREAM + _encode([_id_bytes(self.last_id), _id_bytes(self.deleted_id), self.added])
         yield 1, partial(_part_of, [head])
         yield len(self.entries), partial(_entries_of, self.entries)
@@ -310,14 +311,14 @@ class Stream:
                 raise ValueError(f"no piece of a stream: {kind!r}")
 
     def _consumer_of(self, group: bytes, name: bytes, seen_ms: int) -> Consumer:
-        """Return a consumer; whoever has a single piece does not know it, nor its group."""
+        """Return a consumer, creating it and its group if a piece is loaded without the earlier ones."""
         if group not in self.groups:
             self.add_group(group, Group(0, None))
         consumers = self.groups[group].consumers
         return consumers.get(name) or self.add_consumer(self.groups[group], name, seen_ms)
 
     def digest(self) -> int:
-        """Return a number over all that it has. Blocks remember theirs until they change."""
+        """Return a checksum of the content. Each block caches its own until it changes."""
         total = int(google_crc32c.value(repr((self.last_id, self.deleted_id, self.added)).encode()))
         total += self.entries.digest()
         for name, group in self.groups.items():
@@ -327,7 +328,7 @@ class Stream:
         return total & ALL
 
     def free(self, blocks: int) -> bool:
-        """Free a part of a stream that nobody uses any more; return whether there is more."""
+        """Free a part of a dropped stream; return whether more is left."""
         if self.groups:
             del self.groups[next(iter(self.groups))]
             return True
@@ -370,7 +371,7 @@ def _entries_of(entries: Entries, first: int, count: int) -> list[bytes]:
 
 
 def _node_of(piece: bytes) -> tuple[int, bytes, Kept]:
-    """Return the first entry of a node, and what the node remembers."""
+    """Return the id and body of a node's first entry, and the node's metadata."""
     body, (fields, first, last, had, size) = _kept_node(piece[ID_BYTES:])
     kept = Kept(int.from_bytes(first, "big"), fields, int.from_bytes(last, "big"), had, size)
     return int.from_bytes(piece[:ID_BYTES], "big"), body, kept

@@ -1,7 +1,7 @@
-"""The last backups of the cluster, as `redan backup` has reported them: for the console and the alarm on their age.
+"""The cluster's most recent backups as `redan backup` reported them, for the console and the backup age alarm.
 
-Guarantees: every node has the same list. Times are the log's.
-Leaves to the caller: that a target names no secret, and whether a backup is still there.
+Guarantees: every node has the same list. All times are log timestamps.
+Leaves to the caller: keeping secrets out of the target; checking whether a backup still exists.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ import google_crc32c
 from kvservice.state_machine.tables.registry import Form, Record, register
 
 BACKUPS_MAX: Final = 20
-"""A screen of the console."""
+"""As many as fit on one screen of the console."""
 
 
 class Backup(NamedTuple):
-    """One snapshot in a target, and how far the log behind it is archived."""
+    """One snapshot in a backup target, and how far the log after it is archived."""
 
     target: str
     snapshot_index: int
@@ -34,17 +34,17 @@ class BackupTable:
 
     def __init__(self) -> None:
         self.backups: list[Backup] = []
-        """The one that was reported last comes first."""
+        """Most recently reported first."""
 
     def note(self, target: str, snapshot_index: int, size_bytes: int, log_index: int, now_ms: int) -> None:
-        """Add a backup, or note that more log is archived behind a known one."""
+        """Add a backup, or record that more log is archived after a known one."""
         known = [backup for backup in self.backups if backup[:2] == (target, snapshot_index)]
         newest = Backup(target, snapshot_index, size_bytes, known[0].time_ms if known else now_ms, log_index, now_ms)
         self.backups = [newest, *(backup for backup in self.backups if backup not in known)][:BACKUPS_MAX]
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         return sum([int(google_crc32c.value(ascii(record).encode())) for record in self.records()])
 
     def records(self) -> list[Record]:
@@ -52,7 +52,7 @@ class BackupTable:
         return [list(backup) for backup in self.backups]
 
     def load(self, record: Record) -> None:
-        """Add a backup that a snapshot names."""
+        """Load one record of a snapshot."""
         match record:
             case [str(), int(), int(), int(), int(), int()]:
                 self.backups.append(Backup(*record))
@@ -60,7 +60,7 @@ class BackupTable:
                 raise ValueError("no backup")
 
     def take(self, other: BackupTable) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self.backups = other.backups
 
 

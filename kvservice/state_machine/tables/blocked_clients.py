@@ -1,29 +1,28 @@
-"""Clients that wait for a key: part of the replicated state, so that the entry which fills a key also serves them.
+"""Blocked clients (BLPOP, XREAD BLOCK, …). They are replicated state, so the entry that fills a key also serves them.
 
-A client that finds nothing sends its command as a *wait*, by a name that says which node it is connected to, since
-which start of it (``state_machine/tables/watched_keys`` has the form). The entry of the log that brings a wait decides
-its place, over all nodes. From then on it ends in one of these ways, each by an entry, so every node knows of it:
+When a blocking command finds no data, the client's node proposes it as a ``Wait``. The wait's name identifies the node
+and its incarnation, which is one start of its process (see state_machine/tables/watched_keys). Log order decides the
+client's place in the cluster-wide queue. A wait ends in one of three ways, always by an entry, so all nodes agree:
 
-    served      a key that it waits for was filled: its command runs again, right behind the command, EXEC or script
-                that filled the key, and takes its reply along
-    timed out   the log's time has passed its deadline; any entry brings time, an empty one if there is no other
-    ended       its client has left, CLIENT UNBLOCK names it, or its node is gone; XREADGROUP also ends with an error
-                at the end of an entry that took away its stream, or said that it has expired
-                (dispatch/clients/needed_keys)
+    served      one of its keys became ready: its command runs again, right after the command, EXEC or script that
+                filled the key
+    timed out   the log's time passed its deadline; the leader appends an empty entry if there is no other
+    ended       the client disconnected, CLIENT UNBLOCK named it, or its node is gone. XREADGROUP also fails at the end
+                of an entry that removed its stream or reported it as expired (dispatch/clients/needed_keys)
 
-Nobody sends a reply with an entry: every node is told here (``on_end``) as it applies the log, and the one that has the
-client answers it. So a new leader, or one that died, changes nothing for who waits.
+Replies are not sent between nodes. Every node calls ``on_end`` as it applies the log, and the node with the connection
+answers the client. A change of leader therefore does not affect blocked clients.
 
-What was given to a wait is kept for a while. If its node turns out to have gone before it can have passed it on, it is
-given back, and the next in turn gets it.
+A served reply is kept for a while. If the client's node turns out to have died before it could deliver the reply, the
+data is put back and goes to the next client in the queue.
 
-A wait with a request id is remembered when it is served or has timed out (commands/internal/blocked_request_ids). Its
-repetitions that wait then end with the same reply.
+A wait with a request id is recorded when it is served or times out (commands/internal/blocked_request_ids). Retries of
+it that are also blocked then end with the same reply.
 
-Guarantees: who waits longest for a key is served first, alike on every node. Who does not wait pays nothing: databases
-tell of keys only while somebody waits (``Database.waits``).
-Leaves to the caller: telling when a command, EXEC or script has ended (state_machine/machine), proposing time when a
-deadline is due.
+Guarantees: the client that has waited longest for a key is served first, on every node. While no client is blocked,
+the databases report nothing (``Database.waits``).
+Leaves to the caller: signalling the end of each command, EXEC or script (state_machine/machine); proposing an entry
+when a deadline is due.
 Reference: Redis ``blocked.c``, ``handleClientsBlockedOnKeys``.
 """
 
@@ -50,118 +49,118 @@ if TYPE_CHECKING:
     from kvservice.state_machine.context import Context
 
 BYTES_MAX: Final = 64 * 1024 * 1024
-"""About 100,000 clients that wait for a key each."""
+"""About 100,000 clients blocked on one key each."""
 WAIT_BYTES: Final = 600
-"""What a wait takes besides its command."""
+"""The size of a wait without its command."""
 NEVER_MS: Final = 1 << 62
 DEADLINES_SPARE: Final = 64
-"""So many deadlines of waits that have ended, and as many as there are waits, are kept until their time comes."""
+"""The heap is rebuilt when it has this many entries more than twice the number of waits."""
 GIVEN_MAX: Final = 10_000
 GIVEN_MS: Final = 10_000
-"""So many replies are kept, for so long: a node that is gone is missed within two seconds."""
+"""How many served replies are kept, and for how long. A dead node is detected within two seconds."""
 REFUSED_MAX: Final = 10_000
-"""More than all clients of a node that has lost its leader. What is refused may come late, but only by some ms."""
+"""More than all clients of a node that has lost its leader. A refused wait arrives a few ms late at most."""
 
 ONCE: Final = b"REDAN.ONCE.WAITING."
-"""What the names of commands begin with that wait and have a request id."""
+"""The name prefix of blocking commands that carry a request id."""
 
 Place = tuple[int, bytes]
 """Database and key."""
 
 
 def is_null(reply: Reply) -> bool:
-    """Tell whether a command that may wait has found nothing."""
+    """Return whether a blocking command has found no data."""
     return reply is None or reply is NULL_ARRAY
 
 
 LEFT: Final = Status(b"LEFT")
-"""What a wait ends with whose node is taken to be gone. If it is not, its client waits anew."""
+"""The reply to a wait whose node is presumed dead. If the node is alive, it blocks the client again."""
 
 
 class Wait(NamedTuple):
-    """One client that waits."""
+    """One blocked client."""
 
     name: bytes
     db: int
     due_ms: int
-    """By the log's time; NEVER_MS if it waits for ever."""
+    """The deadline in log time; NEVER_MS if there is no timeout."""
     keys: Sequence[bytes]
-    """Those of which one has to be filled."""
+    """The client is served when any one of these keys is ready."""
     command: Sequence[bytes]
-    """What runs when one is."""
+    """The command that runs again at that point."""
 
     @property
     def life(self) -> bytes:
-        """What the names of all waits of one start of a node begin with."""
+        """The name prefix that identifies the node's incarnation."""
         return self.name[: self.name.rindex(SEPARATOR) + 1]
 
     @property
     def request_id(self) -> bytes:
-        """Of its command; empty if that has none."""
+        """The request id of the command; empty if it has none."""
         return self.command[1] if self.command[0].startswith(ONCE) else b""
 
     @property
     def cost(self) -> int:
-        """Bytes that it is counted with."""
+        """The size in bytes that counts against the limit."""
         return WAIT_BYTES + sum(map(len, self.command))
 
     @property
     def digest(self) -> int:
-        """A number that differs when any part differs."""
+        """A checksum of all fields."""
         # Leaves out the keys, which follow from the command.
         return int(google_crc32c.value(repr((self.name, self.db, self.due_ms, [*self.command])).encode()))
 
 
 class Given(NamedTuple):
-    """What a wait got when it was served."""
+    """The reply that a served wait received."""
 
     entry: int
-    """Index of the entry in which that was."""
+    """Index of the entry that served the wait."""
     stamp_ms: int
     wait: Wait
     reply: Reply
 
 
 class BlockedClientTable:
-    """Everybody who waits."""
+    """All blocked clients of the cluster."""
 
     def __init__(self) -> None:
         self._waits: dict[bytes, Wait] = {}
-        """In the order in which they came."""
+        """By name, in log order."""
         self.lives: dict[bytes, int] = {}
-        """How many waits of each start of a node there are or have got something, by what their names begin with."""
+        """The number of blocked and recently served waits, by node incarnation."""
         self._by_place: dict[Place, OrderedDict[bytes, Wait]] = {}
         self._by_request: dict[bytes, dict[bytes, Wait]] = {}
         self._deadlines: list[tuple[int, bytes]] = []
-        """A heap; some of its waits have ended."""
+        """A heap of deadlines. Entries of ended waits are removed lazily."""
         self._given: deque[Given] = deque()
         self.digest = 0
-        """Sum of the digests of all waits. What was given counts with the replies of its entry."""
+        """Sum of the digests of all waits. Served replies enter the digest with the replies of their entry."""
         self.bytes_used = 0
         self.due_ms = NEVER_MS
-        """The first deadline."""
+        """The earliest deadline."""
         self.ready: dict[Place, None] = {}
-        """Keys that may have been filled since ``serve``, in order. Empty between entries."""
+        """Keys that may have become ready since ``serve`` last ran, in order. Empty between entries."""
         self.lost_keys: dict[Place, None] = {}
-        """Keys that are gone or have another type, in order. Empty between entries."""
+        """Awaited keys that were deleted or changed their type, in order. Empty between entries."""
         self.are_together = False
-        """Whether all that follows in the entry counts as one command."""
+        """Whether the rest of the entry counts as one command, as the writes of scripts do."""
         self._refused: dict[bytes, None] = {}
-        """Names of waits that may not begin any more, oldest first."""
+        """Names of waits that must not start any more, oldest first."""
         self.is_order_shared: Callable[[], bool] = lambda: True
-        """Tells whether all members order the awaited keys by their oldest wait, which earlier versions do not."""
+        """Returns whether all members order awaited keys by their oldest wait. Earlier versions do not."""
         self.on_use: Callable[[], None] = lambda: None
-        """Told when the first has come or the last has gone."""
+        """Called when the table becomes empty or non-empty."""
         self.on_due: Callable[[], None] = lambda: None
-        """Told when ``due_ms`` has changed."""
+        """Called when ``due_ms`` has changed."""
         self.on_taken: Callable[[], None] = lambda: None
-        """Told when the content was replaced by that of another table."""
+        """Called after ``take`` has replaced the content."""
         self.on_end: Callable[[bytes, Reply], None] = lambda _name, _reply: None
-        """Told the name of each wait that has ended, and its reply; also of a command that did not have to wait."""
+        """Called with the name and reply of each wait that ends, also if it never had to block."""
         self.on_take_back: Callable[[bytes], None] = lambda _name: None
-        """Told the name of each wait whose reply does not count any more."""
+        """Called with the name of each wait whose reply is revoked."""
         self.on_refuse: Callable[[bytes], None] = lambda _name: None
-        """Told the name of each wait that will never begin."""
+        """Called with the name of each wait that will never start."""
 
     def __len__(self) -> int:
         return len(self._waits)
@@ -171,17 +170,17 @@ class BlockedClientTable:
 
     @property
     def key_count(self) -> int:
-        """How many keys somebody waits for."""
+        """The number of keys that clients are blocked on."""
         return len(self._by_place)
 
     def is_awaited(self, place: Place) -> bool:
-        """Tell whether somebody waits for a key."""
+        """Return whether a client is blocked on a key."""
         return place in self._by_place
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 
     def add(self, wait: Wait) -> None:
-        """Let a client wait behind all others. Raise Overloaded."""
+        """Add a client to the end of the queues of its keys. Raise Overloaded."""
         if self.bytes_used + wait.cost > BYTES_MAX:
             raise Overloaded("too many clients of the cluster wait for keys")
         self._add(wait)
@@ -208,14 +207,14 @@ class BlockedClientTable:
             del self.lives[life]
 
     def end(self, name: bytes, reply: Reply) -> bool:
-        """End a wait with a reply; tell whether there was one."""
+        """End a wait with a reply; return whether it existed."""
         wait = self._waits.pop(name, None)
         if wait is None:
             return False
         for key in wait.keys:
             place = (wait.db, key)
             waits = self._by_place.get(place)
-            # A key may stand twice in the command.
+            # A key can appear twice in the command.
             if waits is not None and waits.pop(name, None) is not None and not waits:
                 del self._by_place[place]
         if request_id := wait.request_id:
@@ -235,14 +234,14 @@ class BlockedClientTable:
         return True
 
     def _end_with_repetitions(self, wait: Wait, reply: Reply) -> None:
-        """End a wait, and those that are the same request."""
+        """End a wait and all blocked retries of the same request."""
         self.end(wait.name, reply)
         for other in [*self._by_request.get(wait.request_id, {}).values()]:
             if (other.db, other.command) == (wait.db, wait.command):
                 self.end(other.name, reply)
 
     def _find_due(self) -> None:
-        """Find the first deadline of a wait that has not ended."""
+        """Update ``due_ms`` to the earliest deadline of a wait that has not ended."""
         deadlines = self._deadlines
         while deadlines and deadlines[0][1] not in self._waits:
             heappop(deadlines)
@@ -252,7 +251,7 @@ class BlockedClientTable:
             self.on_due()
 
     def time_out(self, stamp_ms: int, once: RequestIdTable) -> None:
-        """End the waits whose deadline is not after a time."""
+        """End the waits whose deadline is at or before ``stamp_ms``."""
         while self.due_ms <= stamp_ms:
             wait = self._waits[self._deadlines[0][1]]
             if wait.request_id and not once.knows(wait.request_id):
@@ -260,7 +259,7 @@ class BlockedClientTable:
             self._end_with_repetitions(wait, NULL_ARRAY)
 
     def refuse(self, name: bytes) -> None:
-        """Let a wait never begin that is not there: whoever sent it asks whether it was lost."""
+        """Keep an unknown wait from starting later. Its node has asked whether the proposal was lost."""
         self._load_refused(name)
         self.on_refuse(name)
 
@@ -270,27 +269,27 @@ class BlockedClientTable:
             del self._refused[next(iter(self._refused))]
 
     def is_refused(self, name: bytes) -> bool:
-        """Tell whether a wait may not begin."""
+        """Return whether a wait must not start."""
         return name in self._refused
 
     # -- serving ------------------------------------------------------------------------------------------------------
 
     def filled(self, index: int, key: bytes) -> None:
-        """Learn that a key of the database ``index`` came to be, or has more than it had."""
+        """Mark a key as ready if a client is blocked on it."""
         if (index, key) in self._by_place:
             self.ready[index, key] = None
 
     def lost(self, index: int, key: bytes) -> None:
-        """Learn that a key of the database ``index`` is gone, or holds another type than before."""
+        """Record that an awaited key was deleted or has changed its type."""
         if (index, key) in self._by_place:
             self.lost_keys[index, key] = None
 
     def emptied(self, index: int) -> None:
-        """Learn that a database has lost all keys."""
+        """Record that a database was flushed."""
         self.lost_keys |= {place: None for place in self._places() if place[0] == index}
 
     def swapped(self, left: Database, right: Database) -> None:
-        """Learn that two databases have exchanged their keys."""
+        """Record a SWAPDB, which may have filled or removed any awaited key of the two databases."""
         for place in self._places():
             if place[0] in (left.index, right.index):
                 self.ready[place] = self.lost_keys[place] = None
@@ -302,9 +301,9 @@ class BlockedClientTable:
         return {(wait.db, key): None for wait in self._waits.values() for key in wait.keys}
 
     def serve(self, context: Context, spec_for: Callable[[Args], CommandSpec]) -> list[Reply]:
-        """Run the commands of those who wait for keys that are filled; return what they got.
+        """Run the commands of the clients that are blocked on ready keys; return their replies.
 
-        What is moved on by one may serve the next.
+        Serving one client can make another key ready, as BLMOVE does, so this repeats until no key is ready.
         """
         replies: list[Reply] = []
         db = context.db
@@ -316,9 +315,11 @@ class BlockedClientTable:
                     context.db = context.databases[wait.db]
                     value = context.db.get(place[1])
                     if value is None:
+                        # Earlier clients have emptied the key, so the others stay blocked.
                         break
                     blocking = spec_for(wait.command).blocking
                     assert blocking is not None, f"{wait.command[0]!r} waits for nothing"
+                    # Skip a client that needs another type or finds nothing, and try the next one.
                     if type_of(value).type_name != blocking.type_name or is_null(reply := context.call(wait.command)):
                         continue
                     replies.append(reply)
@@ -331,9 +332,9 @@ class BlockedClientTable:
         return replies
 
     def end_lost(self, context: Context, spec_for: Callable[[Args], CommandSpec]) -> list[Reply]:
-        """Run the commands of those who need a key that is lost; return their errors.
+        """Run the commands that need a key which is now lost (XREADGROUP); return their errors.
 
-        A stream that came back in the same entry is as good as the one before.
+        A stream that was created again in the same entry counts as the same stream.
         """
         replies: list[Reply] = []
         db = context.db
@@ -355,30 +356,30 @@ class BlockedClientTable:
         self._count(given.wait, 1)
 
     def _in_turn(self, place: Place) -> Iterator[Wait]:
-        """Yield those who wait for a key, each once, while they are served and so leave."""
+        """Yield each wait on a key once, oldest first, while the caller serves and removes them."""
         while waits := self._by_place.get(place):
             first = next(iter(waits.values()))
             yield first
             if first.name in waits:
-                # It stays, and so may others: they wait for something else at this key.
+                # The first wait was not served, so go on with a copy of the queue. Others may want different data.
                 yield from (wait for wait in [*waits.values()][1:] if wait.name in waits)
                 return
 
     # -- nodes that are gone ------------------------------------------------------------------------------------------
 
     def leave(self, life: bytes) -> None:
-        """End all waits of one start of a node."""
+        """End all waits of one node incarnation."""
         for name in [name for name in self._waits if name.startswith(life)]:
             self.end(name, LEFT)
 
     def given_to(self, name: bytes) -> Given | None:
-        """Return what a wait got, if that is still known."""
+        """Return the reply that a wait was served, if it is still kept."""
         return next((given for given in self._given if given.wait.name == name), None)
 
     def take_given(self, life: bytes, index: int) -> list[Given]:
-        """Forget what the waits of one start of a node have got; return what came behind an entry, newest first.
+        """Drop the kept replies of one node incarnation; return those served after entry ``index``, newest first.
 
-        What of it is given back does not count any more for who has got it (``on_take_back``).
+        The caller puts their data back, and revokes these replies through ``on_take_back``.
         """
         gone = [given for given in self._given if given.wait.life == life]
         self._given = deque(given for given in self._given if given.wait.life != life)
@@ -386,10 +387,10 @@ class BlockedClientTable:
             self._count(given.wait, -1)
         return [given for given in reversed(gone) if given.entry > index]
 
-    # -- as a part of the state ---------------------------------------------------------------------------------------
+    # -- snapshots and digest -----------------------------------------------------------------------------------------
 
     def records(self) -> list[Record]:
-        """Return one record for each wait, in order, for each refused one, and for each thing that was given."""
+        """Return one record for each wait in order, for each refused name, and for each kept reply."""
         return (
             [_record_of(wait) for wait in self._waits.values()]
             + [*self._refused]
@@ -400,7 +401,7 @@ class BlockedClientTable:
         )
 
     def load(self, record: Record) -> None:
-        """Add what a snapshot has."""
+        """Load one record of a snapshot."""
         match record:
             case bytes(name):
                 self._load_refused(name)
@@ -413,7 +414,7 @@ class BlockedClientTable:
                 self._add(wait)
 
     def take(self, other: BlockedClientTable) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self._waits, self._by_place, self.lives = other._waits, other._by_place, other.lives
         self._given, self._refused, self._by_request = other._given, other._refused, other._by_request
         self._deadlines, self.due_ms = other._deadlines, other.due_ms

@@ -1,8 +1,8 @@
-"""Settings that CONFIG SET has made for the whole cluster, as text under their Redis names.
+"""The cluster-wide settings made by CONFIG SET, as text under their Redis names.
 
-Guarantees: every node has the same, also after a restart, a failover and from a snapshot.
-Leaves to the caller: which names there are and what a lawful value is (node/commands/config), and giving the
-settings of the node these values (node/this_node).
+Guarantees: every node has the same values, also after a restart, a failover or loading a snapshot.
+Leaves to the caller: validating names and values (node/commands/config), and applying them to the node's own settings
+(node/this_node).
 """
 
 from __future__ import annotations
@@ -22,20 +22,20 @@ class ClusterSettings:
         self.values: dict[str, str] = {}
         self.thresholds = EncodingLimits(self.values)
         self.digest = 0
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         self.on_change: Callable[[], None] = lambda: None
-        """Told when ``values`` may have changed."""
+        """Called when ``values`` may have changed."""
 
     def change(self, pairs: Sequence[bytes]) -> None:
-        """Take names and values in turn; an empty value lets the settings of each node count again."""
+        """Apply alternating names and values. An empty value restores each node's own setting."""
         for name, value in zip(pairs[::2], pairs[1::2], strict=True):
             if value:
                 self.values[name.decode()] = value.decode()
             else:
                 self.values.pop(name.decode(), None)
-        self._tell()
+        self._changed()
 
-    def _tell(self) -> None:
+    def _changed(self) -> None:
         self.thresholds = EncodingLimits(self.values)
         self.digest = sum([int(google_crc32c.value(f"{name} {value}".encode())) for name, value in self.values.items()])
         self.on_change()
@@ -45,15 +45,15 @@ class ClusterSettings:
         return list(self.values.items())
 
     def load(self, record: Record) -> None:
-        """Take a value of a snapshot."""
+        """Load one record of a snapshot."""
         name, value = record
         self.values[str(name)] = str(value)
-        self._tell()
+        self._changed()
 
     def take(self, other: ClusterSettings) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self.values = other.values
-        self._tell()
+        self._changed()
 
 
 register(ClusterSettings, Form("settings of the cluster", 4, level=2))

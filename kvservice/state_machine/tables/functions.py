@@ -1,4 +1,4 @@
-"""What a library of functions has, as it registered it when it was loaded."""
+"""The metadata that a Redis function library registers when it is loaded."""
 
 from __future__ import annotations
 

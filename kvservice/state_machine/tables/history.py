@@ -1,14 +1,14 @@
-"""The last changes of keys, as Watch tells them: each with the index of its entry and its place in it.
+"""Recent key changes for the change feed (gRPC Watch), each with its entry's index and its position in that entry.
 
-It is kept from the entry on with which the first Watch of the cluster began, until nobody has watched for an hour
-(``ListenTable.watched_ms``). Every node makes it from the log, so index and place of a change are the same everywhere,
-and who watches can go on at any node.
+The history starts with the entry that starts the cluster's first Watch, and is kept until there has been no watcher for
+an hour (``ListenTable.watched_ms``). Every node derives it from the log, so a change has the same position everywhere,
+and a watcher can resume on any node.
 
-A change comes with the string that the key holds after it, and with what it held before. Other types, and strings
-beyond ``TEXT_BYTES_MAX``, are there by the name of their type only.
+A change carries the key's string value before and after. For other types, and for strings above ``TEXT_BYTES_MAX``, it
+carries only the type name.
 
 Guarantees: no gap between ``first`` and the last applied entry. Bounded by ``bytes_max``.
-Leaves to the caller: passing changes on to those who watch (grpc/watching).
+Leaves to the caller: delivering the changes to watchers (grpc/watching).
 """
 
 from __future__ import annotations
@@ -29,32 +29,32 @@ if TYPE_CHECKING:
     from kvservice.state_machine.context import Context
 
 TEXT_BYTES_MAX: Final = 1024 * 1024
-"""Longer strings are not kept: one that changes bit by bit would be copied each time."""
+"""Longer strings are not kept, because a bitmap would be copied on every SETBIT."""
 CHANGE_BYTES: Final = 300
-"""What a change takes besides its texts."""
+"""The size of a change without its key and values."""
 SPARE_MIN: Final = 1024
-"""So many places of changes that are dropped stay in the list before it is cut."""
+"""The list is not compacted until more than this many dropped changes lead it."""
 
 Position: TypeAlias = tuple[int, int]
 """Index of an entry, and place of a change in it."""
 
 
 Keys: TypeAlias = tuple[int, bytes, bytes | None]
-"""A database, a first key, and the key behind the last one or None."""
+"""A key range: database, first key, and exclusive end key or None."""
 
 
 class Other(NamedTuple):
-    """A value that is not kept."""
+    """Stands for a value of which only the type name is kept."""
 
     type_name: bytes
 
 
 Seen: TypeAlias = int | bytes | Other | None
-"""What a key holds: a string, as it is stored; something else; or nothing."""
+"""A key's value in the history: a string as it is stored, another type, or None for no key."""
 
 
 class Change(NamedTuple):
-    """One of them."""
+    """One change of a key, or of a whole database."""
 
     position: Position
     db: int
@@ -72,19 +72,19 @@ class Change(NamedTuple):
         return self.position[0], self.position[1] + 1
 
     def concerns(self, keys: Keys) -> bool:
-        """Tell whether it is a change of one of some keys."""
+        """Return whether the change affects a key range."""
         db, first, end = keys
         return self.db == db and (self.kind == WHOLE or (first <= self.key and (end is None or self.key < end)))
 
     @property
     def cost(self) -> int:
-        """Bytes that it is counted with."""
+        """The size in bytes that counts against the limit."""
         texts = [text for text in (self.now, self.before) if type(text) is bytes]
         return CHANGE_BYTES + len(self.key) + sum(map(len, texts))
 
 
 def seen(value: Value | None) -> Seen:
-    """Return what is kept of a value."""
+    """Return what the history keeps of a value."""
     if value is None or type(value) is int:
         return value
     if type(value) in STRING_TYPES:
@@ -94,22 +94,22 @@ def seen(value: Value | None) -> Seen:
 
 
 class RecorderInPython:
-    """The changes of one machine, as they are noted; ``History`` gives all fields their first values."""
+    """Records changes; the Python fallback of history_compiled. ``History`` initializes the fields."""
 
     bytes_max: int
     bytes_used: int
     first: Position
-    """From here on nothing is missing."""
+    """The history is complete from this position on."""
     on_change: Callable[[], None] | None
-    """Told of the next change, while its entry is being applied, and then forgotten."""
+    """Called once, at the next change, while its entry is being applied."""
     _index: int
     """The entry that is being applied."""
     _place: int
     _changes: list[Change | None]
     _start: int
-    """Where in the list the oldest change stands that is still kept; None stands before it."""
+    """List index of the oldest kept change. The items before it are None."""
     _before: dict[int, dict[bytes, Seen]]
-    """What the keys of each database held before the next event tells of them; of the entry that is being applied."""
+    """The previous values for the next events of the current entry, by database and key."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -117,25 +117,26 @@ class RecorderInPython:
     def __len__(self) -> int:
         return len(self._changes) - self._start
 
-    def _held_before(self, db: Database) -> dict[bytes, Seen]:
+    def _previous_values(self, db: Database) -> dict[bytes, Seen]:
         if self._context.index != self._index:
             self._index, self._place = self._context.index, 0
             self._before = {}
         return self._before.setdefault(db.index, {})
 
     def look(self, db: Database, key: bytes) -> None:
-        """See what a key holds that an entry is about to change; what has changed in place is no string."""
-        held = self._held_before(db)
-        if key not in held:
-            held[key] = seen(db.values[slot_of(key)].get(key))
+        """Capture a key's value before it changes. Only collections have changed already, and no content is kept of
+        them."""
+        previous = self._previous_values(db)
+        if key not in previous:
+            previous[key] = seen(db.values[slot_of(key)].get(key))
 
     def add(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
-        """Note an event of an entry, behind the change."""
-        held = self._held_before(db)
+        """Record an event, after the key has changed."""
+        previous = self._previous_values(db)
         if kind != WHOLE:
             now = seen(db.values[slot_of(key)].get(key))
-            before = held.get(key, now)
-            held[key] = now
+            before = previous.get(key, now)
+            previous[key] = now
         else:
             now = before = None
             self._before = {}
@@ -143,9 +144,9 @@ class RecorderInPython:
 
     def add_set(self, db_index: int, key: bytes, value: Value, old: Value | None) -> None:
         """Do what ``look`` and ``add`` do for a SET, whose caller has both values at hand."""
-        held = self._held_before(self._context.databases[db_index])
-        before, held[key] = held.get(key, seen(old)), seen(value)
-        self._append(Change((self._index, self._place), db_index, STRING, b"set", key, held[key], before))
+        previous = self._previous_values(self._context.databases[db_index])
+        before, previous[key] = previous.get(key, seen(old)), seen(value)
+        self._append(Change((self._index, self._place), db_index, STRING, b"set", key, previous[key], before))
 
     def _append(self, change: Change) -> None:
         self._place += 1
@@ -179,7 +180,7 @@ class RecorderInPython:
         return cast("Change", self._changes[self._start + number]).position
 
     def _changes_of(self, first: int, end: int, scopes: list[Keys] | None) -> list[Change]:
-        """Return the changes of some numbers: all, or those of the keys of some scopes."""
+        """Return the changes numbered ``first`` to ``end``, filtered by ``scopes`` unless that is None."""
         changes = cast("list[Change]", self._changes[self._start + first : self._start + end])
         return changes if scopes is None else [each for each in changes if any(map(each.concerns, scopes))]
 
@@ -191,7 +192,7 @@ if not TYPE_CHECKING and (compiled := load("kvservice.state_machine.tables.histo
 
 
 class History(Recorder):
-    """The changes of one machine."""
+    """The recent changes of one machine."""
 
     def __init__(self, context: Context) -> None:
         super().__init__(context)
@@ -199,17 +200,17 @@ class History(Recorder):
         self.bytes_max = 64 * 1024 * 1024
         self.on_change = None
         self.on_restart: Callable[[], None] = lambda: None
-        """Told when all changes were forgotten."""
+        """Called when all changes were forgotten."""
         self.restart(0)
 
     def keep(self, index: int, *, is_on: bool) -> None:
-        """Begin behind an entry, or forget all; nothing changes if it was so before."""
+        """Turn the history on or off after entry ``index``. Do nothing if it is in that state already."""
         if is_on != self.is_on:
             self.is_on = is_on
             self.restart(index)
 
     def restart(self, index: int) -> None:
-        """Forget all changes up to an entry, behind which the state stands now."""
+        """Drop all changes and continue after entry ``index``, which the state has now reached."""
         self._forget()
         self.first = (index + 1, 0)
         self._index, self._place = index, 0
@@ -218,7 +219,7 @@ class History(Recorder):
 
     @property
     def first_index(self) -> int:
-        """The first entry of which all changes are there."""
+        """The first entry whose changes are all kept."""
         index, place = self.first
         return index + 1 if place else index
 
@@ -232,13 +233,13 @@ class History(Recorder):
         return self._changes_of(first, first + count, None)
 
     def among(self, position: Position, count: int, scopes: list[Keys] | None) -> tuple[list[Change], Position | None]:
-        """Return those of ``since`` that concern some keys, and the position of the next change if there is one."""
+        """Do what ``since`` does, filtered by key ranges; also return the position of the next change, if any."""
         first = self._number_of(position)
         end = first + count
         return self._changes_of(first, end, scopes), self._position_of(end) if end < len(self) else None
 
     def between(self, position: Position, end: Position) -> list[Change]:
-        """Return the changes from a position on, which is not before ``first``, that lie before a later one."""
+        """Return the changes from ``position``, which is not before ``first``, up to but excluding ``end``."""
         return self._changes_of(self._number_of(position), self._number_of(end), None)
 
     def _number_of(self, position: Position) -> int:

@@ -1,10 +1,9 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Noting the changes of keys, for which every write of every client pays while anybody watches.
+"""Records key changes for the change feed. It is compiled because every write pays for it while a Watch is open.
 
-Changes stand in a ring of structs. A ``Change`` is made only for who reads one. The twin is ``RecorderInPython`` in
-history.py.
+Changes are structs in a ring buffer, and become ``Change`` objects only when they are read.
 
-Guarantees: the same changes, places and accounts as the twin.
+Guarantees: the same changes, positions and byte counts as the Python fallback, ``RecorderInPython`` in history.py.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_GET_SIZE
@@ -23,11 +22,11 @@ cdef enum:
     KIND, NAME, KEY, NOW, BEFORE, OBJECTS
 
 cdef enum:
-    # The objects of a change are asked for so many changes before it is dropped: they have left the cache by then.
+    # A change's objects are prefetched this many changes before it is dropped, as they are no longer cached by then.
     AHEAD = 8
-    ROOM_MIN = 1024
+    CAPACITY_MIN = 1024
 
-cdef struct Noted:
+cdef struct Recorded:
     long long index
     Py_ssize_t cost
     int place, db
@@ -38,13 +37,13 @@ cdef Py_ssize_t _text_bytes_max, _change_bytes
 
 
 def take_terms(change_type, seen, text_bytes_max, change_bytes):
-    """Learn what history.py defines."""
+    """Receive the definitions of history.py, which imports this module."""
     global _change_type, _seen, _text_bytes_max, _change_bytes
     _change_type, _seen, _text_bytes_max, _change_bytes = change_type, seen, text_bytes_max, change_bytes
 
 
 cdef inline object _kept(object value):
-    """Return what is kept of a value."""
+    """Return what the history keeps of a value."""
     if value is None or PyLong_CheckExact(value):
         return value
     return value if PyBytes_CheckExact(value) and PyBytes_GET_SIZE(value) <= _text_bytes_max else _seen(value)
@@ -54,10 +53,10 @@ cdef object _kept_at(object db, bytes key):
     return _kept((<dict>(<list>db.values)[slot_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))]).get(key))
 
 
-cdef inline Py_ssize_t _put(Noted *noted, int field, object value) noexcept:
-    """Keep an object; return how long it is, if it is a text."""
+cdef inline Py_ssize_t _put(Recorded *change, int field, object value) noexcept:
+    """Store a reference; return the object's length if it is bytes, else 0."""
     Py_INCREF(value)
-    noted.objects[field] = <PyObject *>value
+    change.objects[field] = <PyObject *>value
     return PyBytes_GET_SIZE(value) if PyBytes_CheckExact(value) else 0
 
 
@@ -67,12 +66,12 @@ cdef inline bint _is_below(object one, object other) noexcept:
     return order < 0 or (order == 0 and size < other_size)
 
 
-cdef bint _concerns(const Noted *noted, list scopes) except -1:
-    cdef object key = <object>noted.objects[<int>KEY]
+cdef bint _concerns(const Recorded *change, list scopes) except -1:
+    cdef object key = <object>change.objects[<int>KEY]
     for scope in scopes:
         database, first, end = <tuple>scope
-        if noted.db == <int>database and (
-            not PyBytes_GET_SIZE(<object>noted.objects[<int>KIND])
+        if change.db == <int>database and (
+            not PyBytes_GET_SIZE(<object>change.objects[<int>KIND])
             or (not _is_below(key, first) and (end is None or _is_below(key, end)))
         ):
             return True
@@ -80,11 +79,11 @@ cdef bint _concerns(const Noted *noted, list scopes) except -1:
 
 
 cdef class Recorder:
-    """The changes of one machine, as they are noted."""
+    """Records the changes of one machine."""
 
     cdef object _context
-    cdef Noted *_ring
-    cdef Py_ssize_t _room, _start, _count  # ``_room`` is a power of two
+    cdef Recorded *_ring
+    cdef Py_ssize_t _capacity, _start, _count  # ``_capacity`` is a power of two
     cdef long long _first_index, _first_place
     cdef public Py_ssize_t bytes_max, bytes_used, _place
     cdef public long long _index
@@ -102,17 +101,17 @@ cdef class Recorder:
 
     @property
     def first(self):
-        """From here on nothing is missing."""
+        """The history is complete from this position on."""
         return self._first_index, self._first_place
 
     @first.setter
     def first(self, position):
         self._first_index, self._first_place = position
 
-    cdef inline Noted *_at(self, Py_ssize_t number) noexcept:
-        return &self._ring[(self._start + number) & (self._room - 1)]
+    cdef inline Recorded *_at(self, Py_ssize_t number) noexcept:
+        return &self._ring[(self._start + number) & (self._capacity - 1)]
 
-    # -- noting
+    # -- recording
 
     cdef int _follow_entry(self) except -1:
         cdef long long index = self._context.index
@@ -121,26 +120,27 @@ cdef class Recorder:
             self._before = {}
         return 0
 
-    cdef dict _held_before(self, object db):
+    cdef dict _previous_values(self, object db):
         self._follow_entry()
-        held = self._before.get(db.index)
-        if held is None:
-            held = self._before[db.index] = {}
-        return <dict>held
+        previous = self._before.get(db.index)
+        if previous is None:
+            previous = self._before[db.index] = {}
+        return <dict>previous
 
     def look(self, db, bytes key):
-        """See what a key holds that an entry is about to change; what has changed in place is no string."""
-        cdef dict held = self._held_before(db)
-        if key not in held:
-            held[key] = _kept_at(db, key)
+        """Capture a key's value before it changes. Only collections have changed already, and no content is kept of
+        them."""
+        cdef dict previous = self._previous_values(db)
+        if key not in previous:
+            previous[key] = _kept_at(db, key)
 
     def add(self, db, bytes kind, name, bytes key):
-        """Note an event of an entry, behind the change."""
-        cdef dict held = self._held_before(db)
+        """Record an event, after the key has changed."""
+        cdef dict previous = self._previous_values(db)
         if PyBytes_GET_SIZE(kind):
             now = _kept_at(db, key)
-            before = held.get(key, now)
-            held[key] = now
+            before = previous.get(key, now)
+            previous[key] = now
         else:
             now = before = None
             self._before = {}
@@ -150,22 +150,22 @@ cdef class Recorder:
         """Do what ``look`` and ``add`` do for a SET, whose caller has both values at hand."""
         self._follow_entry()
         now, before = _kept(value), _kept(old)
-        held = self._before.get(db_index) if self._before else None
-        if held is not None and key in <dict>held:
-            before, held[key] = held[key], now
+        previous = self._before.get(db_index) if self._before else None
+        if previous is not None and key in <dict>previous:
+            before, previous[key] = previous[key], now
         self._append(db_index, b"$", b"set", key, now, before)
 
     cdef int _append(self, int db, object kind, object name, object key, object now, object before) except -1:
-        if self._count == self._room:
+        if self._count == self._capacity:
             self._grow()
-        cdef Noted *noted = self._at(self._count)
-        noted.index, noted.place, noted.db = self._index, self._place, db
-        _put(noted, KIND, kind)
-        _put(noted, NAME, name)
-        noted.cost = _change_bytes + _put(noted, KEY, key) + _put(noted, NOW, now) + _put(noted, BEFORE, before)
+        cdef Recorded *change = self._at(self._count)
+        change.index, change.place, change.db = self._index, self._place, db
+        _put(change, KIND, kind)
+        _put(change, NAME, name)
+        change.cost = _change_bytes + _put(change, KEY, key) + _put(change, NOW, now) + _put(change, BEFORE, before)
         self._place += 1
         self._count += 1
-        self.bytes_used += noted.cost
+        self.bytes_used += change.cost
         while self.bytes_used > self.bytes_max and self._count:
             self._drop_oldest()
         if self.on_change is not None:
@@ -174,26 +174,26 @@ cdef class Recorder:
         return 0
 
     cdef int _grow(self) except -1:
-        cdef Py_ssize_t number, room = max(<Py_ssize_t>ROOM_MIN, 2 * self._room)
-        cdef Noted *ring = <Noted *>PyMem_Malloc(room * sizeof(Noted))
+        cdef Py_ssize_t number, capacity = max(<Py_ssize_t>CAPACITY_MIN, 2 * self._capacity)
+        cdef Recorded *ring = <Recorded *>PyMem_Malloc(capacity * sizeof(Recorded))
         if ring == NULL:
             raise MemoryError
         for number in range(self._count):
             ring[number] = self._at(number)[0]
         PyMem_Free(self._ring)
-        self._ring, self._room, self._start = ring, room, 0
+        self._ring, self._capacity, self._start = ring, capacity, 0
         return 0
 
     cdef void _drop_oldest(self) noexcept:
-        cdef Noted *noted = self._at(0)
+        cdef Recorded *change = self._at(0)
         cdef int field
         if self._count > AHEAD:
             for field in range(<int>KEY, <int>OBJECTS):
                 prefetch(self._at(AHEAD).objects[field])
-        self.bytes_used -= noted.cost
-        self._first_index, self._first_place = noted.index, noted.place + 1
+        self.bytes_used -= change.cost
+        self._first_index, self._first_place = change.index, change.place + 1
         for field in range(<int>OBJECTS):
-            Py_DECREF(<object>noted.objects[field])
+            Py_DECREF(<object>change.objects[field])
         self._start += 1
         self._count -= 1
 
@@ -201,7 +201,7 @@ cdef class Recorder:
         while self._count:
             self._drop_oldest()
         PyMem_Free(self._ring)
-        self._ring, self._room, self._start = NULL, 0, 0
+        self._ring, self._capacity, self._start = NULL, 0, 0
 
     def _forget(self):
         """Drop all changes."""
@@ -212,21 +212,21 @@ cdef class Recorder:
 
     def _position_of(self, Py_ssize_t number):
         """Return the position of a change; the oldest is number 0."""
-        cdef Noted *noted = self._at(number)
-        return noted.index, noted.place
+        cdef Recorded *change = self._at(number)
+        return change.index, change.place
 
     def _changes_of(self, Py_ssize_t first, Py_ssize_t end, list scopes):
-        """Return the changes of some numbers: all, or those of the keys of some scopes."""
+        """Return the changes numbered ``first`` to ``end``, filtered by ``scopes`` unless that is None."""
         cdef list changes = []
         cdef Py_ssize_t number
-        cdef Noted *noted
+        cdef Recorded *change
         for number in range(first, min(end, self._count)):
-            noted = self._at(number)
-            if scopes is None or _concerns(noted, scopes):
+            change = self._at(number)
+            if scopes is None or _concerns(change, scopes):
                 fields = (
-                    (noted.index, noted.place), noted.db, <object>noted.objects[<int>KIND],
-                    <object>noted.objects[<int>NAME], <object>noted.objects[<int>KEY], <object>noted.objects[<int>NOW],
-                    <object>noted.objects[<int>BEFORE],
+                    (change.index, change.place), change.db, <object>change.objects[<int>KIND],
+                    <object>change.objects[<int>NAME], <object>change.objects[<int>KEY], <object>change.objects[<int>NOW],
+                    <object>change.objects[<int>BEFORE],
                 )
                 changes.append(tuple.__new__(_change_type, fields))
         return changes

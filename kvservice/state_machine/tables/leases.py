@@ -1,22 +1,21 @@
-"""Leases: deadlines that keys and locks share, and that their owners put off. Part of the replicated state.
+"""Leases, as replicated state. A lease has a TTL that its owner keeps renewing. Keys and locks can be attached to it.
 
-A key that is attached has the deadline of its lease as its own. So it is gone at that moment on every node without a
-write, and writes need not know of leases: whoever gives a key another deadline, or none, takes it out of its lease.
-Where keys were attached is remembered here. Renewing a lease moves the deadlines of those that still have the old one,
-and forgets the others:
+An attached key has the lease's deadline as its expiry time. It therefore expires on every node without a write, and
+write commands need not know about leases: giving a key another expiry time, or none, detaches it. This table records
+which keys were attached. Renewing a lease moves the expiry time of those that still have the old deadline, and forgets
+the others:
 
-    overwritten, persisted, deleted, given another deadline   it has left the lease
-    renamed, moved, or exchanged by SWAPDB                    it has left too, and goes by the deadline that it has
-    written with its deadline kept (APPEND, SET … KEEPTTL)    it stays
-    given the very deadline of the lease, to the millisecond  it stays
+    overwritten, persisted, deleted, given another expiry time   detached
+    renamed, moved, or exchanged by SWAPDB                       detached; keeps its current expiry time
+    written without changing its TTL (APPEND, SET … KEEPTTL)     stays attached
+    given exactly the lease's deadline, to the millisecond       stays attached
 
-A lease whose deadline the log has passed does not exist for any command. The leader lets the log forget it
-(dispatch/leader/expired_leases), and its locks go to those who wait.
+Once the log has passed its deadline, a lease does not exist for any command. The leader proposes its removal
+(dispatch/leader/expired_leases), and its locks go to the next waiters.
 
-Guarantees: numbers of leases and tokens of locks only grow, also where a cluster goes on from an old backup: they are
-not below the log's time in ms. A token is given once.
-A lease costs the digest nothing but when it changes.
-Leaves to the caller: asking whether a lease has passed (``live``) before it uses it.
+Guarantees: lease numbers and lock tokens only grow, even after a restore from an old backup, because they are never
+below the log's time in ms. No token is issued twice. The digest is updated only when a lease changes.
+Leaves to the caller: checking with ``live`` that a lease has not expired before using it.
 Reference: etcd's leases.
 """
 
@@ -40,24 +39,24 @@ if TYPE_CHECKING:
 
 LEASES_MAX: Final = 200_000
 KEYS_MAX: Final = 10_000
-"""Of one lease: renewing so many takes some 30 ms."""
+"""Per lease. Renewing this many keys takes about 30 ms."""
 BYTES_MAX: Final = 256 * 1024 * 1024
-"""What all attached keys may take here: about 600,000 of 20 letters."""
+"""The limit for all attached keys: about 600,000 keys of 20 bytes."""
 KEY_BYTES: Final = 400
-"""What an attached key costs besides its text: a tuple, its places in two dicts, and the text once more."""
+"""The overhead of an attached key: a tuple, entries in two dicts, and a second copy of the key."""
 LOOKS_MAX: Final = 1_000
-"""So many deadlines are looked at in one turn of the event loop: about a millisecond."""
+"""Deadlines checked per event-loop turn: about a millisecond."""
 PARTS_MAX: Final = 500
-"""Leases end together until they have so many keys and locks: about 2 ms."""
+"""A batch of expired leases is full at this many keys and locks: about 2 ms."""
 DEADLINES_SPARE: Final = 64
-"""So many deadlines of leases that have ended, and as many as there are leases, are kept until their time comes."""
+"""The heap is rebuilt when it has this many entries more than twice the number of leases."""
 
 Place = tuple[int, bytes]
 """Database and key."""
 
 
 class Lease(NamedTuple):
-    """What is known of a lease; never changes, so that snapshots can take it as it is."""
+    """One lease. It is immutable, so that a snapshot can refer to it without copying."""
 
     number: int
     ttl_ms: int
@@ -65,7 +64,7 @@ class Lease(NamedTuple):
 
     @property
     def digest(self) -> int:
-        """A number that differs when any part differs."""
+        """A checksum of all fields."""
         return int(google_crc32c.value(b"%d %d %d" % self))
 
 
@@ -74,22 +73,22 @@ class LeaseTable:
 
     def __init__(self) -> None:
         self._leases: dict[int, Lease] = {}
-        """In the order in which they were made, which is that of their numbers."""
+        """In creation order, which is also the order of their numbers."""
         self._places: dict[Place, int] = {}
-        """Where keys were attached, and to which lease; some have left it."""
+        """The lease that each key was attached to. Some of these keys are detached by now."""
         self._attached: dict[int, dict[Place, None]] = {}
-        """The same by lease; only of those that have any."""
+        """The same keys by lease; only for leases that have any."""
         self._last_number = 0
         self._deadlines: list[tuple[int, int]] = []
-        """A heap with one entry for each lease: a deadline that it has or had, and its number. Local to this node."""
+        """A heap of (current or earlier deadline, lease number), one entry per lease. Local to this node."""
         self._digest = 0
         self.bytes_used = 0
-        """What the attached keys take."""
+        """The size of all attached keys."""
         self.locks = Locks()
         self.on_due: Callable[[], None] = lambda: None
-        """Told when a lease may end sooner than any did before."""
+        """Called when a lease may end sooner than any did before."""
         self.on_taken: Callable[[], None] = lambda: None
-        """Told when the content was replaced by that of another table."""
+        """Called after ``take`` has replaced the content."""
 
     def __len__(self) -> int:
         return len(self._leases)
@@ -102,7 +101,7 @@ class LeaseTable:
         return self._last_number
 
     def grant(self, ttl_ms: int, stamp_ms: int) -> Lease:
-        """Make a lease. Raise Overloaded."""
+        """Create a lease. Raise Overloaded."""
         if len(self._leases) >= LEASES_MAX:
             raise Overloaded(f"there are {LEASES_MAX} leases, and more are not allowed")
         lease = Lease(self.new_number(stamp_ms), ttl_ms, stamp_ms + ttl_ms)
@@ -117,14 +116,14 @@ class LeaseTable:
         heappush(self._deadlines, (lease.deadline_ms, lease.number))
 
     def live(self, number: int, is_expired: Callable[[int], bool]) -> Lease:
-        """Return a lease whose deadline has not passed, as ``is_expired`` has it. Raise LeaseNotFound."""
+        """Return a lease that has not expired according to ``is_expired``. Raise LeaseNotFound."""
         lease = self._leases.get(number)
         if lease is None or is_expired(lease.deadline_ms):
             raise LeaseNotFound
         return lease
 
     def renew(self, lease: Lease, stamp_ms: int, databases: Sequence[Database]) -> None:
-        """Let a live lease, and the keys that are still attached to it, live for its ttl from now on."""
+        """Restart the TTL of a live lease and of the keys that are still attached to it."""
         deadline_ms = stamp_ms + lease.ttl_ms
         if deadline_ms == lease.deadline_ms:
             return
@@ -139,16 +138,16 @@ class LeaseTable:
         self._digest += renewed.digest - lease.digest
 
     def end(self, number: int, stamp_ms: int) -> None:
-        """Forget a lease, and pass its locks on."""
+        """Remove a lease and hand its locks to the next waiters."""
         self._pass_on(self._forget(number), stamp_ms)
 
     def _forget(self, number: int) -> list[bytes]:
-        """Forget a lease; return the locks that nobody holds now."""
+        """Remove a lease; return the locks that it released."""
         self._digest -= self._leases.pop(number).digest
         for place in [*self._attached.get(number, ())]:
             self._detach(place)
         for _ in range(2):
-            # So what has passed goes in turn, also on nodes that follow.
+            # Drop stale heap entries gradually. Followers never call ``passed``, which would do it.
             if self._deadlines:
                 self._first()
         if len(self._deadlines) > 2 * len(self._leases) + DEADLINES_SPARE:
@@ -157,23 +156,24 @@ class LeaseTable:
         return self.locks.forget(number)
 
     def has_passed(self, number: int, stamp_ms: int) -> bool:
-        """Tell whether a lease is still here whose deadline is not after a time."""
+        """Return whether a lease is still in the table although it has expired by ``stamp_ms``."""
         lease = self._leases.get(number)
         return lease is not None and lease.deadline_ms <= stamp_ms
 
     def behind(self, number: int) -> list[Lease]:
-        """Return all leases behind one, in order; some may have passed."""
+        """Return all leases with a greater number, in order; some may have expired."""
         leases = [*self._leases.values()]
         return leases[bisect_right(leases, number, key=lambda lease: lease.number) :]
 
     # -- keys ---------------------------------------------------------------------------------------------------------
 
     def make_room(self, lease: Lease, place: Place, databases: Sequence[Database]) -> None:
-        """See that a key can be attached to a live lease. Raise LeaseFull or Overloaded."""
+        """Check that a key can be attached to a live lease. Raise LeaseFull or Overloaded."""
         if self._places.get(place) == lease.number:
             return
         places = self._attached.get(lease.number, {})
         if len(places) >= KEYS_MAX:
+            # Some of these keys may be detached by now, and those do not count against the limit.
             kept = set(self.keys_of(lease, databases))
             if len(kept) >= KEYS_MAX:
                 raise LeaseFull(f"the lease has {KEYS_MAX} keys, and more are not allowed")
@@ -183,7 +183,7 @@ class LeaseTable:
             raise Overloaded("too many keys of the cluster are attached to leases")
 
     def attach(self, number: int, place: Place) -> None:
-        """Note that a key has got the deadline of a lease, which has room for it."""
+        """Record that a key has the deadline of a lease. Call ``make_room`` first."""
         before = self._places.get(place)
         if before == number:
             return
@@ -217,21 +217,23 @@ class LeaseTable:
     # -- locks --------------------------------------------------------------------------------------------------------
 
     def holder(self, name: bytes, is_expired: Callable[[int], bool]) -> Lock | None:
-        """Return a lock if a lease holds it whose deadline has not passed, as ``is_expired`` has it."""
+        """Return a lock if its holder's lease has not expired according to ``is_expired``."""
         held = self.locks.holder(name)
         return None if held is None or is_expired(self._leases[held.lease].deadline_ms) else held
 
     def lock(self, lease: Lease, name: bytes, call: bytes, stamp_ms: int) -> int | None:
-        """Let a live lease hold a lock, and return its token; 0 if another lease holds the lock.
+        """Acquire a lock for a live lease and return its token; return 0 if another lease holds the lock.
 
-        With the name of a call, that waits then, and the answer is None. Raise LeaseFull or Overloaded.
+        If ``call`` is not empty, queue that call instead and return None. Raise LeaseFull or Overloaded.
         """
         locks = self.locks
         holder = locks.holder(name)
         if holder is not None and self.has_passed(holder.lease, stamp_ms):
+            # The leader has not removed the expired holder yet. Doing it now serves earlier waiters first.
             self.end(holder.lease, stamp_ms)
             holder = locks.holder(name)
         if holder is not None and holder.lease == lease.number:
+            # A retry gets the same token.
             return holder.token
         locks.make_room(lease.number, name)
         if holder is None:
@@ -244,7 +246,7 @@ class LeaseTable:
         return None
 
     def unlock(self, number: int, name: bytes, stamp_ms: int) -> bool:
-        """Let a lease neither hold a lock nor wait for it; tell whether it held it."""
+        """Release a lock and cancel the lease's waits for it; return whether the lease held it."""
         holder = self.locks.holder(name)
         self.locks.stop_waiting(name, number)
         if holder is None or holder.lease != number or self.has_passed(number, stamp_ms):
@@ -254,7 +256,7 @@ class LeaseTable:
         return True
 
     def _pass_on(self, names: list[bytes], stamp_ms: int) -> None:
-        """Give locks that nobody holds to those who wait; leases among these that have passed end too."""
+        """Hand released locks to their next waiters. Expired leases among the waiters are removed too."""
         while names:
             name = names.pop()
             while (number := self.locks.first_of(name)) is not None:
@@ -267,11 +269,11 @@ class LeaseTable:
 
     @property
     def due_ms(self) -> int:
-        """A time before which no lease ends; NEVER_MS without leases."""
+        """A lower bound on the next lease expiry; NEVER_MS if there are no leases."""
         return self._deadlines[0][0] if self._deadlines else NEVER_MS
 
     def _first(self) -> Lease | None:
-        """Return the lease of the first deadline; None if that was not right, and has left its place."""
+        """Return the lease at the top of the heap. If that entry is stale, fix or drop it and return None."""
         deadline_ms, number = self._deadlines[0]
         lease = self._leases.get(number)
         if lease is None:
@@ -283,9 +285,9 @@ class LeaseTable:
         return None
 
     def passed(self, now_ms: int) -> list[int]:
-        """Return leases whose deadline is not after a time: some of them if they are many, or have many keys.
+        """Return a bounded batch of the leases that have expired by ``now_ms``.
 
-        More may be found as long as ``due_ms`` is not after that time either.
+        There may be more as long as ``due_ms`` is at or before ``now_ms``.
         """
         found: list[int] = []
         parts = 0
@@ -298,19 +300,19 @@ class LeaseTable:
                 found.append(lease.number)
                 parts += 1 + len(self._attached.get(lease.number, ())) + len(self.locks.names_of(lease.number))
         for number in found:
-            # They stay until the log has ended them.
+            # The leases stay in the heap until a log entry removes them.
             heappush(self._deadlines, (self._leases[number].deadline_ms, number))
         return found
 
-    # -- as a part of the state ---------------------------------------------------------------------------------------
+    # -- snapshots and digest -----------------------------------------------------------------------------------------
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         return self._digest + self._last_number + self.locks.digest
 
     def records(self) -> list[Record] | chain[Record]:
-        """Return the last number, and a record for each lease, each attached key in its order, and of locks."""
+        """Return the last number, then a record for each lease, each attached key in order, and each lock."""
         if not self._last_number:
             return []
         places, numbers = [*self._places], [*self._places.values()]
@@ -322,7 +324,7 @@ class LeaseTable:
         )
 
     def load(self, record: Record) -> None:
-        """Add what a snapshot has."""
+        """Load one record of a snapshot."""
         match record:
             case int(number):
                 self._last_number = number
@@ -334,7 +336,7 @@ class LeaseTable:
                 self.locks.load(record)
 
     def take(self, other: LeaseTable) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self._leases, self._places, self._attached = other._leases, other._places, other._attached
         self._last_number, self._deadlines = other._last_number, other._deadlines
         self._digest, self.bytes_used = other._digest, other.bytes_used

@@ -1,10 +1,10 @@
-"""The libraries of functions that FCALL runs: replicated, with what each registered, so that no node has to run it.
+"""The function libraries that FCALL runs. Their metadata is replicated too, so listing one does not run it.
 
-Layout of a record, and of what the log has: source, name of the library, then name, description and flags of each
-function. A description that is missing is empty.
+Layout in snapshots and in the log: source, library name, then name, description and flags of each function. A missing
+description is empty.
 
 Guarantees: the same calls give the same content, order and digest on every node.
-Leaves to the caller: that no two libraries have a function of one name (``first_taken``).
+Leaves to the caller: checking with ``first_taken`` that no two libraries have a function of the same name.
 Reference: redis/src/functions.c.
 """
 
@@ -28,7 +28,7 @@ class KeptLibrary(NamedTuple):
 
 
 def record_of(source: bytes, library: Library) -> list[bytes]:
-    """Return a library as the log and snapshots have it."""
+    """Encode a library for the log and for snapshots."""
     record = [source, library.name]
     for function in library.functions:
         record += (function.name, function.description or b"", " ".join(sorted(function.flags)).encode())
@@ -51,7 +51,7 @@ class Libraries:
     def __init__(self) -> None:
         self._libraries: dict[bytes, KeptLibrary] = {}
         self._functions: dict[bytes, tuple[KeptLibrary, FunctionDetails]] = {}
-        """By name in small letters: FCALL takes any."""
+        """By lowercase name, because FCALL ignores case."""
         self.digest = 0
 
     def __len__(self) -> int:
@@ -72,7 +72,7 @@ class Libraries:
         return list(self._libraries.values())
 
     def has(self, name: bytes) -> bool:
-        """Tell whether there is a library of a name."""
+        """Return whether a library exists."""
         return name in self._libraries
 
     def find(self, function: bytes) -> tuple[KeptLibrary, FunctionDetails] | None:
@@ -80,7 +80,7 @@ class Libraries:
         return self._functions.get(function.lower())
 
     def first_taken(self, functions: Iterable[FunctionDetails], leaving: Collection[bytes]) -> bytes | None:
-        """Return the first name that a library has which is none of ``leaving``, or None."""
+        """Return the first function name that a library outside ``leaving`` already uses, or None."""
         for function in functions:
             found = self.find(function.name)
             if found is not None and found[0].library.name not in leaving:
@@ -88,7 +88,7 @@ class Libraries:
         return None
 
     def keep(self, record: Sequence[bytes]) -> None:
-        """Have a library from now on, in place of one of its name."""
+        """Add a library, replacing any with the same name."""
         kept = _library_of(record)
         self.delete(kept.library.name)
         self._libraries[kept.library.name] = kept
@@ -96,7 +96,7 @@ class Libraries:
         self.digest += kept.digest
 
     def delete(self, name: bytes) -> bool:
-        """Forget a library; tell whether there was one."""
+        """Delete a library; return whether it existed."""
         kept = self._libraries.pop(name, None)
         if kept is None:
             return False
@@ -106,7 +106,7 @@ class Libraries:
         return True
 
     def clear(self) -> None:
-        """Have no library any more."""
+        """Delete all libraries."""
         self._libraries = {}
         self._functions = {}
         self.digest = 0
@@ -122,7 +122,7 @@ class Libraries:
         self.keep(record)
 
     def take(self, other: Libraries) -> None:
-        """Have what another table has."""
+        """Replace the content with that of another table."""
         self._libraries, self._functions, self.digest = other._libraries, other._functions, other.digest
 
 

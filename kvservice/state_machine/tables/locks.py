@@ -1,10 +1,10 @@
-"""Who holds which lock, and who waits for one: the part of the leases that knows names (state_machine/tables/leases).
+"""The holders and waiters of locks. This is part of the lease table (state_machine/tables/leases).
 
-A lock is held by a lease. Calls wait for it in the order in which the log brought them. When it is free, it goes to the
-lease of the first, and all calls of that lease learn so: somebody who lost a connection may wait at two nodes at once.
+A lock is held by a lease. Calls wait for it in log order. When it is released, it goes to the lease of the first call,
+and all waiting calls of that lease succeed: a client that lost its connection may be waiting on two nodes at once.
 
-Guarantees: a lock that nobody holds has nobody who waits, but between ``release`` and ``give``.
-Leaves to the caller: tokens, and which leases have passed.
+Guarantees: a free lock has no waiters, except between ``release`` and ``give``.
+Leaves to the caller: issuing tokens, and checking which leases have expired.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.state_machine.tables.registry import Record
 
 LOCKS_MAX: Final = 10_000
-"""Of one lease: passing so many on takes some 30 ms."""
+"""Per lease. Handing over this many locks takes about 30 ms."""
 LOCKS_BYTES_MAX: Final = 64 * 1024 * 1024
-"""What all locks may take that are held: about 200,000 of 20 letters."""
+"""The limit for all held locks: about 200,000 with names of 20 bytes."""
 LOCK_BYTES: Final = 300
 """What a lock costs besides its name."""
 WAITS_MAX: Final = 100_000
@@ -36,24 +36,25 @@ class Lock(NamedTuple):
     name: bytes
     lease: int
     token: int
-    """Greater than those of all holders before, of any lock."""
+    """The fencing token: greater than every earlier token of any lock."""
 
 
 class LockWait(NamedTuple):
     """A call that waits."""
 
     call: bytes
-    """Name of the call, which no other has."""
+    """The unique name of the call."""
     lock: bytes
     lease: int
 
 
 def _digest_of(part: Lock | LockWait) -> int:
+    # The repr includes the class and field names, so renaming them would change the digest.
     return int(google_crc32c.value(repr(part).encode()))
 
 
 def _discard(groups: dict[Key, dict[bytes, Part]], key: Key, name: bytes) -> None:
-    """Take a name out of its group, and the group away if that was the last."""
+    """Remove a name from its group, and the group if it is then empty."""
     group = groups[key]
     del group[name]
     if not group:
@@ -68,7 +69,7 @@ class Locks:
         self._names: dict[int, dict[bytes, None]] = {}
         """Names of the locks that each lease holds, if it holds any."""
         self._waits: dict[bytes, LockWait] = {}
-        """By call, in the order in which they came."""
+        """By call name, in log order."""
         self._queues: dict[bytes, dict[bytes, LockWait]] = {}
         """The same by lock."""
         self._calls: dict[int, dict[bytes, None]] = {}
@@ -76,8 +77,8 @@ class Locks:
         self.digest = 0
         self.bytes_used = 0
         self.on_end: Callable[[bytes, Reply], None] = lambda _call, _reply: None
-        """Told each call that waits no more, and why: the token, 0 if its lease wants the lock no more, an error if the
-        lease has ended."""
+        """Called when a call stops waiting, with the token, 0 if its lease cancelled, or an error if the lease
+        ended."""
 
     @property
     def held_count(self) -> int:
@@ -100,14 +101,14 @@ class Locks:
         return [*self._names.get(lease, ())]
 
     def make_room(self, lease: int, name: bytes) -> None:
-        """See that a lease can hold one more. Raise LeaseFull or Overloaded."""
+        """Check that a lease can hold one more lock. Raise LeaseFull or Overloaded."""
         if len(self._names.get(lease, ())) >= LOCKS_MAX:
             raise LeaseFull(f"the lease has {LOCKS_MAX} locks, and more are not allowed")
         if self.bytes_used + LOCK_BYTES + len(name) > LOCKS_BYTES_MAX:
             raise Overloaded("too many locks of the cluster are held")
 
     def give(self, name: bytes, lease: int, token: int) -> None:
-        """Let a lease hold a lock that nobody holds."""
+        """Grant a free lock to a lease, and complete that lease's calls that wait for it."""
         self._hold(Lock(name, lease, token))
         for call in [wait.call for wait in self._queues.get(name, {}).values() if wait.lease == lease]:
             self.leave(call, token)
@@ -119,7 +120,7 @@ class Locks:
         self.digest += _digest_of(lock)
 
     def release(self, name: bytes) -> None:
-        """Let nobody hold a lock that is held; ``first_of`` is the next."""
+        """Release a held lock. ``first_of`` names the next holder."""
         lock = self._held.pop(name)
         _discard(self._names, lock.lease, name)
         self.bytes_used -= LOCK_BYTES + len(name)
@@ -128,7 +129,7 @@ class Locks:
     # -- waiting ------------------------------------------------------------------------------------------------------
 
     def wait(self, call: bytes, name: bytes, lease: int) -> None:
-        """Let a call wait behind all others; nothing if it does already. Raise Overloaded."""
+        """Add a call to the end of a lock's queue, unless it is queued already. Raise Overloaded."""
         if call in self._waits:
             return
         if len(self._waits) >= WAITS_MAX:
@@ -141,7 +142,7 @@ class Locks:
         self.digest += _digest_of(wait)
 
     def is_waiting(self, call: bytes) -> bool:
-        """Tell whether a call waits."""
+        """Return whether a call waits."""
         return call in self._waits
 
     def first_of(self, name: bytes) -> int | None:
@@ -154,7 +155,7 @@ class Locks:
         return len({wait.lease for wait in self._queues.get(name, {}).values()})
 
     def leave(self, call: bytes, reply: Reply) -> None:
-        """Let a call wait no more, if it does."""
+        """End a call's wait with a reply, if it is waiting."""
         wait = self._waits.pop(call, None)
         if wait is None:
             return
@@ -164,12 +165,12 @@ class Locks:
         self.on_end(call, reply)
 
     def stop_waiting(self, name: bytes, lease: int) -> None:
-        """Let no call of a lease wait for a lock."""
+        """Cancel all calls of a lease that wait for a lock."""
         for call in [call for call in self._calls.get(lease, ()) if self._waits[call].lock == name]:
             self.leave(call, 0)
 
     def forget(self, lease: int) -> list[bytes]:
-        """Learn that a lease has ended; return the locks that nobody holds now."""
+        """Fail the waiting calls of an ended lease and release its locks; return their names."""
         for call in [*self._calls.get(lease, ())]:
             self.leave(call, ErrorReply(LeaseNotFound()))
         names = self.names_of(lease)
@@ -177,7 +178,7 @@ class Locks:
             self.release(name)
         return names
 
-    # -- as a part of the state ---------------------------------------------------------------------------------------
+    # -- snapshots and digest -----------------------------------------------------------------------------------------
 
     def records(self) -> Iterable[Record]:
         """Return a record for each lock, and one for each call that waits, in order."""
@@ -185,7 +186,7 @@ class Locks:
         return ([*part] for part in parts)
 
     def load(self, record: Record) -> None:
-        """Add what a snapshot has."""
+        """Load one record of a snapshot."""
         match record:
             case [bytes(name), int(lease), int(token)] if name not in self._held:
                 self._hold(Lock(name, lease, token))
@@ -195,7 +196,7 @@ class Locks:
                 raise ValueError("no lease")
 
     def take(self, other: Locks) -> None:
-        """Hold what others hold."""
+        """Replace the content with that of another instance."""
         self._held, self._names, self._waits = other._held, other._names, other._waits
         self._queues, self._calls = other._queues, other._calls
         self.digest, self.bytes_used = other.digest, other.bytes_used

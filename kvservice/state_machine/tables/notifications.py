@@ -1,15 +1,15 @@
-"""What happens to the keys of a machine, told to whoever listens.
+"""Keyspace notifications: routes the events of a machine's keys to subscribers and to the change feed.
 
-Commands and databases tell it here (``Context.on_event``, ``Database.notifications``), and from here it goes on: to
-subscribers of the channels ``__keyspace@N__`` and ``__keyevent@N__``, and into the history of changes that Watch reads
-(state_machine/tables/history). Every node applies the log, so every node hears the same, in the order of the log.
+Commands report events through ``Context.on_event``, and databases through ``Database.notifications``. The events go to
+the subscribers of ``__keyspace@N__`` and ``__keyevent@N__``, and into the history that gRPC Watch reads
+(state_machine/tables/history). Every node applies the log, so every node sees the same events in the same order.
 
-Who listens is replicated state. From the entry on with which the first one begins, keys whose deadline has passed are
-removed by the log alone (commands/internal/notifications), or by a write that meets one: so ``expired`` is told once,
-at the same place on every node. What had expired before that is told to nobody.
+Whether events are enabled is replicated state. From the entry that enables them, an expired key is removed only by a
+log entry (commands/internal/notifications) or by a write that finds it. ``expired`` is therefore emitted once, at the
+same position on every node. Keys that had expired earlier produce no event.
 
-Guarantees: while nobody listens, commands pay one look.
-Leaves to the caller: putting expired keys into the log (dispatch/leader/expired_keys); delivering messages
+Guarantees: while events are disabled, they cost one check per command.
+Leaves to the caller: proposing the removal of expired keys (dispatch/leader/expired_keys); delivering messages
 (``Context.publish``).
 """
 
@@ -34,34 +34,34 @@ OF_KEY: Final = b"__keyspace@%d__:%b"
 OF_EVENT: Final = b"__keyevent@%d__:%b"
 """The channels of a database."""
 EVERY_KEY: Final = (b"",)
-"""Prefixes."""
+"""The prefix list that matches every key."""
 
 
 class ListenTable:
-    """Who listens, as every node knows it."""
+    """The replicated switches for keyspace notifications and the change feed."""
 
     def __init__(self) -> None:
         self.letters = ""
         """Which events are published: the setting ``notify-keyspace-events``."""
         self.watched_ms = 0
-        """Time of the entry that last said that somebody watches by gRPC; 0 while no changes are kept for them."""
+        """Timestamp of the last entry that reported an open gRPC Watch; 0 while the history is off."""
         self.since_ms = NEVER_MS
-        """Time of the entry with which the first of those began who listen now."""
+        """Timestamp of the entry since which events have been enabled; NEVER_MS while they are disabled."""
         self.on_use: Callable[[], None] = lambda: None
-        """Told when any of these may have changed."""
+        """Called when any of these may have changed."""
 
     @property
     def is_needed(self) -> bool:
-        """Whether anybody listens."""
+        """Whether events are enabled."""
         return self.since_ms != NEVER_MS
 
     def notify(self, letters: str, stamp_ms: int) -> None:
-        """Publish other events from the entry with this stamp on."""
+        """Set ``notify-keyspace-events``, from the entry with this timestamp on."""
         self.letters = letters
         self._settle(stamp_ms)
 
     def watch(self, watched_ms: int, stamp_ms: int) -> None:
-        """Keep changes from the entry with this stamp on, or no more."""
+        """Turn the history on or renew it, or turn it off with 0, from the entry with this timestamp on."""
         self.watched_ms = watched_ms
         self._settle(stamp_ms)
 
@@ -74,15 +74,15 @@ class ListenTable:
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         return sum([int(google_crc32c.value(repr(record).encode())) for record in self.records()])
 
     def records(self) -> list[Record]:
-        """Return the content if anybody listens."""
+        """Return one record, or none while events are disabled."""
         return [[self.letters, self.watched_ms, self.since_ms]] if self.is_needed else []
 
     def load(self, record: Record) -> None:
-        """Take what a snapshot has."""
+        """Load one record of a snapshot."""
         match record:
             case [str(letters), int(watched_ms), int(since_ms)]:
                 self.letters, self.watched_ms, self.since_ms = letters, watched_ms, since_ms
@@ -91,7 +91,7 @@ class ListenTable:
         self.on_use()
 
     def take(self, other: ListenTable) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self.letters, self.watched_ms, self.since_ms = other.letters, other.watched_ms, other.since_ms
         self.on_use()
 
@@ -100,62 +100,62 @@ register(ListenTable, Form("who listens to keys", 8, level=2))
 
 
 def _ignore(_db: Database, _key: bytes) -> None:
-    """Do nothing: nobody listens to this."""
+    """Stand in for a handler that no consumer needs."""
 
 
 class Notifications:
-    """What happens to the keys of one machine."""
+    """Routes the keyspace events of one machine."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.table = context.tables.of(ListenTable)
         self.history = History(context)
         self.changing: Callable[[Database, bytes], None] = _ignore
-        """Learns that a key is about to change, or has changed in place."""
+        """Handles a key that is about to change, or has changed in place."""
         self.came: Callable[[Database, bytes], None] = _ignore
-        """Learns that a key is new."""
+        """Handles a new key."""
         self.happened: Callable[[Database, bytes, bytes, bytes], None] = self._happened
-        """Learns of an event of a class (keyspace/events)."""
-        self._told: frozenset[bytes] = frozenset()
+        """Handles an event of a class (keyspace/events)."""
+        self._published: frozenset[bytes] = frozenset()
         """Classes of events that are published."""
         self._by_key = self._by_event = False
-        """By which kinds of channels."""
+        """Whether to publish on the keyspace channels and on the keyevent channels."""
         self._expired_keys = 0
         self.on_miss: Callable[[int, bytes], None] = lambda _db, _key: None
-        """Told the database and the key that a command of this node's callers did not find."""
+        """Called with the database and key when a command of this node's clients misses a key."""
         self.heard_keys: Callable[[bytes | None, list[bytes]], tuple[bytes, ...]] = lambda _head, _channels: EVERY_KEY
-        """Returns the prefixes of the keys whose events a subscriber of this node may get: by the channel of a key,
-        which begins with a head, or by one of some channels of events."""
+        """Returns the key prefixes whose events a local subscriber may receive. Its arguments are the common start of
+        the keyspace channels, or None, and the keyevent channels."""
 
     def follow(self) -> None:
-        """Take over who listens."""
+        """Apply the switches of the table."""
         letters = self.table.letters
         self._by_key, self._by_event = BY_KEY in letters, BY_EVENT in letters
-        self._told = classes_of(letters) if self._by_key or self._by_event else frozenset()
+        self._published = classes_of(letters) if self._by_key or self._by_event else frozenset()
         self.history.keep(self._context.index, is_on=self.table.watched_ms > 0)
-        # Every write calls these three, so each leads straight to those who listen now.
+        # Every write calls these three, so each is bound directly to its current consumer.
         self.changing = self.history.look if self.history.is_on else _ignore
-        self.came = self._came if NEW in self._told else _ignore
-        self.happened = self.history.add if self.history.is_on and not self._told else self._happened
+        self.came = self._came if NEW in self._published else _ignore
+        self.happened = self.history.add if self.history.is_on and not self._published else self._happened
         context = self._context
         context.on_event = self.tell if self.table.is_needed else None
-        context.on_miss = self._missed if MISSED in self._told else None
+        context.on_miss = self._missed if MISSED in self._published else None
 
     def of_sets(self, db: Database) -> tuple[Callable[..., None] | None, tuple[bytes, ...]]:
-        """Return what notes a plain SET in the history, and the prefixes of the keys whose SET has to be told here."""
-        names = [name for kind, name in ((STRING, b"set"), (NEW, b"new")) if kind in self._told]
+        """For the fast path of SET: return the history's recorder, and the key prefixes that need a notification."""
+        names = [name for kind, name in ((STRING, b"set"), (NEW, b"new")) if kind in self._published]
         channels = [OF_EVENT % (db.index, name) for name in names if self._by_event]
-        told = self.heard_keys(OF_KEY % (db.index, b"") if self._by_key else None, channels) if names else ()
-        return self.history.add_set if self.history.is_on else None, told
+        prefixes = self.heard_keys(OF_KEY % (db.index, b"") if self._by_key else None, channels) if names else ()
+        return self.history.add_set if self.history.is_on else None, prefixes
 
     def tell(self, kind: bytes, name: bytes, key: bytes) -> None:
-        """Learn what a command did to a key of its database; see ``Context.on_event``."""
+        """Handle an event in the current database; this is ``Context.on_event``."""
         self.happened(self._context.db, kind, name, key)
 
     def _happened(self, db: Database, kind: bytes, name: bytes, key: bytes) -> None:
         if self.history.is_on:
             self.history.add(db, kind, name, key)
-        if kind in self._told:
+        if kind in self._published:
             self._publish(db.index, name, key)
 
     def _came(self, db: Database, key: bytes) -> None:
@@ -169,34 +169,34 @@ class Notifications:
             self._context.publish(CHANNEL, OF_EVENT % (db, name), key)
 
     def messages(self, db: int, name: bytes, key: bytes) -> list[tuple[bytes, bytes]]:
-        """Return the channels on which an event is told, each with its message."""
+        """Return the channels on which an event is published, each with its message."""
         messages = [(OF_KEY % (db, key), name)] if self._by_key else []
         return [*messages, (OF_EVENT % (db, name), key)] if self._by_event else messages
 
     def remove_expired(self, db: Database, slot: int, key: bytes) -> None:
-        """Remove a key whose deadline has passed, and say so."""
-        deadline_ms = db.expiry_times(slot)[key]
+        """Remove an expired key and emit the ``expired`` event."""
+        expiry_ms = db.expiry_times(slot)[key]
         self.changing(db, key)
         db.remove(slot, key)
         if db.watches is not None:
             db.watches.expired_removed(db.index, key)
         self._expired_keys += 1
-        # Nodes remove by themselves what had expired before anybody listened, each at its time.
-        if deadline_ms > self.table.since_ms:
+        # Each node removes keys that expired before ``since_ms`` at its own pace, so those must emit no event.
+        if expiry_ms > self.table.since_ms:
             self.happened(db, EXPIRED, b"expired", key)
 
     @property
     def removed_alone_until_ms(self) -> int:
-        """Up to this deadline each node removes expired keys by itself: those beyond it are the log's to remove."""
+        """Each node removes keys that expire up to this time on its own. Later keys are removed through the log."""
         return min(self._context.clock.stamp_ms, self.table.since_ms)
 
     def take_expired(self) -> int:
-        """Return how many keys the log has removed since the last call because their deadline had passed."""
+        """Return how many expired keys the log has removed since the last call."""
         count, self._expired_keys = self._expired_keys, 0
         return count
 
     def emptied(self, db: Database) -> None:
-        """Learn that a database has lost all keys."""
+        """Handle a flush."""
         self.happened(db, WHOLE, b"flushdb", b"")
 
     def _missed(self, key: bytes) -> None:

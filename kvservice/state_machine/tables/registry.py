@@ -1,18 +1,15 @@
-"""State of the cluster that is kept beside keys: one table for each kind of it, such as watched keys or settings.
+"""Replicated state other than keys: one table for each kind, such as watched keys or settings.
 
-A table is a class with the methods of ``StateTable`` and one ``register`` call. Snapshots, the digest, DEBUG RELOAD and
-nodes that get the state of others then take it along by themselves. Commands find it as ``context.tables.of(TheClass)``
-and change it only while an entry is applied, so every node has the same.
+A table is a class with the methods of ``StateTable`` and one ``register`` call. That includes it in snapshots, the
+digest, DEBUG RELOAD and state transfers. Commands get it with ``context.tables.of(TheClass)``, and change it only while
+an entry is applied, so it is the same on every node.
 
-Codes in use, never given to another table: 1 feature level (below), 2 watched keys (state_machine/tables/watched_keys),
-3 scripts (state_machine/tables/scripts), 4 settings of the cluster (state_machine/tables/cluster_settings), 5 libraries
-of functions (state_machine/tables/libraries), 6 waiting clients (state_machine/tables/blocked_clients), 7 subscriptions
-(state_machine/tables/subscriptions), 8 who listens to keys (state_machine/tables/notifications), 9 leases
-(state_machine/tables/leases), 10 users (state_machine/tables/users), 12 last backups (state_machine/tables/backups), 13
-versions of keys (state_machine/tables/versions).
+Snapshot codes in use, which must never be reused: 1 feature level (below), 2 watched_keys, 3 scripts,
+4 cluster_settings, 5 libraries, 6 blocked_clients, 7 subscriptions, 8 notifications, 9 leases, 10 users, 12 backups,
+13 versions.
 
-Guarantees: with all tables empty, snapshot and digest are those of the versions before there were tables.
-Leaves to the caller: registering before the first Machine is made (``node/commands/registry`` imports all commands).
+Guarantees: while all tables are empty, the snapshot and the digest equal those of versions without tables.
+Leaves to the caller: registering before the first Machine is created (``node/commands/registry`` imports all commands).
 """
 
 from __future__ import annotations
@@ -25,8 +22,8 @@ import google_crc32c
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
 
 Record = Any
-"""A part of a table as plain lists, ints, floats, texts, bytes and None, which share nothing that can change with it.
-One that has megabytes holds up the event loop: make several of it."""
+"""Part of a table as plain lists, ints, floats, strings, bytes and None, sharing nothing mutable with the table. A
+record of megabytes would stall the event loop, so split it."""
 
 
 class StateTable(Protocol):
@@ -34,32 +31,32 @@ class StateTable(Protocol):
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs; 0 while the table is empty. Asked once a second."""
+        """A checksum of the content; 0 while the table is empty. Read once a second."""
 
     def records(self) -> Iterable[Record]:
-        """Return the content as it is now; none while the table is empty.
+        """Return the current content; no records while the table is empty.
 
-        They are read in slices while entries change the table, so this takes references to what never changes.
+        The result is consumed incrementally while entries change the table, so it may refer only to immutable data.
         """
 
     def load(self, record: Record) -> None:
-        """Add what ``records`` gave, in its order, to a table that was empty. Raise ValueError if it cannot be that."""
+        """Load the next of the records into a table that started empty. Raise ValueError if it is invalid."""
 
     def take(self, other: Self) -> None:
-        """Hold what another table holds, instead of what this one held, and tell every listener.
+        """Replace the content with that of another table, and notify all listeners.
 
-        Every load of a snapshot ends with this call, where ``other`` may be this table itself.
+        Loading a snapshot always ends with this call, and ``other`` may be this table itself.
         """
 
 
 class Form(NamedTuple):
-    """How a table is known outside."""
+    """How a table is identified in snapshots."""
 
     name: str
     code: int
-    """Names the table in a snapshot; never reused for another one."""
+    """Identifies the table in a snapshot; never reused for another one."""
     level: int
-    """The feature level from which on it may have content: that of the rows which change it."""
+    """The lowest feature level at which the table can have content: that of the commands which change it."""
 
 
 FORMS: Final[dict[type, Form]] = {}
@@ -69,7 +66,7 @@ Table = TypeVar("Table")
 
 
 def register(table_class: type, form: Form) -> None:
-    """Make a class of tables known; it is called without arguments, once for each machine."""
+    """Register a table class. Each machine instantiates it once, without arguments."""
     assert table_class not in FORMS, f"{table_class.__name__} is registered already"
     assert form.code not in CLASSES_BY_CODE, f"two tables have the code {form.code}"
     assert OLDEST_LEVEL < form.level <= NEWEST_LEVEL, f"members of level {OLDEST_LEVEL} know no tables"
@@ -86,7 +83,7 @@ class StateTables:
 
     @property
     def level(self) -> int:
-        """What every member of the cluster can read."""
+        """The cluster's feature level, which every member supports."""
         return self._level.value
 
     def of(self, table_class: type[Table]) -> Table:
@@ -100,7 +97,7 @@ class StateTables:
 
     @property
     def digest(self) -> int:
-        """A number that differs when any table differs; 0 while all are empty."""
+        """A checksum of all tables; 0 while all are empty."""
         return sum([table.digest * (2 * FORMS[its_class].code + 1) for its_class, table in self._tables.items()])
 
     def records(self) -> list[tuple[int, Iterable[Record]]]:
@@ -108,23 +105,23 @@ class StateTables:
         return [(FORMS[its_class].code, table.records()) for its_class, table in self._tables.items()]
 
     def load(self, code: int, record: Record) -> None:
-        """Add a record to the table with a code, which is known. Raises ValueError if it cannot be one of it."""
+        """Load a record into the table with a registered code. Raise ValueError if the record is invalid."""
         self._tables[CLASSES_BY_CODE[code]].load(record)
 
     def take(self, other: StateTables) -> None:
-        """Hold what other tables hold, instead of what these held."""
+        """Replace the content of every table with that of ``other``."""
         for its_class, table in self._tables.items():
             table.take(other._tables[its_class])
 
 
 class FeatureLevel:
-    """What every member can read (replication/feature_level): it only rises, and has no record before it has risen."""
+    """The cluster's feature level (replication/feature_level). It only rises, and has no record until it has risen."""
 
     def __init__(self) -> None:
         self.value = OLDEST_LEVEL
 
     def raise_to(self, level: int) -> None:
-        """Let the cluster use what members of this level can read."""
+        """Enable the features of a level."""
         self.value = max(self.value, level)
 
     @property

@@ -1,14 +1,14 @@
-"""The first answers to writes that carry a request id, so that one that is sent again is answered and not done again.
+"""Request-id deduplication: the first reply to each write with a request id, so that a retry does not run it again.
 
-Part of the replicated state: every node has the same answers, after a failover and from a snapshot as well. The oldest
-are forgotten first, when there are more than ``REQUESTS_MAX`` or they take more than ``BYTES_MAX``: at 1,000 such
-writes a second a client has 100 seconds to try again, which is longer than any deadline it should have.
+This is replicated state, so every node has the same replies, also after a failover or loading a snapshot. The oldest
+are evicted beyond ``REQUESTS_MAX`` or ``BYTES_MAX``. At 1,000 such writes a second, that gives a client 100 seconds to
+retry, which is longer than any reasonable deadline.
 
-Guarantees: the same calls give the same content and the same digest on every node. An id comes back with its first
-answer only for the same command on the same database.
-Leaves to the caller: asking before a command runs, remembering after it ran (commands/internal/request_ids).
-Cost: 3 us a write: the digest of its arguments, and the encoding of its reply.
-Reference: Raft thesis, section 6.3 (sessions; ids of requests instead, as calls have no session here).
+Guarantees: the same calls give the same content and digest on every node. A retry gets the first reply only if it is
+the same command on the same database.
+Leaves to the caller: checking before a command runs, and recording after it ran (commands/internal/request_ids).
+Cost: 3 us per write, to hash its arguments and encode its reply.
+Reference: Raft thesis, section 6.3. It uses client sessions; calls here have no session, so they carry request ids.
 """
 
 from __future__ import annotations
@@ -26,31 +26,31 @@ from kvservice.protocol.table import Args
 
 REQUESTS_MAX: Final = 100_000
 BYTES_MAX: Final = 32 * 1024 * 1024
-"""About 300 bytes for each at most: few answers are longer than that."""
+"""About 300 bytes per request, which few replies exceed."""
 REPLY_BYTES_MAX: Final = 1024 * 1024
-"""A longer answer (the old value of a SET …) is not kept: it would push out thousands of others."""
+"""A longer reply, such as the old value from a SET, is not kept because it would evict thousands of others."""
 MEASURED_BYTES_MAX: Final = 128 * REPLY_BYTES_MAX
-"""A reply whose estimated size is above this is certainly too long: the estimate of a short element is generous."""
+"""A reply estimated above this is too long without encoding it. The estimate is high for short elements."""
 REQUEST_BYTES: Final = 200
-"""What a request costs besides its reply: an id, a digest, a tuple, and its place in the dict."""
+"""The overhead of a request: its id, a digest, a tuple, and a dict entry."""
 ID_BYTES_MAX: Final = 64
 """A UUID has 36 as text."""
 
 
 DIGEST_BYTES: Final = 16
 HAS_READS: Final = b"r"
-"""Behind the digest of a command that is made of others, reads among them."""
+"""Appended to the digest of a compound command that includes reads."""
 
 
-class RequestIdReused(RequestError):  # noqa: N818 - named as the rest of the tree
+class RequestIdReused(RequestError):  # noqa: N818 - named like the other errors
     """The request id came with another command."""
 
     reason = "REQUEST_ID_REUSED"
     default_text = "the request id was used before, for another command; each write needs one of its own"
 
 
-class ReplyNotKept(OutcomeUnknownError):  # noqa: N818 - named as the rest of the tree
-    """The command ran when it came first; its reply was too long to be remembered."""
+class ReplyNotKept(OutcomeUnknownError):  # noqa: N818 - named like the other errors
+    """The first attempt was executed, but its reply was too long to be kept."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "REPLY_NOT_KEPT"
@@ -58,7 +58,7 @@ class ReplyNotKept(OutcomeUnknownError):  # noqa: N818 - named as the rest of th
 
 
 class Answer(NamedTuple):
-    """What is remembered of a request."""
+    """The recorded reply to one request."""
 
     request_id: bytes
     arguments: bytes
@@ -68,12 +68,12 @@ class Answer(NamedTuple):
 
     @property
     def cost(self) -> int:
-        """Bytes that it is counted with."""
+        """The size in bytes that counts against the limit."""
         return REQUEST_BYTES + len(self.reply)
 
     @property
     def digest(self) -> int:
-        """A number that differs when any part differs."""
+        """A checksum of all fields."""
         reply = b"" if self.arguments.endswith(HAS_READS) and len(self.arguments) > DIGEST_BYTES else self.reply
         return int(google_crc32c.value(self.request_id + self.arguments + reply))
 
@@ -88,20 +88,20 @@ class RequestIdTable:
         """Sum of the digests of all answers."""
 
     def take(self, other: RequestIdTable) -> None:
-        """Hold what another table holds, instead of what this one held."""
+        """Replace the content with that of another table."""
         self._answers, self.bytes_used, self.digest = other._answers, other.bytes_used, other.digest
 
     def __len__(self) -> int:
         return len(self._answers)
 
     def knows(self, request_id: bytes) -> bool:
-        """Tell whether a request is remembered."""
+        """Return whether a request is remembered."""
         return request_id in self._answers
 
     def first_reply(self, request_id: bytes, arguments: bytes) -> tuple[Reply] | None:
-        """Return the reply that a request got first, or None if it is new or forgotten.
+        """Return the first reply to a request, or None if the id is new or evicted.
 
-        Raises RequestIdReused, ReplyNotKept, and the error that the request got.
+        Raise RequestIdReused, ReplyNotKept, or the error that the first attempt got.
         """
         answer = self._answers.get(request_id)
         if answer is None:
@@ -116,11 +116,11 @@ class RequestIdTable:
         return (reply,)
 
     def remember(self, request_id: bytes, arguments: bytes, reply: Reply) -> None:
-        """Keep the reply to a request that was not known."""
+        """Record the reply to a new request."""
         self.load(Answer(request_id, arguments, kept_form(reply)))
 
     def load(self, answer: Answer) -> None:
-        """Add an answer behind all others, and forget the oldest if there is no room."""
+        """Append an answer, and evict the oldest ones beyond the limits."""
         assert answer.request_id not in self._answers, "a request is answered once"
         self._answers[answer.request_id] = answer
         self.bytes_used += answer.cost
@@ -136,7 +136,7 @@ class RequestIdTable:
 
 
 def kept_form(reply: Reply) -> bytes:
-    """Return a reply as it is remembered."""
+    """Encode a reply for the table; return b"" if it is too long."""
     if size_of(reply) > MEASURED_BYTES_MAX:
         return b""
     encoded = encode_replies([reply])

@@ -1,11 +1,11 @@
-"""The scripts that EVALSHA knows by their digest: replicated, so that they outlive a restart and a failover.
+"""The script cache of EVALSHA. It is replicated, so it survives a restart and a failover.
 
-SCRIPT LOAD keeps a script until SCRIPT FLUSH. EVAL keeps its script as well, but only the ``PASSING_MAX`` that were
-used last: programs that build a new text for each call would fill the memory.
+SCRIPT LOAD keeps a script until SCRIPT FLUSH. EVAL caches its script too, but only the ``PASSING_MAX`` most recently
+used are kept, because programs that generate a new script for each call would fill the memory.
 
-An entry for each use would make a write of every EVALSHA. So a script is kept anew, which moves it to the end of the
-order, only when it is used after ``RECENT_MAX`` others were kept. The table holds that many scripts more to make up for
-it. Below feature level 3 the order is that of the first use.
+Logging every use would turn each EVALSHA into a write. So a use is logged, which moves the script to the end of the
+order, only if ``RECENT_MAX`` other scripts were logged since. The table holds that many extra scripts to compensate.
+Below feature level 3, scripts are ordered by their first use.
 
 Guarantees: the same calls give the same content, order and digest on every node.
 """
@@ -25,15 +25,15 @@ RECENT_MAX: Final = 100
 
 
 class Script(NamedTuple):
-    """A script that is known."""
+    """A cached script."""
 
     source: bytes
     is_lasting: bool
-    """Whether it was loaded to stay."""
+    """Whether it came from SCRIPT LOAD, and so is never evicted."""
 
     @property
     def digest(self) -> int:
-        """A number that differs when any part differs."""
+        """A checksum of all fields."""
         return int(google_crc32c.value(b"%d" % self.is_lasting + self.source))
 
 
@@ -48,11 +48,12 @@ class Scripts:
     def __init__(self) -> None:
         self._scripts: dict[bytes, Script] = {}
         self._passing: dict[bytes, int] = {}
-        """Digests of those that are not to stay, the oldest first, each with its number."""
+        """The digests of the evictable scripts, oldest first, each with its sequence number."""
         self._last_number = self._last_new_number = 0
-        """The number of the script that was kept last, and of the last one that was new.
+        """The sequence numbers of the last logged script and of the last new one.
 
-        Numbers are not in snapshots and differ between nodes. They only help the leader to decide what it logs."""
+        They are not in snapshots and differ between nodes. They only help the leader decide what to log.
+        """
         self.digest = 0
 
     def __len__(self) -> int:
@@ -69,15 +70,15 @@ class Scripts:
         return None if script is None else script.source
 
     def needs_keeping(self, digest: bytes, level: int) -> bool:
-        """Tell whether the use of a script has to be logged, because it is unknown or has grown old; hot."""
+        """Return whether the use of a script must be logged, because it is unknown or was logged long ago. Hot."""
         number = self._passing.get(digest)
         if number is None:
             return digest not in self._scripts
-        # Without new scripts none is evicted, and many that are in use would only push each other back for ever.
+        # Only new scripts cause evictions. Without any, many scripts in use would keep logging each other forever.
         return number < self._last_new_number and self._last_number - number >= RECENT_MAX and level >= CORRECTED_LEVEL
 
     def keep(self, source: bytes, is_lasting: bool, level: int) -> None:
-        """Know a script from now on, as the one that was used last."""
+        """Cache a script as the most recently used one."""
         digest = script_digest(source)
         known, is_by_use = self._scripts.get(digest), level >= CORRECTED_LEVEL
         if known is not None and (known.is_lasting or not (is_lasting or is_by_use)):
@@ -100,7 +101,7 @@ class Scripts:
             self.digest -= script.digest
 
     def clear(self) -> None:
-        """Know no script any more."""
+        """Remove all scripts."""
         self._scripts = {}
         self._passing = {}
         self.digest = 0
@@ -117,7 +118,7 @@ class Scripts:
         self.keep(source, is_lasting, CORRECTED_LEVEL)
 
     def take(self, other: Scripts) -> None:
-        """Know what another table knows."""
+        """Replace the content with that of another table."""
         self._scripts, self._passing, self.digest = other._scripts, other._passing, other.digest
         self._last_number, self._last_new_number = other._last_number, other._last_new_number
 

@@ -1,12 +1,12 @@
-"""How many clients of each node subscribe to what: part of the replicated state.
+"""The number of subscribers of each channel and pattern on each node, as replicated state.
 
-So every node gives the number of all who hear a message, and a message in the log has one place among them. Which
-clients they are, only their own node knows (dispatch/clients/pubsub).
+With these counts, every node can report how many clients in the cluster receive a message, and subscriptions are
+ordered with the messages in the log. Only a client's own node knows who it is (dispatch/clients/pubsub).
 
-A name stands with the letter of its kind in front: a channel, a pattern, or a channel of a shard. A node tells how many
-clients each name has now, in commands that it counts; one that comes late, behind a later one, changes nothing.
+A name is prefixed with a letter for its kind: channel, pattern or shard channel. A node reports its current counts in
+numbered commands, and a report that arrives after a later one is ignored.
 
-Leaves to the caller: telling again if the cluster took the node to be gone (``on_forgotten``).
+Leaves to the caller: reporting again if the cluster presumed the node dead (``on_forgotten``).
 """
 
 from __future__ import annotations
@@ -25,32 +25,32 @@ SHARD: Final = b"s"
 
 BYTES_MAX: Final = 64 * 1024 * 1024
 NAME_BYTES: Final = 140
-"""What a name costs besides its text: in two dicts, with its count."""
+"""The overhead of a name: entries in two dicts, and its count."""
 
 
 class Subscriptions:
-    """All that there are."""
+    """The subscriber counts of the whole cluster."""
 
     def __init__(self) -> None:
         self.lives: dict[bytes, dict[bytes, int]] = {}
-        """For each start of a node, how many clients each name has."""
+        """Subscriber counts by node incarnation (one start of its process) and name."""
         self.numbers: dict[bytes, int] = {}
-        """The last command of each start of a node."""
+        """The number of the last report of each node incarnation."""
         self.totals: dict[bytes, int] = {}
-        """How many clients of all nodes each name has."""
+        """Cluster-wide subscriber counts by name."""
         self.patterns: dict[bytes, int] = {}
-        """Those of patterns, without the letter."""
+        """The same for patterns only, without the prefix letter."""
         self.bytes_used = 0
         self._digest = 0
         self.on_heard: Callable[[bytes, int], None] = lambda _life, _number: None
-        """Told which command of which start of a node was taken."""
+        """Called with the node incarnation and number of each applied report."""
         self.on_forgotten: Callable[[bytes], None] = lambda _life: None
-        """Told the start of a node of which nothing is known any more."""
+        """Called with a node incarnation whose subscriptions were removed."""
         self.on_taken: Callable[[], None] = lambda: None
-        """Told when the content was replaced by that of another table."""
+        """Called after ``take`` has replaced the content."""
 
     def hear(self, life: bytes, number: int, names: Sequence[bytes], counts: Sequence[int]) -> None:
-        """Take over how many clients of a node some names have now. Raise Overloaded."""
+        """Apply a node's report of the current subscriber counts of some names. Raise Overloaded."""
         if number > self.numbers.get(life, 0):
             if self.bytes_used + sum(map(len, names)) + NAME_BYTES * len(names) > BYTES_MAX:
                 raise Overloaded("too many channels have subscribers")
@@ -81,7 +81,7 @@ class Subscriptions:
                 table.pop(key, None)
 
     def forget(self, life: bytes) -> None:
-        """Forget a start of a node with all its clients."""
+        """Remove all subscriptions of a node incarnation."""
         if life in self.lives:
             for name in [*self.lives[life]]:
                 self._set(life, name, 0)
@@ -93,20 +93,20 @@ class Subscriptions:
         """Return how many names of a kind have subscribers."""
         return sum(name.startswith(kind) for name in self.totals)
 
-    # -- as a part of the state ---------------------------------------------------------------------------------------
+    # -- snapshots and digest -----------------------------------------------------------------------------------------
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         return self._digest
 
     def records(self) -> list[Record]:
-        """Return a record for each start of a node, and one for each of its names."""
+        """Return a record for each node incarnation, and one for each of its names."""
         records: list[Record] = [[life, number] for life, number in self.numbers.items()]
         return records + [[life, name, count] for life, names in self.lives.items() for name, count in names.items()]
 
     def load(self, record: Record) -> None:
-        """Add what a snapshot has."""
+        """Load one record of a snapshot."""
         match record:
             case [bytes(life), int(number)] if life not in self.numbers:
                 self._number(life, number)
@@ -116,7 +116,7 @@ class Subscriptions:
                 raise ValueError("no subscription")
 
     def take(self, other: Subscriptions) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self.lives, self.numbers, self.totals, self.patterns = other.lives, other.numbers, other.totals, other.patterns
         self.bytes_used, self._digest = other.bytes_used, other._digest
         self.on_taken()

@@ -1,10 +1,10 @@
-"""Who may do what: the rules of each user, as text. A part of the state, so that every node agrees at once.
+"""The ACL rules of each user, as text. They are replicated state, so a change takes effect on all nodes.
 
-The text is what ACL LIST shows behind the name. What it means is for the nodes to know (node/acl/rules): a
-newer version may know more commands, and the state does not depend on that.
+The text is what ACL LIST shows after the name. Each node interprets it (node/acl/rules), so the state does not depend
+on which commands a version knows.
 
-Guarantees: passwords are here only as digests.
-Leaves to the caller: that a text is one of rules.
+Guarantees: passwords are stored only as hashes.
+Leaves to the caller: validating the rules.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ import google_crc32c
 from kvservice.state_machine.tables.registry import Form, Record, register
 
 Rules = dict[bytes, bytes]
-"""By the name of the user."""
+"""Rules by user name."""
 
 
 def fingerprint(rules: Rules) -> bytes:
-    """Return a short text that only the same users with the same rules have."""
+    """Return a hash of all users and their rules."""
     return sha256(b"".join(b"%b %b\n" % each for each in sorted(rules.items()))).hexdigest().encode()
 
 
@@ -36,10 +36,11 @@ class UserTable:
         self.loaded = b""
         """Fingerprint of the users that were last loaded from a file."""
         self.on_use: Callable[[], None] = lambda: None
-        """Told when any have changed."""
+        """Called when a user has changed."""
 
     def replace(self, name: bytes, before: bytes, rules: bytes) -> bool:
-        """Give a user other rules, none to remove it, if it still has those from before; tell whether it had."""
+        """Replace a user's rules if they still equal ``before``; return whether they did. Empty rules delete the
+        user."""
         if self.rules.get(name, b"") != before:
             return False
         if rules:
@@ -51,14 +52,14 @@ class UserTable:
         return True
 
     def replace_all(self, rules: Rules) -> None:
-        """Hold the users of a file, and no others."""
+        """Replace all users with those of an ACL file."""
         self.rules, self.loaded = rules, fingerprint(rules)
         self.revision += 1
         self.on_use()
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         return sum([int(google_crc32c.value(repr(record).encode())) for record in self.records()])
 
     def records(self) -> list[Record]:
@@ -78,7 +79,7 @@ class UserTable:
         self.on_use()
 
     def take(self, other: UserTable) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self.rules, self.revision, self.loaded = other.rules, other.revision, other.loaded
         self.on_use()
 

@@ -1,18 +1,18 @@
-"""Versions of keys: part of the replicated state, and kept only for keys whose version somebody has asked for.
+"""Key versions, as replicated state. Only keys whose version a client has asked for have one.
 
-A key gets a version when it is asked for one, and loses it with its next change. The next version that it gets is
-greater than every version that any key had before. So a version says whether a key has changed, but not when.
+A key gets a version on request and loses it with its next change. Its next version is greater than every earlier
+version of any key. A version therefore shows whether a key has changed, but not when.
 
-A version is at least the log's time in microseconds. A cluster that was restored from a backup therefore does not give
-out the numbers that the old cluster gave out after the backup.
+A version is at least the log's time in microseconds. A cluster restored from a backup therefore does not reuse the
+numbers that the old cluster issued after the backup.
 
-Removing a key whose deadline has passed changes nothing here, because nodes do that at different times. Instead the
-caller looks whether the key is there, and a key that comes back is a change like any other.
+Removing an expired key changes nothing here, because nodes do that at different times. Instead the caller checks
+whether the key exists, and creating it again is an ordinary change.
 
-Guarantees: forgetting a version is always safe: comparisons with it fail, and the key gets a greater one. A version is
-kept for ``KEPT_MS`` after it was last read, within ``BYTES_MAX``; beyond that bound the longest unread goes first.
-Leaves to the caller: looking whether a key is there (commands/internal/versions); ``forget_old`` with every entry
-(state_machine/machine); what has changed on a fork (state_machine/noting_fork).
+Guarantees: dropping a version is always safe: comparisons with it fail, and the key gets a greater one. A version is
+kept for ``KEPT_MS`` after its last read. Beyond ``BYTES_MAX``, the least recently read is dropped first.
+Leaves to the caller: checking whether a key exists (commands/internal/versions); calling ``forget_old`` for every entry
+(state_machine/machine); tracking changes on a fork (state_machine/noting_fork).
 Reference: etcd's ``mod_revision``.
 """
 
@@ -34,13 +34,13 @@ if TYPE_CHECKING:
 BYTES_MAX: Final = 16 * 1024 * 1024
 """About 50,000 keys."""
 KEY_BYTES: Final = 300
-"""What a version costs besides the text of its key."""
+"""The size of a version without its key."""
 KEPT_MS: Final = 24 * 3_600_000
-"""While any version is kept, every write looks its key up here. So versions that nobody reads do not stay for ever."""
+"""While any version exists, every write looks up its key here. So versions that are not read must expire."""
 RENEWED_MS: Final = 10 * 60_000
-"""A read tells the log that a version is still in use only if the log was last told so longer ago than this."""
+"""A read logs that a version is still in use at most this often."""
 FORGOTTEN_MAX: Final = 200
-"""So many old versions are forgotten with one entry, which takes under a millisecond."""
+"""Old versions dropped per entry, which takes under a millisecond."""
 NEVER_MS: Final = 1 << 62
 
 
@@ -51,11 +51,11 @@ class Noted(NamedTuple):
     key: bytes
     version: int
     noted_ms: int
-    """When the log was last told that somebody reads it."""
+    """When a read of the version was last logged."""
 
     @property
     def digest(self) -> int:
-        """A number that differs when any field differs."""
+        """A checksum of all fields."""
         return int(google_crc32c.value(b"%d %b %d %d" % self))
 
 
@@ -66,7 +66,7 @@ class _OfDatabase:
 
     def __init__(self) -> None:
         self.keys: OrderedDict[bytes, Noted] = OrderedDict()
-        """The longest unread comes first."""
+        """Least recently read first."""
         self.bytes_used = self.digest = 0
 
 
@@ -75,15 +75,15 @@ class VersionTable:
 
     def __init__(self) -> None:
         self._databases: dict[int, _OfDatabase] = {}
-        """Only those that have a version."""
+        """Only the databases in which some key has a version."""
         self._last = 0
         """The greatest version so far."""
         self.due_ms = NEVER_MS
         """Before this time ``forget_old`` has nothing to do."""
         self.interest = Interest(())
-        """The keys that have a version: compiled code tells of no others."""
+        """The keys that have a version. Compiled code does not report changes of other keys."""
         self.on_use: Callable[[], None] = lambda: None
-        """Told when ``is_needed`` or ``interest`` may have changed."""
+        """Called when ``is_needed`` or ``interest`` may have changed."""
 
     def __len__(self) -> int:
         return sum([len(each.keys) for each in self._databases.values()])
@@ -106,7 +106,7 @@ class VersionTable:
     # -- giving and forgetting ----------------------------------------------------------------------------------------
 
     def give(self, index: int, key: bytes, stamp_ms: int) -> int:
-        """Return the version of a key that is there, a new one if it has none, and keep it from now on."""
+        """Return the version of an existing key, issuing one if necessary, and mark it as just read."""
         known = self.keys_in(index).get(key)
         if known is None:
             version = self._last = max(self._last + 1, stamp_ms * 1000)
@@ -119,7 +119,7 @@ class VersionTable:
         return version
 
     def forget_old(self, stamp_ms: int) -> None:
-        """Forget some of the versions that nobody has read for long."""
+        """Drop a bounded number of versions that have long been unread."""
         for _ in range(FORGOTTEN_MAX):
             if not self._databases:
                 self.due_ms = NEVER_MS
@@ -131,7 +131,7 @@ class VersionTable:
             self._drop(oldest)
 
     def forget_all(self) -> None:
-        """Forget every version. Those to come are still greater."""
+        """Drop all versions. Future versions are still greater."""
         self._databases = {}
         self._databases_changed()
 
@@ -163,10 +163,10 @@ class VersionTable:
             del self._databases[noted.db]
             self._databases_changed()
 
-    # -- what databases tell ------------------------------------------------------------------------------------------
+    # -- called by the databases --------------------------------------------------------------------------------------
 
     def save_before(self, slot: int) -> None:
-        """Do nothing: the table is a saver only because databases tell of changes while they have one."""
+        """Do nothing. The table acts as a saver only because a database reports changes only while it has one."""
 
     def changed(self, index: int, key: bytes) -> None:
         """Forget the version of a key that changes; hot."""
@@ -187,11 +187,11 @@ class VersionTable:
         self.emptied(left)
         self.emptied(right)
 
-    # -- as a part of the state ---------------------------------------------------------------------------------------
+    # -- snapshots and digest -----------------------------------------------------------------------------------------
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         return self._last + sum([each.digest for each in self._databases.values()])
 
     def records(self) -> Iterable[Record]:
@@ -214,13 +214,13 @@ class VersionTable:
                 raise ValueError("no version of a key")
 
     def take(self, other: VersionTable) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self._databases, self._last, self.due_ms = other._databases, other._last, other.due_ms
         self._databases_changed()
 
 
 def _due_ms(noted: Noted) -> int:
-    # The last read may have come up to RENEWED_MS after the one that the log was told of.
+    # The last read may have come up to RENEWED_MS after the last logged one.
     return noted.noted_ms + RENEWED_MS + KEPT_MS
 
 

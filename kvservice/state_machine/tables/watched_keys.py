@@ -1,15 +1,14 @@
-"""Keys that callers watch until their EXEC: part of the replicated state, so that a failover forgets none.
+"""The keys of Redis WATCH. They are replicated state, so a watch survives a failover.
 
-States of a watch: whole → broken, by the first change of one of its keys → forgotten, by EXEC, or when its caller needs
-it no more. Its name says which node has it, and since which start, so that what a node left behind is forgotten
-together.
+A watch is intact until one of its keys changes, and broken from then on. It is removed by EXEC, or when its client no
+longer needs it. Its name identifies the client's node and that node's incarnation (one start of its process), so that
+everything a dead process left behind can be removed together.
 
-Databases tell of changes only while a watch is whole (``Database.watches``). Removing a key whose deadline has passed
-is no change: nodes do that at different times. Instead EXEC looks whether a key that was there when it was watched
-still is.
+Databases report changes only while some watch is intact (``Database.watches``). Removing an expired key is not a
+change, because nodes do that at different times. Instead EXEC checks that a key which existed at WATCH still exists.
 
-Guarantees: a watch that is not known counts as broken, so forgetting one is always safe. Bounded by ``BYTES_MAX``.
-Leaves to the caller: telling whether keys are there; names that are new.
+Guarantees: an unknown watch counts as broken, so removing one is always safe. Bounded by ``BYTES_MAX``.
+Leaves to the caller: choosing a unique name for each watch.
 Reference: Redis ``multi.c``, ``touchWatchedKey`` and ``isWatchedKeyExpired``.
 """
 
@@ -28,24 +27,24 @@ if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
 
 BYTES_MAX: Final = 16 * 1024 * 1024
-"""About 50,000 keys of all callers together."""
+"""About 50,000 keys across all clients."""
 KEY_BYTES: Final = 300
-"""What a watched key costs besides its text, twice in a dict and once in a list."""
+"""The overhead of a watched key: two dict entries and one list item."""
 SEPARATOR: Final = b"/"
-"""Stands between the parts of a name: node, number of its start, number of the watch."""
+"""Separates the parts of a name: node, incarnation number, watch number."""
 
 Place = tuple[int, bytes]
 """Database and key."""
 
 
 class Watch:
-    """The keys of one caller."""
+    """The watched keys of one client."""
 
     __slots__ = ("is_broken", "keys")
 
     def __init__(self) -> None:
         self.keys: dict[Place, bool] = {}
-        """Whether each was there when it was watched; empty once the watch is broken."""
+        """Whether each key existed at WATCH; empty once the watch is broken."""
         self.is_broken = False
 
 
@@ -55,11 +54,11 @@ class WatchTable:
     def __init__(self) -> None:
         self._watches: dict[bytes, Watch] = {}
         self._names: dict[bytes, list[tuple[int, bytes]]] = {}
-        """Whole watches by key: the database and the name of each."""
+        """The intact watches by key, each as database and name."""
         self.interest = Interest((self._names,))
         self.bytes_used = 0
         self.on_use: Callable[[], None] = lambda: None
-        """Told when ``is_needed`` has changed."""
+        """Called when ``is_needed`` has changed."""
 
     def __len__(self) -> int:
         return len(self._watches)
@@ -69,16 +68,16 @@ class WatchTable:
 
     @property
     def is_needed(self) -> bool:
-        """Whether changes of keys matter to anybody."""
+        """Whether any watch is intact, so that key changes must be reported."""
         return bool(self._names)
 
     def save_before(self, slot: int) -> None:
-        """Do nothing: watches stand in the place of a saver only so that databases look for listeners once."""
+        """Do nothing. The table acts as a saver only so that a write needs one check for all listeners."""
 
     # -- watching -----------------------------------------------------------------------------------------------------
 
     def watch(self, name: bytes, db: Database, keys: Sequence[bytes]) -> None:
-        """Add keys to a watch, which begins if it is new. Raise Overloaded."""
+        """Add keys to a watch, and create the watch if it is new. Raise Overloaded."""
         if self.bytes_used + sum(map(len, keys)) + KEY_BYTES * (len(keys) + 1) > BYTES_MAX:
             raise Overloaded("too many keys are watched in the cluster")
         was_needed = self.is_needed
@@ -96,33 +95,33 @@ class WatchTable:
             self.on_use()
 
     def end(self, name: bytes, databases: Sequence[Database]) -> bool:
-        """Forget a watch; tell whether it was whole."""
+        """Remove a watch; return whether it was intact."""
         watch = self._watches.get(name)
         if watch is None:
             return False
-        is_whole = not watch.is_broken and all(
+        is_intact = not watch.is_broken and all(
             databases[index].get(key) is not None for (index, key), was_there in watch.keys.items() if was_there
         )
         self._forget([name])
-        return is_whole
+        return is_intact
 
     def forget(self, names: Iterable[bytes]) -> None:
-        """Forget some watches, of which some may be forgotten already."""
+        """Remove watches, ignoring unknown names."""
         self._forget([name for name in names if name in self._watches])
 
     def forget_others(self, start: bytes, kept: bytes) -> None:
-        """Forget the watches whose names begin with ``start``, but for those that begin with ``kept``, if it is set."""
+        """Remove the watches whose names start with ``start``, except those that start with a non-empty ``kept``."""
         self._forget(self._others(start, kept))
 
     def has_others(self, start: bytes, kept: bytes) -> bool:
-        """Tell whether ``forget_others`` would forget any."""
+        """Return whether ``forget_others`` would forget any."""
         return bool(self._others(start, kept))
 
     def _others(self, start: bytes, kept: bytes) -> list[bytes]:
         return [name for name in self._watches if name.startswith(start) and not (kept and name.startswith(kept))]
 
     def nodes(self) -> set[bytes]:
-        """Return the names of the nodes that have watches, each with the separator behind it."""
+        """Return the names of the nodes that have watches, each followed by the separator."""
         return {name[: name.index(SEPARATOR) + 1] for name in self._watches}
 
     def _forget(self, names: Iterable[bytes]) -> None:
@@ -144,10 +143,10 @@ class WatchTable:
             self.bytes_used -= KEY_BYTES + len(key)
         watch.keys = {}
 
-    # -- what databases tell ------------------------------------------------------------------------------------------
+    # -- called by the databases --------------------------------------------------------------------------------------
 
     def changed(self, index: int, key: bytes) -> None:
-        """Break the watches of a key that is there and changes, or comes to be."""
+        """Break the watches of a key that is created or changed."""
         names = self._names.get(key)
         if names is None:
             return
@@ -159,7 +158,7 @@ class WatchTable:
             self.on_use()
 
     def expired_removed(self, index: int, key: bytes) -> None:
-        """Do nothing: EXEC looks whether a key is still there."""
+        """Do nothing: EXEC checks whether the key still exists."""
 
     def emptied(self, db: Database) -> None:
         """Break the watches of all keys that a database has."""
@@ -168,17 +167,17 @@ class WatchTable:
                 self.changed(db.index, key)
 
     def swapped(self, left: Database, right: Database) -> None:
-        """Break the watches of keys that one of two databases has, whose keys are about to be exchanged."""
+        """Break the watches of keys that exist in either database, before SWAPDB exchanges them."""
         for key in list(self._names):
             if not (left.get(key) is None and right.get(key) is None):
                 self.changed(left.index, key)
                 self.changed(right.index, key)
 
-    # -- as a part of the state ---------------------------------------------------------------------------------------
+    # -- snapshots and digest -----------------------------------------------------------------------------------------
 
     @property
     def digest(self) -> int:
-        """A number that differs when the content differs."""
+        """A checksum of the table's content."""
         return sum(google_crc32c.value(repr(record).encode()) for record in self.records())
 
     def records(self) -> list[Record]:
@@ -207,7 +206,7 @@ class WatchTable:
                     raise ValueError("no watched key")
 
     def take(self, other: WatchTable) -> None:
-        """Hold what another table holds."""
+        """Replace the content with that of another table."""
         self._watches, self._names, self.bytes_used = other._watches, other._names, other.bytes_used
         self.interest = other.interest
         self.on_use()

@@ -10,7 +10,7 @@ from kvservice.commands.internal.key_ranges import DELETE_RANGE, first_live
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.key_order import HEAP_KEYS, KeyOrder, OrderInMaking
+from kvservice.keyspace.key_order import PARTITION_KEYS, KeyOrder, OrderInMaking
 from kvservice.keyspace.lazy_free import free_slice, has_waste
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.node.commands.registry import TABLE
@@ -117,9 +117,9 @@ def test_no_slice_has_to_sort_very_many_keys_however_these_are_spread() -> None:
         db.set(b"{tag}%d" % number if number % 2 else b"%d" % int(chance.paretovariate(0.1) * 1000), 1)
     db.in_order()
     assert isinstance(db.order, OrderInMaking)
-    while db.order._parts or not db.order._heaps:
+    while db.order._listed or not db.order._partitions:
         db.in_order(100)
-    assert max(map(len, db.order._heaps)) < 8 * HEAP_KEYS
+    assert max(map(len, db.order._partitions)) < 8 * PARTITION_KEYS
     db.in_order(1_000_000)
     check(db)
 
