@@ -85,13 +85,13 @@ class LeasedNode(Node):
         Call this before ``receive`` gets messages from that incarnation of the peer. Return True if the peer does not
         honour this node's leases and that was not known yet.
         """
-        is_news = self._promises.get(peer) != promised_ms
+        is_new = self._promises.get(peer) != promised_ms
         self._promises[peer] = promised_ms
         if self._is_honoured_by((peer,)):
             return False
         # Drop the lease until ``_advance`` has checked whether this peer is a voter.
         self._lease_end_ms = 0
-        return is_news
+        return is_new
 
     def _is_honoured_by(self, voters: tuple[str, ...]) -> bool:
         """Return whether all these voters, apart from this node, honour this node's lease."""

@@ -45,12 +45,12 @@ class LogTime:
         "last_ms",
     )
 
-    def __init__(self, wall_clock_ms: Clock, steady_clock_ms: Clock, last_ms: int = 0) -> None:
+    def __init__(self, wall_clock_ms: Clock, monotonic_clock_ms: Clock, last_ms: int = 0) -> None:
         self._wall_ms = wall_clock_ms
-        self._monotonic_ms = steady_clock_ms
+        self._monotonic_ms = monotonic_clock_ms
         self.last_ms = last_ms
         """The latest known timestamp."""
-        monotonic_ms = steady_clock_ms()
+        monotonic_ms = monotonic_clock_ms()
         self._base = last_ms, monotonic_ms
         """A pair of log time and monotonic time from around the last timestamp; the starting point of rule 2."""
         self._offset_ms = wall_clock_ms() - monotonic_ms

@@ -100,7 +100,7 @@ class Node:
         transport: Transport | None = None,
         *,
         wall_clock_ms: Callable[[], int],
-        steady_clock_ms: Callable[[], int],
+        monotonic_clock_ms: Callable[[], int],
         reader: EntryReader | None = None,
         crash_point: CrashPoint = no_crash,
         last_stamp_ms: int = 0,
@@ -111,13 +111,13 @@ class Node:
         on_damage: Callable[[StorageError], None] = lambda _error: None,
         on_failed: Callable[[StorageError], None] = lambda _error: None,
     ) -> None:
-        # steady_clock_ms: a monotonic clock that keeps running during suspend. last_stamp_ms: the latest timestamp in
+        # monotonic_clock_ms: a clock that keeps running during suspend. last_stamp_ms: the latest timestamp in
         # the log, which may be ahead of the state machine and of the wall clock. soon: schedules a callback after
         # pending sends. on_damage: old entries are unreadable, so a peer needs a snapshot of the current state.
         # on_failed: committed entries are unreadable, and the node has stopped.
         reader = reader if reader is not None else InlineReader(storage)
         self._wall_clock_ms = wall_clock_ms
-        self.log_time = LogTime(wall_clock_ms, steady_clock_ms, max(machine.stamp_ms, last_stamp_ms))
+        self.log_time = LogTime(wall_clock_ms, monotonic_clock_ms, max(machine.stamp_ms, last_stamp_ms))
         self.raft = raft
         self.machine = machine
         self.transport = transport if transport is not None else NoPeers()

@@ -4,9 +4,9 @@ States: dialing → open → waiting (20 ms, doubled up to 1 s, jittered) → di
 
 Guarantees: `send` never blocks. Messages sent in one event-loop turn travel in one request, and those sent while a
 request is being written travel in the next. The queue is bounded in messages and bytes; what does not fit is dropped
-and counted. If the configured address fails, it is tried in turn with the address that the peer advertises (``said``).
-Each broken or refused stream is reported once, in the next event-loop turn. While the stream is closed the last few
-messages are kept, so that a vote request sent during the connect is not lost.
+and counted. If the configured address fails, it is tried in turn with the address that the peer advertises
+(``advertised``). Each broken or refused stream is reported once, in the next event-loop turn. While the stream is
+closed the last few messages are kept, so that a vote request sent during the connect is not lost.
 Leaves to the caller: resending lost messages (the Raft core does), and running `run` in a task.
 
 Between two processes on two cores, kill -9 of a peer is reported after 5 ms at the median, and connecting and greeting
@@ -86,7 +86,7 @@ class PeerLink:
         self.peer = peer
         self.address = address
         """The peer's address according to the configuration, or to the creator of this link."""
-        self.said = ""
+        self.advertised = ""
         """The address that the peer advertises, if known."""
         self.target = address
         """The address in use, or being tried."""
@@ -220,7 +220,7 @@ class PeerLink:
             except LinkBroken as error:
                 self.problem = str(error)
                 if self._connects == connects:
-                    self.target = self.said if self.said and self.target == self.address else self.address
+                    self.target = self.advertised if self.advertised and self.target == self.address else self.address
             if self._is_draining:
                 return
             self._on_failed(self, self._connects > connects)

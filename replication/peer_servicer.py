@@ -104,13 +104,13 @@ class PeerServicer:
         join: Callable[[raft_pb2.JoinRequest], Awaitable[raft_pb2.JoinResponse]],
         find: Callable[[str], Awaitable[Mapping[str, int]]] = _nobody_answers,
         on_greeted: Callable[[Introduction], None] = lambda _introduction: None,
-        on_unheard: Callable[[str], None] = lambda _sender: None,
+        on_stream_ended: Callable[[str], None] = lambda _sender: None,
         on_defect: Callable[[BaseException], None] | None = None,
         on_refused: Callable[[str, str, str], None] = lambda _name, _address, _text: None,
         secret: ClusterSecret | None = None,
     ) -> None:
         # find: returns the incarnation of each process that answers at a peer's known addresses, by address.
-        # on_greeted: called when an Exchange stream begins. on_unheard: called when one ends without a successor.
+        # on_greeted: called when an Exchange stream begins. on_stream_ended: called when one ends without a successor.
         # on_defect: called with an unexpected exception of the listener; by default the event loop's handler gets it.
         # on_refused: called with a refused caller's claimed name, its address and the reason.
         self._identity = identity
@@ -118,7 +118,7 @@ class PeerServicer:
         self._join = join
         self._find = find
         self._on_greeted = on_greeted
-        self._on_unheard = on_unheard
+        self._on_stream_ended = on_stream_ended
         self._on_defect = on_defect or _report
         self._on_refused = on_refused
         self._secret = secret
@@ -141,7 +141,7 @@ class PeerServicer:
         """How many peers have an open stream of messages to this node."""
         return len(self._inbound)
 
-    def hears(self, peer: str) -> bool:
+    def has_stream_from(self, peer: str) -> bool:
         """Return whether a peer has an open stream to this node."""
         return peer in self._inbound
 
@@ -196,7 +196,7 @@ class PeerServicer:
                 del self._inbound[sender]
                 if not self._is_stopping:
                     self._guarded(attached.listener.peer_lost, sender)
-                    self._on_unheard(sender)
+                    self._on_stream_ended(sender)
 
     async def _receive_until_end(self, context: RawContext, attached: Attached, peer: Introduction) -> None:
         read, receive = context.read, attached.listener.receive

@@ -8,7 +8,7 @@ stream to this node is open, since the peer is evidently alive.
 A member is dialed at its configured address, unless `moves` redirects it. If that fails and the member has greeted, its
 advertised address is tried too. A node that greets but is in no known configuration, such as a leader whose
 configuration has not arrived yet, is dialed at its advertised address for as long as its stream is open.
-Leaves to the caller: reporting the inbound streams (`greeted`, `unheard`, `hears`), what is sent, and calling `stop`.
+Leaves to the caller: reporting inbound streams (`greeted`, `stream_ended`, `has_stream_from`), and calling `stop`.
 """
 
 from __future__ import annotations
@@ -73,10 +73,10 @@ class Peers:
         dialer: Dialer,
         snapshots: SnapshotSender,
         *,
-        hears: Callable[[str], bool] = lambda _peer: False,
+        has_stream_from: Callable[[str], bool] = lambda _peer: False,
         on_event: Callable[[PeerEvent, str, str], None] = lambda _event, _peer, _text: None,
     ) -> None:
-        # hears: whether a peer has an open stream to this node. on_event: called with event, peer and reason.
+        # has_stream_from: whether a peer has an open stream to this node. on_event: called with event, peer and reason.
         self.introductions: dict[str, Introduction] = {}
         """The last greeting of each peer. Bound: the members, and other nodes that greeted."""
         self.moves: Mapping[tuple[str, str], str] = {}
@@ -84,7 +84,7 @@ class Peers:
         self._identity = identity
         self._dialer = dialer
         self._snapshots = snapshots
-        self._hears = hears
+        self._has_stream_from = has_stream_from
         self._on_event = on_event
         self._listener: PeersListener | None = None
         self._links: dict[str, PeerLink] = {}
@@ -94,7 +94,7 @@ class Peers:
         self._transfers: dict[str, asyncio.Task[None]] = {}
         self._bytes_sent = self._messages_sent = 0
         """The totals of links that have ended."""
-        self._said: dict[str, list[str]] = {}
+        self._logged_reasons: dict[str, list[str]] = {}
         """The logged reasons why each peer was unreachable, one per address tried."""
         self._forward_seconds = dialer.options.greeting_seconds
         """How long the next Forward stream may take to open."""
@@ -156,12 +156,12 @@ class Peers:
         self.introductions[peer] = introduction
         link = self._links.get(peer)
         if link is not None:
-            link.said = introduction.peer_address
+            link.advertised = introduction.peer_address
             link.redial_now()
         elif introduction.peer_address and not introduction.in_return and len(self._links) < 2 * MEMBERS_MAX:
             self._dial(peer, introduction.peer_address, in_return=True)
 
-    def unheard(self, peer: str) -> None:
+    def stream_ended(self, peer: str) -> None:
         """Record that a peer's stream to this node has ended without a successor."""
         link = self._links.get(peer)
         if link is not None and link.in_return:
@@ -336,7 +336,7 @@ class Peers:
             on_greeted=self._link_opened,
         )
         if (introduction := self.introductions.get(peer)) is not None:
-            link.said = introduction.peer_address
+            link.advertised = introduction.peer_address
         task = self._tasks[link] = asyncio.get_running_loop().create_task(link.run(), name=f"peer-{peer}")
         task.add_done_callback(_raise_defect)
         task.add_done_callback(lambda _task, link=link: self._link_ended(link))  # type: ignore[misc]
@@ -349,7 +349,7 @@ class Peers:
     def _end(self, peer: str) -> None:
         """Drain a link, and cancel it when that takes too long."""
         link = self._links.pop(peer)
-        self._said.pop(peer, None)
+        self._logged_reasons.pop(peer, None)
         if (transfer := self._transfers.pop(peer, None)) is not None:
             transfer.cancel()
         if peer not in self._members:
@@ -366,14 +366,14 @@ class Peers:
 
     def _link_opened(self, introduction: Introduction) -> None:
         self.introductions[introduction.name] = introduction
-        self._said.pop(introduction.name, None)
+        self._logged_reasons.pop(introduction.name, None)
         self._on_event(PeerEvent.CONNECTED, introduction.name, introduction.peer_address)
 
     def _link_lost(self, link: PeerLink, was_open: bool) -> None:
         peer = link.peer
         if self._links.get(peer) is not link:
             return  # it is being drained
-        if (was_open or not self._hears(peer)) and self._listener is not None:
+        if (was_open or not self._has_stream_from(peer)) and self._listener is not None:
             self._listener.peer_lost(peer)
 
     def _link_failed(self, link: PeerLink, was_open: bool) -> None:
@@ -382,7 +382,7 @@ class Peers:
             return
         if was_open:
             self._on_event(PeerEvent.LOST, peer, reason)
-        elif reason not in (said := self._said.setdefault(peer, [])):
+        elif reason not in (said := self._logged_reasons.setdefault(peer, [])):
             said[:] = [*said[-REASONS_MAX + 1 :], reason]
             self._on_event(PeerEvent.UNREACHABLE, peer, reason)
 

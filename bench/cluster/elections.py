@@ -122,7 +122,7 @@ class Trial:
 def in_no_hurry() -> Iterator[None]:
     """Have silence be no reason for a hurry."""
     with (
-        patch.object(candidate, "HURRIED_ELECTIONS_MAX", 0),
+        patch.object(candidate, "QUICK_ELECTIONS_MAX", 0),
         patch.object(follower, "is_leader_missed", lambda _raft: False),
     ):
         yield

@@ -1,6 +1,6 @@
 """The addresses that a node advertises, and how the leader updates the configuration when a member has moved.
 
-Once a second the leader checks for these cases (``Movers.look``):
+Once a second the leader checks for these cases (``AddressUpdater.check``):
 
 A. Its own address differs from the one in the configuration. It proposes the new address.
 B. It reaches a member at an address other than the configured one (replication/peers tries both). The member has
@@ -73,7 +73,7 @@ def can_be_dialed(peer_address: str) -> bool:
         return False
 
 
-class Movers:
+class AddressUpdater:
     """Updates the configured addresses of members that have moved."""
 
     def __init__(self, members: Members, reached: Callable[[], Mapping[str, str]]) -> None:
@@ -81,7 +81,7 @@ class Movers:
         self._members = members
         self._reached = reached
 
-    def look(self, node: Node) -> None:
+    def check(self, node: Node) -> None:
         """Propose one address change, if this node is the leader and a member has moved."""
         members = self._members
         if not node.is_leader or len(members.configuration.members) < 2:

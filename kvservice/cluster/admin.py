@@ -187,7 +187,7 @@ class Administration:
                 raise ChangeRefused(f"{other} is at {address}: remove it first, or name another address")
         present = members.configuration.addresses.get(name)
         # An address that the member advertises itself is no typo. This is how a host name replaces an IP address.
-        if present is None or address == members.said_by(name):
+        if present is None or address == members.announced_by(name):
             return
         if name == members.name or self._is_active(node, name):
             raise ChangeRefused(

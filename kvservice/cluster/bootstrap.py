@@ -206,7 +206,7 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
         answers.update(asked)
         cluster_meta = decide(newcomer, first, answers, waited_seconds=loop.time() - began)
         if cluster_meta is not None:
-            await _refuse_twin(asker, newcomer, first, cluster_meta.configuration)
+            await _refuse_duplicate(asker, newcomer, first, cluster_meta.configuration)
             return cluster_meta
         if loop.time() - reminded >= REMIND_SECONDS:
             reminded = loop.time()
@@ -215,7 +215,7 @@ async def bootstrap(newcomer: Newcomer, first: Configuration, asker: Asker) -> C
         await asyncio.sleep(POLL_SECONDS)
 
 
-async def _refuse_twin(asker: Asker, newcomer: Newcomer, *configurations: Configuration) -> None:
+async def _refuse_duplicate(asker: Asker, newcomer: Newcomer, *configurations: Configuration) -> None:
     """Raise BootstrapRefused if another node of this name answers at its address: one member would vote twice."""
     places = (configuration.addresses.get(newcomer.name, "") for configuration in configurations)
     for address in dict.fromkeys(filter(None, places)):

@@ -9,7 +9,7 @@ Nodes send each other a `Status` with each digest. It also coordinates repairs (
 Guarantees: containment is durable before it takes effect. A restart does not end it; only matching digests do. A node
 claims to have acknowledged no write since the digests last matched only if that is certain: after a kill, every entry
 in its log counts as acknowledged.
-Leaves to the caller: transporting digests, calling ``look`` once a second and ``hand_over`` on ticks. There is no
+Leaves to the caller: transporting digests, calling ``check`` once a second and ``hand_over`` on ticks. There is no
 clock, socket or event loop here, so the simulator runs this code unchanged.
 """
 
@@ -39,11 +39,11 @@ from replication.wire import StateDigest
 
 NO_DIGEST: Final = StateDigest(0, 0)
 """Sent by a node that has computed no digest since it started or since its state was replaced."""
-SILENT_LOOKS: Final = 5
+SILENT_CHECKS: Final = 5
 """A peer that has sent no digest for this many seconds counts as unresponsive."""
-LEADER_LOOKS: Final = 4
+LEADER_CHECKS: Final = 4
 """Seconds that a node which differs from the leader waits, in case the leader turns out to be the outlier."""
-WAITING_LOOKS: Final = 3
+WAITING_CHECKS: Final = 3
 """Blocked clients that could not be released through the log are disconnected after this many seconds."""
 
 log = Log("cluster")
@@ -85,13 +85,13 @@ class Containment:
         self._files = files
         self._other_refusal = other_refusal
         self._on_failed = on_failed
-        self._looks = 0
+        self._checks = 0
         self._heard_at: dict[str, int] = {}
-        """The value of ``_looks`` when each peer last sent a digest."""
+        """The value of ``_checks`` when each peer last sent a digest."""
         self._changed_at = 0
-        """The value of ``_looks`` when ``standing`` last changed."""
+        """The value of ``_checks`` when ``standing`` last changed."""
         self._contained_at = 0
-        self._index_told = 0
+        self._index_at_check = 0
         """The applied index at the previous check."""
         is_certain = found.answered_no_write and (found.is_contained or found.last_index == node.last_index)
         self._answered_index = 0 if is_certain else node.last_index
@@ -104,17 +104,17 @@ class Containment:
 
     # -- exchanging digests and status ---------------------------------------------------------------------------------
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Compare the peer digests that were ahead of this node, and act on the result. Call once a second."""
         machine = self._replica.machine
-        self._looks += 1
+        self._checks += 1
         # An idle cluster may never reach the next regular checkpoint, so make one at the current index.
-        if machine.index == self._index_told and not machine.is_paused:
+        if machine.index == self._index_at_check and not machine.is_paused:
             machine.digests.mark(machine.index)
-        self._index_told = machine.index
+        self._index_at_check = machine.index
         self._note_answers()
         self._divergence.compare_again()
-        self._judge()
+        self._update_standing()
         if self.status.is_contained:
             self._send_away()
             if not self.status.is_repairing:
@@ -126,26 +126,26 @@ class Containment:
         digest = StateDigest(*newest) if newest is not None else NO_DIGEST
         return digest._replace(containment=msgpack.encode(self.status))
 
-    def heard(self, peer: str, digest: StateDigest) -> None:
+    def digest_received(self, peer: str, digest: StateDigest) -> None:
         """Process the digest and status that a member has sent."""
-        self._heard_at[peer] = self._looks
+        self._heard_at[peer] = self._checks
         try:
             self.statuses[peer] = msgpack.decode(digest.containment, type=Status)
         except (DecodeError, UnicodeDecodeError):
             self.statuses.pop(peer, None)
         self._divergence.heard(peer, digest.covered_index, digest.digest)
-        self._judge()
+        self._update_standing()
 
-    def hears(self, member: str) -> bool:
+    def is_responsive(self, member: str) -> bool:
         """Return whether a member has sent a digest in the last few seconds. Always true of this node."""
         heard_at = self._heard_at.get(member)
-        return member == self.name or (heard_at is not None and self._looks - heard_at <= SILENT_LOOKS)
+        return member == self.name or (heard_at is not None and self._checks - heard_at <= SILENT_CHECKS)
 
     def status_of(self, member: str) -> Status | None:
         """Return a member's status; None if it is unresponsive or its version sends none."""
         if member == self.name:
             return self.status
-        return self.statuses.get(member) if self.hears(member) else None
+        return self.statuses.get(member) if self.is_responsive(member) else None
 
     def is_contained(self, member: str) -> bool:
         """Return whether a member is contained, according to its last status."""
@@ -201,7 +201,7 @@ class Containment:
 
     # -- beginning and ending ------------------------------------------------------------------------------------------
 
-    def _judge(self) -> None:
+    def _update_standing(self) -> None:
         node, is_contained = self._node, self.status.is_contained
         # While the state is being replaced, its digests say nothing about the state that will serve.
         if node.is_stopped or node.is_restoring or self.status.is_repairing:
@@ -213,11 +213,11 @@ class Containment:
             serving_leader = None if leader is None or self.is_contained(leader) else leader
             standing = standing_of(self.name, node.configuration, self._divergence, serving_leader)
         if standing is not self.standing:
-            self.standing, self._changed_at = standing, self._looks
+            self.standing, self._changed_at = standing, self._checks
         if standing is Standing.DIFFERS_FROM_MAJORITY:
             self.contain("it differs from a majority")
         # The digests that would put the leader in the minority may still be on their way, hence the delay.
-        elif standing is Standing.DIFFERS_FROM_LEADER and self._looks - self._changed_at >= LEADER_LOOKS:
+        elif standing is Standing.DIFFERS_FROM_LEADER and self._checks - self._changed_at >= LEADER_CHECKS:
             self.contain("it differs from the leader, and no majority is known to agree")
         # Clear the record first: if the disk fails, the node must not resume serving.
         elif standing is Standing.AGREES and is_contained and self._write(Record()):
@@ -234,7 +234,7 @@ class Containment:
         replica, refusal = self._replica, Diverged()
         log.error(Event.SERVING_STOPPED, reason=reason, index=replica.machine.index)
         self.status = replace(self.status, is_contained=True)
-        self._contained_at = self._looks
+        self._contained_at = self._checks
         self._node.raft.is_contained = True
         # Lock waiters leave their queues by sending commands, so do this before commands are refused.
         replica.lock_calls.end_all(refusal)
@@ -268,7 +268,7 @@ class Containment:
             caller = replica.client.new_session(0)
             caller.waiting.append((1, lambda _replies: None))
             replica.dispatch(caller, [row], [command], perf_counter_ns())
-        is_overdue = self._looks - self._contained_at >= WAITING_LOOKS
+        is_overdue = self._checks - self._contained_at >= WAITING_CHECKS
         for session in [*replica.this_node.sessions.values(), *replica.this_node.held_calls]:
             if (
                 session.subscribed_names

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 log = Log("cluster")
 
 
-class _Patience(NamedTuple):
+class _Timeouts(NamedTuple):
     """Timeouts for probing another process of this node's name."""
 
     answer_seconds: float
@@ -47,8 +47,8 @@ class _Patience(NamedTuple):
     """Further wait if the address accepts connections but does not answer: the process may be paused or very busy."""
 
 
-_AT_OLD_ADDRESS: Final = _Patience(ASK_SECONDS, 30.0)
-_AT_OWN_ADDRESS: Final = _Patience(0.25, 5.0)
+_AT_OLD_ADDRESS: Final = _Timeouts(ASK_SECONDS, 30.0)
+_AT_OWN_ADDRESS: Final = _Timeouts(0.25, 5.0)
 """Short, because it delays every restart at which the address does not lead back to this process, as when the DNS name
 of a new pod still resolves to the old IP address.
 """
@@ -98,17 +98,17 @@ def _address_in(answer: IntroduceResponse, name: str) -> str:
         return ""
 
 
-async def _refuse_other_process(plane: PeerPlane, address: str, patience: _Patience) -> None:
+async def _refuse_other_process(plane: PeerPlane, address: str, timeouts: _Timeouts) -> None:
     """Case A. The address may be another name of this very process."""
     name = plane.identity.name
     try:
-        answer = await plane.peers.ask_member(name, address, patience.answer_seconds)
+        answer = await plane.peers.ask_member(name, address, timeouts.answer_seconds)
     except TimeoutError:
-        if not await _takes_connections(address, patience.answer_seconds):
+        if not await _takes_connections(address, timeouts.answer_seconds):
             return
         missing = f"{name} (a process takes connections at {address}, and does not say who it is)"
-        log.info(Event.CLUSTER_AWAITED, missing=missing, seconds=round(patience.answer_seconds))
-        answer = await _ask(plane, name, address, patience.silent_seconds)
+        log.info(Event.CLUSTER_AWAITED, missing=missing, seconds=round(timeouts.answer_seconds))
+        answer = await _ask(plane, name, address, timeouts.silent_seconds)
     if answer is not None and answer.incarnation != plane.identity.incarnation:
         raise BootstrapRefused(runs_already(name, address))
 

@@ -11,7 +11,7 @@ C. A node stops waiting when it learns that a member does not support the level,
 D. A node that hears from no peer waits for SETTLE_SECONDS.
 
 Guarantees: the level never falls. An entry that only some members could read is never proposed.
-Leaves to the caller: calling ``look`` after a greeting, a leader change or a membership change.
+Leaves to the caller: calling ``check`` after a greeting, a leader change or a membership change.
 """
 
 from __future__ import annotations
@@ -37,22 +37,22 @@ log = Log("cluster")
 class Levels:
     """Watches the feature level on one node, and raises it if the node is the leader."""
 
-    def __init__(self, replica: Replica, said_by: Callable[[str], int], own: int = NEWEST_LEVEL) -> None:
-        # said_by: the level that a peer last announced; 0 if it has not greeted since this node started. own: the
+    def __init__(self, replica: Replica, announced_by: Callable[[str], int], own: int = NEWEST_LEVEL) -> None:
+        # announced_by: the level that a peer last announced; 0 if it has not greeted since this node started. own: the
         # newest level that this node supports.
         self._replica = replica
-        self._said_by = said_by
+        self._announced_by = announced_by
         self._own = own
         self._is_asked = False
         self._seen = OLDEST_LEVEL
 
-    def look(self, node: Node) -> None:
+    def check(self, node: Node) -> None:
         """Raise the level, if this node is the leader and every member supports a higher one."""
         reached = self._replica.machine.tables.level
         if reached != self._seen:
             self._seen = reached
             log.info(Event.FEATURE_LEVEL_REACHED, feature_level=reached)
-        readable = min([self._own, *map(self._said_by, node.raft.peers)])
+        readable = min([self._own, *map(self._announced_by, node.raft.peers)])
         if node.is_leader and not self._is_asked and readable > reached:
             self._is_asked = True
             self._replica.client.ask(0, [raising(readable)], self._answered)
@@ -64,10 +64,10 @@ class Levels:
     async def settle(self, node: Node, scheduler: Scheduler = EVENT_LOOP) -> None:
         """Wait for the newest level, if it can be expected; see the module header."""
         until = scheduler.now() + SETTLE_SECONDS
-        self.look(node)
+        self.check(node)
         while self._replica.machine.level < self._own and not node.is_stopped:
-            levels = list(map(self._said_by, node.raft.peers))
+            levels = list(map(self._announced_by, node.raft.peers))
             if levels and (scheduler.now() >= until or any(0 < level < self._own for level in levels)):
                 return
             await scheduler.sleep(POLL_SECONDS)
-        self.look(node)
+        self.check(node)

@@ -17,7 +17,7 @@ from pathlib import Path
 from time import CLOCK_BOOTTIME, clock_gettime_ns
 from typing import Final, NamedTuple
 
-from kvservice.cluster.addresses import Movers
+from kvservice.cluster.addresses import AddressUpdater
 from kvservice.cluster.admin import furthest_voter
 from kvservice.cluster.bootstrap import BootstrapRefused
 from kvservice.cluster.comparison import Comparison
@@ -115,7 +115,7 @@ class RaftGroup:
         self._is_quarantined = False
         self._is_replacing_snapshot = False
         self._busy_peers = BusyPeers(self._spawn)
-        self._movers = Movers(members, peers.reached)
+        self._address_updater = AddressUpdater(members, peers.reached)
         self._removal = Removal(replica.status, members, lambda: self._spawn(self._ask_whether_removed()))
         self._loader = StateLoader(
             Opening(config, directory, disk),
@@ -125,7 +125,7 @@ class RaftGroup:
             other_refusal=lambda: self._removal.refusal,
             crash_point=crash_point,
         )
-        self._levels = Levels(replica, self._level_said_by)
+        self._levels = Levels(replica, self._level_announced_by)
         peers.identity.cluster_level = lambda: replica.machine.level
         self._on_durable: Callable[[int], None] = lambda _token: None
 
@@ -201,7 +201,7 @@ class RaftGroup:
             self._replica.runner,
             self._peers.peers,
             wall_clock_ms=self._wall_clock_ms,
-            steady_clock_ms=_steady_clock_ms,
+            monotonic_clock_ms=_monotonic_clock_ms,
             reader=self._reader,
             crash_point=self._crash_point,
             last_stamp_ms=opened.end.last_stamp_ms,
@@ -211,7 +211,7 @@ class RaftGroup:
             on_failed=self._on_failed,
         )
         if isinstance(node, LeasedNode):
-            node.lease_clock_ms = _steady_clock_ms
+            node.lease_clock_ms = _monotonic_clock_ms
         self._on_durable = node.durable
         return node
 
@@ -223,7 +223,9 @@ class RaftGroup:
         self._peers.on_useless_snapshot = self._snapshot_useless
         self._peers.attach(node, lambda stream: serve_forward(replica, stream), self._digest_received)
         self._members.is_contained = self._loader.containment.is_contained
-        self._transfers = RepairTransfers(node, self._peers, self._directory, self._disk, self.snapshots, self._tell)
+        self._transfers = RepairTransfers(
+            node, self._peers, self._directory, self._disk, self.snapshots, self._broadcast
+        )
         repair = Repair(
             replica,
             node,
@@ -269,8 +271,8 @@ class RaftGroup:
         if seen != self._leader_seen:
             self._leader_seen = seen
             log.info(Event.LEADER_CHANGED, leader=seen[0] or "", term=seen[1])
-            self._movers.look(node)
-            self._levels.look(node)
+            self._address_updater.check(node)
+            self._levels.check(node)
         for peer in node.raft.overdue_peers():
             self._busy_peers.probe(self._peers.peers.links.get(peer), node.peer_busy)
         self._removal.passed(node, ticks)
@@ -282,8 +284,8 @@ class RaftGroup:
         if self._ticks_to_digest <= 0:
             self._ticks_to_digest = DIGEST_TICKS
             self._exchange_digests()
-            self._movers.look(node)
-            self._levels.look(node)
+            self._address_updater.check(node)
+            self._levels.check(node)
         return self._ticks_to_digest
 
     def _met(self, peer: Introduction) -> None:
@@ -291,21 +293,21 @@ class RaftGroup:
         machine = self._replica.machine
         machine.level_told = max(machine.level_told, peer.cluster_level)
         if self.node is not None:
-            self._levels.look(self.node)
+            self._levels.check(self.node)
 
-    def _level_said_by(self, peer: str) -> int:
+    def _level_announced_by(self, peer: str) -> int:
         introduction = self._peers.peers.introductions.get(peer)
         return introduction.feature_level if introduction is not None else 0
 
     def _exchange_digests(self) -> None:
         """Compare the peer checkpoints that were ahead of this node, act on the result, and broadcast our newest."""
         assert self.repairs is not None
-        self._loader.containment.look()
-        self.repairs.repair.look()
+        self._loader.containment.check()
+        self.repairs.repair.check()
         self._report = self._peers.own_report()
-        self._tell()
+        self._broadcast()
 
-    def _tell(self) -> None:
+    def _broadcast(self) -> None:
         # Send even without a checkpoint: followers receive nothing else from each other (cluster/liveness).
         self._peers.peers.send_digest(self._loader.containment.digest()._replace(report=self._report))
 
@@ -320,11 +322,11 @@ class RaftGroup:
             self._peers.hearing.told(peer, digest.covered_index)
             containment = self._loader.containment
             status = containment.status
-            containment.heard(peer, digest)
+            containment.digest_received(peer, digest)
             if containment.status != status:
                 # Broadcast at once, so that no peer transfers leadership to a node that has just stopped serving.
-                self._tell()
-            self.repairs.repair.look()
+                self._broadcast()
+            self.repairs.repair.check()
             self._peers.on_report(peer, digest.report)
 
     def _configuration_changed(self, configuration: Configuration) -> None:
@@ -405,6 +407,6 @@ class RaftGroup:
             await asyncio.to_thread(wal.close, seal=seal)
 
 
-def _steady_clock_ms() -> int:
+def _monotonic_clock_ms() -> int:
     """Return the milliseconds since boot, including time suspended. This clock cannot be set."""
     return clock_gettime_ns(CLOCK_BOOTTIME) // 1_000_000

@@ -19,7 +19,7 @@ SILENT_SECONDS: Final = 3.0
 """Three missed digests. If TCP is silent too, the stream itself ends after 10 s (PeerOptions)."""
 
 
-class _Told(NamedTuple):
+class _LastDigest(NamedTuple):
     """The index and arrival time of a member's last digest."""
 
     covered_index: int
@@ -33,7 +33,7 @@ class PeerLiveness:
         # has_stream: whether a stream from or to a member is open.
         self._has_stream = has_stream
         self._now_s = now_s
-        self._last_digests: dict[str, _Told] = {}
+        self._last_digests: dict[str, _LastDigest] = {}
         """Bound: members."""
 
     def greeted(self, peer: str) -> None:
@@ -42,7 +42,7 @@ class PeerLiveness:
 
     def told(self, peer: str, covered_index: int) -> None:
         """Record a member's digest of its state at ``covered_index``; 0 if it has no digest yet."""
-        self._last_digests[peer] = _Told(covered_index, self._now_s())
+        self._last_digests[peer] = _LastDigest(covered_index, self._now_s())
 
     def keep(self, members: Collection[str]) -> None:
         """Forget nodes that are no longer members."""

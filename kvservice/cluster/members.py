@@ -82,7 +82,7 @@ class Members:
         known = self.own if name == self.name else self._met.get(name, Addresses(""))
         return known._replace(peer=self.configuration.addresses.get(name) or known.peer)
 
-    def said_by(self, name: str) -> str:
+    def announced_by(self, name: str) -> str:
         """Return the peer address that a member last advertised; "" if there is none."""
         return (self.own if name == self.name else self._met.get(name, Addresses(""))).peer
 

@@ -66,7 +66,7 @@ class Opening(NamedTuple):
     scheduler: Scheduler = EVENT_LOOP
     settings: Settings | None = None
     """Settings of the Raft core; by default they are derived from ``config``."""
-    chance: Callable[[int], int] | None = None
+    random_below: Callable[[int], int] | None = None
     new_storage: Callable[[Wal], Storage] = Storage
 
 
@@ -212,7 +212,7 @@ async def _read_group(opening: Opening, machine: Machine, cluster_meta: ClusterM
         )
     settings = opening.settings or _settings_of(config)
     raft = recovery.new_raft(
-        config.name, end, index, configuration=configuration, settings=settings, chance=opening.chance
+        config.name, end, index, configuration=configuration, settings=settings, random_below=opening.random_below
     )
     return Opened(wal, storage, end, raft, cluster_meta)
 

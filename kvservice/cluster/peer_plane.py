@@ -112,7 +112,7 @@ class PeerPlane:
             join=self._join,
             find=lambda sender: self.peers.find(sender),
             on_greeted=self._greeted,
-            on_unheard=lambda sender: self.peers.unheard(sender),
+            on_stream_ended=lambda sender: self.peers.stream_ended(sender),
             on_refused=self._log_refusal,
             secret=secret,
         )
@@ -124,7 +124,9 @@ class PeerPlane:
             self.dialer,
             on_useless=lambda path, reason: self.on_useless_snapshot(path, reason),
         )
-        self.peers = Peers(self.identity, self.dialer, sender, hears=self.servicer.hears, on_event=self._happened)
+        self.peers = Peers(
+            self.identity, self.dialer, sender, has_stream_from=self.servicer.has_stream_from, on_event=self._happened
+        )
         self.hearing = PeerLiveness(self._has_stream)
 
     # -- life ----------------------------------------------------------------------------------------------------------
@@ -302,7 +304,7 @@ class PeerPlane:
 
     def _has_stream(self, peer: str) -> bool:
         link = self.peers.links.get(peer)
-        return (link is not None and link.is_open) or self.servicer.hears(peer)
+        return (link is not None and link.is_open) or self.servicer.has_stream_from(peer)
 
     # -- what this node asks -------------------------------------------------------------------------------------------
 
@@ -330,12 +332,12 @@ class PeerPlane:
         self._refused.pop(introduction.name, None)
         self._meet(introduction)
         if isinstance(self._node, LeasedNode):
-            self._hear_promise(self._node, introduction)
+            self._note_lease_promise(self._node, introduction)
         self.hearing.greeted(introduction.name)
         self.peers.greeted(introduction)
         self.on_met(introduction)
 
-    def _hear_promise(self, node: LeasedNode, peer: Introduction) -> None:
+    def _note_lease_promise(self, node: LeasedNode, peer: Introduction) -> None:
         """Pass on whether and how long a peer honours read leases. Warn once if that is too short for this node's."""
         if node.promised(peer.name, peer.election_timeout_ms if peer.read_mode == "lease" else 0):
             log.warning(

@@ -11,7 +11,7 @@ digests last matched. Otherwise an operator names the member to trust (``trust``
 
 Guarantees: one node is repaired at a time. An abandoned repair has changed nothing. A repair needs no leader, so it
 also works when every node is contained.
-Leaves to the caller: taking and sending snapshots (`Courier`), and calling ``look`` once a second. This code
+Leaves to the caller: taking and sending snapshots (`RepairTransport`), and calling ``check`` once a second. This code
 waits only through a `Scheduler`, so the simulator runs it unchanged.
 """
 
@@ -22,7 +22,7 @@ from typing import Final, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from kvservice.cluster.containment import SILENT_LOOKS, Containment, Status
+from kvservice.cluster.containment import SILENT_CHECKS, Containment, Status
 from kvservice.cluster.errors import ChangeInProgress, RepairRefused, UnknownMember
 from kvservice.cluster.standing import Standing, agree_since_difference
 from kvservice.cluster.state_loader import StateLoader
@@ -41,16 +41,16 @@ RESEND_SECONDS: Final = 2.0
 """Pause before a snapshot is sent again. By then the receiver has reported whether it still needs one."""
 RESEND_SECONDS_MAX: Final = 60.0
 """The pause doubles: a receiver with a full disk must not keep the source taking snapshots."""
-SETTLE_SECONDS: Final = 2.0 * SILENT_LOOKS
+SETTLE_SECONDS: Final = 2.0 * SILENT_CHECKS
 """For digests to be exchanged and compared."""
 
 log = Log("repair")
 
 
-class Courier(Protocol):
+class RepairTransport(Protocol):
     """The snapshot and network operations that a repair needs."""
 
-    def tell(self) -> None:
+    def broadcast(self) -> None:
         """Broadcast this node's digest and status now."""
 
     async def take_snapshot(self) -> bool:
@@ -68,7 +68,7 @@ class Outcome(NamedTuple):
     """The members that are not known to have the trusted state, and why."""
 
 
-class GivenUp(Exception):  # noqa: N818 - it says what happened
+class RepairAbandoned(Exception):  # noqa: N818 - it says what happened
     """A repair was abandoned before it changed anything. The text gives the reason."""
 
 
@@ -81,7 +81,7 @@ class Repair:
         node: Node,
         loader: StateLoader,
         containment: Containment,
-        courier: Courier,
+        transport: RepairTransport,
         scheduler: Scheduler,
         *,
         spawn: Callable[[Coroutine[None, None, None]], None],
@@ -93,7 +93,7 @@ class Repair:
         self._name = containment.name
         self._loader = loader
         self._containment = containment
-        self._courier = courier
+        self._transport = transport
         self._scheduler = scheduler
         self._spawn = spawn
         self._on_failed = on_failed
@@ -108,11 +108,11 @@ class Repair:
         told = {member: self._containment.status_of(member) for member in self._node.configuration.members}
         return {member: status for member, status in told.items() if status is not None}
 
-    def _say(self, **fields: object) -> None:
+    def _set_status(self, **fields: object) -> None:
         self._containment.status = replace(self._containment.status, **fields)
-        self._courier.tell()
+        self._transport.broadcast()
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Start any work that is due: sending this node's state to a member, or repairing this node."""
         node, containment = self._node, self._containment
         if node.is_stopped or node.is_restoring or not node.is_replayed or containment.status.is_repairing:
@@ -144,7 +144,7 @@ class Repair:
         containment, divergence, voters = self._containment, self._divergence, self._other_voters()
         if self._replica.machine.tables.level < REPAIR_LEVEL:
             return "not every member runs a version that repairs"
-        if silent := [voter for voter in voters if not containment.hears(voter)]:
+        if silent := [voter for voter in voters if not containment.is_responsive(voter)]:
             return f"{silent[0]} does not answer"
         if (
             containment.standing is not Standing.DIFFERS_FROM_MAJORITY
@@ -166,8 +166,8 @@ class Repair:
         pause_seconds = RESEND_SECONDS
         try:
             while is_wanted() and not self._containment.status.is_repairing:
-                if await self._courier.take_snapshot():
-                    await self._courier.send_snapshot(peer)
+                if await self._transport.take_snapshot():
+                    await self._transport.send_snapshot(peer)
                 await self._settle(lambda: not is_wanted(), pause_seconds)
                 pause_seconds = min(2 * pause_seconds, RESEND_SECONDS_MAX)
         finally:
@@ -183,14 +183,14 @@ class Repair:
         """Record that a received snapshot is complete and durable in the repair directory."""
         if self.wants(sender):
             self._received = [snapshot]
-            self._say(wants_state_of="")
+            self._set_status(wants_state_of="")
 
     def _begin(self, source: str, *, is_automatic: bool) -> None:
         self._containment.contain(f"an operator trusts {source}")
         self._containment.remember()
         if not self._node.is_stopped:
             log.warning(Event.REPAIR_STARTED, source=source, automatic=is_automatic)
-            self._say(is_repairing=True)
+            self._set_status(is_repairing=True)
             self._spawn(self._repair(source, is_automatic=is_automatic))
 
     async def _repair(self, source: str, *, is_automatic: bool) -> None:
@@ -199,19 +199,19 @@ class Repair:
         async def until(condition: Callable[[], bool]) -> None:
             while True:
                 if reason := self._reason_to_give_up(source, is_automatic=is_automatic):
-                    raise GivenUp(reason)
+                    raise RepairAbandoned(reason)
                 if condition():
                     return
                 await self._scheduler.sleep(POLL_SECONDS)
 
         try:
             # Save the old state first: it is evidence, and may be the only record of what clients were told.
-            if not await self._courier.take_snapshot():
-                raise GivenUp("this node's own state could not be saved")
+            if not await self._transport.take_snapshot():
+                raise RepairAbandoned("this node's own state could not be saved")
             await self._scheduler.in_thread(loader.repair_files.clear_received)
             # Keep the log from being purged: the entries after the source's snapshot have to be applied again.
             node.keeps_log, self._received = True, []
-            self._say(wants_state_of=source)
+            self._set_status(wants_state_of=source)
             await until(lambda: bool(self._received))
             snapshot = self._received.pop()
             # Catch up with the snapshot before pausing, so that the repair does not move the applied index.
@@ -220,8 +220,8 @@ class Repair:
                 await until(lambda: loader.is_settled or node.has_newer_snapshot)
                 # Reapplying needs this node's log to continue exactly where the received snapshot ends.
                 if node.has_newer_snapshot or node.raft.log.term_of(snapshot.last_index) != snapshot.last_term:
-                    raise GivenUp(f"this node's log does not reach back to the state of {source}")
-            except GivenUp:
+                    raise RepairAbandoned(f"this node's log does not reach back to the state of {source}")
+            except RepairAbandoned:
                 loader.go_on()
                 raise
             # The point of no return: from here on the repair finishes, or a disk error stops the node.
@@ -229,7 +229,7 @@ class Repair:
             self._containment.state_repaired()
             log.warning(Event.REPAIR_FINISHED, source=source, index=snapshot.last_index, kept=str(kept))
             loader.go_on()
-        except GivenUp as reason:
+        except RepairAbandoned as reason:
             log.error(Event.REPAIR_FAILED, source=source, error=str(reason))
             await self._scheduler.sleep(RESEND_SECONDS)
         except StorageError as error:
@@ -237,7 +237,7 @@ class Repair:
             self._on_failed(error)
             return
         node.keeps_log = False
-        self._say(is_repairing=False, wants_state_of="")
+        self._set_status(is_repairing=False, wants_state_of="")
 
     def _reason_to_give_up(self, source: str, *, is_automatic: bool) -> str:
         statuses = self._statuses()
@@ -271,7 +271,7 @@ class Repair:
             return await self._bring_all_to(trusted)
         finally:
             self._is_asked = False
-            self._say(order=None)
+            self._set_status(order=None)
 
     async def _bring_all_to(self, trusted: str) -> Outcome:
         containment, node = self._containment, self._node
@@ -284,7 +284,7 @@ class Repair:
         for member in sorted(others, key=lambda member: member == node.leader_id):
             if self._compare(member, trusted) is not Agreement.DIVERGED or self._unable(member):
                 continue
-            self._say(order=(member, trusted))
+            self._set_status(order=(member, trusted))
             while self._compare(member, trusted) is not Agreement.EQUAL and not self._unable(member):
                 if problem := self._unable(trusted):
                     raise RepairRefused(f"{trusted} {problem}; repaired so far: {', '.join(repaired) or 'none'}")
@@ -294,7 +294,7 @@ class Repair:
         left = {
             member: self._unable(member) or "could not be compared"
             for member in others
-            if self._compare(member, trusted) is not Agreement.EQUAL or not containment.hears(member)
+            if self._compare(member, trusted) is not Agreement.EQUAL or not containment.is_responsive(member)
         }
         await self._settle(lambda: not any(map(containment.is_contained, [trusted, *repaired])))
         return Outcome(repaired, left)
@@ -311,6 +311,6 @@ class Repair:
 
     def _unable(self, member: str) -> str:
         """Return why a member cannot take part in a repair; "" if it can."""
-        if not self._containment.hears(member):
+        if not self._containment.is_responsive(member):
             return "does not answer"
         return "runs a version without repairs" if self._containment.status_of(member) is None else ""

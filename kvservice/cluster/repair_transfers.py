@@ -1,4 +1,4 @@
-"""The `Courier` of a real node (see cluster/repair).
+"""The `RepairTransport` of a real node (see cluster/repair).
 
 Repair snapshots are sent like a leader's (replication/snapshot_stream): checksummed, resumable and rate-limited. They
 arrive in a separate directory, so that a restart does not load one before the repair has decided to install it.
@@ -33,17 +33,17 @@ class RepairTransfers:
         directory: DataDir,
         disk: Disk,
         snapshots: Snapshots,
-        tell: Callable[[], None],
+        broadcast: Callable[[], None],
     ) -> None:
         self._node = node
         self._peers = peers
         self._snapshots = snapshots
-        self._tell = tell
+        self._broadcast = broadcast
         self._sender = SnapshotSender(directory.snapshots, disk, peers.identity, peers.dialer, is_repair=True)
 
-    def tell(self) -> None:
+    def broadcast(self) -> None:
         """Broadcast this node's digest and status now."""
-        self._tell()
+        self._broadcast()
 
     async def take_snapshot(self) -> bool:
         """Snapshot the current state; return whether the snapshot was written."""

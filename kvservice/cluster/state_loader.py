@@ -77,7 +77,7 @@ class StateLoader:
         self._other_refusal = other_refusal
         self._loading = Loading()
         """The error that clients get while a received snapshot is loading."""
-        self._is_writing_charter = False
+        self._is_writing_meta = False
         self._node: Node | None = None
         self._crash_point = crash_point
         self.repair_files = RepairFiles(opening.directory, opening.disk, crash_point)
@@ -113,7 +113,7 @@ class StateLoader:
             await until_durable()
             # The log now records the quarantine, so the metadata no longer has to.
             self._cluster_meta = opened.cluster_meta._replace(is_quarantined=False)
-            await self._write_charter()
+            await self._write_cluster_meta()
         return opened
 
     def attach(self, node: Node, snapshots: SnapshotTaker) -> None:
@@ -158,13 +158,13 @@ class StateLoader:
         self._replica.divergence.keep(configuration.members)
         if self._cluster_meta.latest != configuration:
             self._cluster_meta = self._cluster_meta._replace(latest=configuration)
-            self._spawn(self._write_charter())
+            self._spawn(self._write_cluster_meta())
 
-    async def _write_charter(self) -> None:
+    async def _write_cluster_meta(self) -> None:
         """Write the cluster metadata. If a write is running already, it picks up the newer value afterwards."""
-        if self._is_writing_charter:
+        if self._is_writing_meta:
             return
-        self._is_writing_charter = True
+        self._is_writing_meta = True
         scheduler, directory = self._opening.scheduler, self._opening.directory
         written = None
         try:
@@ -174,7 +174,7 @@ class StateLoader:
         except StorageError as error:
             self._on_failed(error)
         finally:
-            self._is_writing_charter = False
+            self._is_writing_meta = False
 
     # -- received snapshots --------------------------------------------------------------------------------------------
 
@@ -239,22 +239,22 @@ class StateLoader:
         self._snapshots.last_index = snapshot.last_index
         await recovery.free_keys(machine, opening.scheduler)
         # Replay into a separate state machine, so that clients are not notified of these entries a second time.
-        twin = ReloadedMachine(self.new_machine())
-        await recovery.load_file(path, opening.disk, twin.machine, opening.scheduler)
-        twin.loaded()
-        while twin.machine.index < machine.index:
-            found = await self._read(twin.machine.index + 1, machine.index)
+        reloaded = ReloadedMachine(self.new_machine())
+        await recovery.load_file(path, opening.disk, reloaded.machine, opening.scheduler)
+        reloaded.loaded()
+        while reloaded.machine.index < machine.index:
+            found = await self._read(reloaded.machine.index + 1, machine.index)
             # The leader has sent a newer snapshot, which replaces the state anyway.
             if node.has_newer_snapshot:
                 return kept
             if isinstance(found, StorageError):
                 raise found
             for entry in found:
-                twin.note(entry)
-            assert not twin.failure, "the log is read without a hole"
+                reloaded.note(entry)
+            assert not reloaded.failure, "the log is read without a hole"
         self._crash_point("repair-loaded")
-        twin.machine.configuration = machine.configuration
-        machine.replace_by(twin.machine)
+        reloaded.machine.configuration = machine.configuration
+        machine.replace_by(reloaded.machine)
         machine.digests.mark(machine.index)
         self._replica.divergence.state_replaced()
         return kept

@@ -68,11 +68,11 @@ EXIT_FAILURE: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_STORAGE: Final = 3
 DRAIN_POLL_SECONDS: Final = 0.005
-REAP_KEYS: Final = 5000
+LAZY_FREE_KEYS: Final = 5000
 """Keys of a flushed database that are freed in one turn: about 1 ms."""
-REAP_BYTES: Final = 8 * 1024 * 1024
+LAZY_FREE_BYTES: Final = 8 * 1024 * 1024
 """A turn also frees at most this much memory: returning the pages of large values to the system takes a few ms."""
-REAP_SECONDS: Final = 0.004
+LAZY_FREE_SECONDS: Final = 0.004
 
 log = Log("server")
 
@@ -111,8 +111,8 @@ class Server:
         self._is_draining = False
         self._is_announced = False
         self._disk_failure: StorageError | None = None
-        self._reaped_values = LongValues()
-        self._is_reaping = False
+        self._freed_values = LongValues()
+        self._is_freeing = False
         """Whether lazy freeing is in progress."""
         self._has_failed = False
         """Whether a fatal error occurred, after which nothing may be acknowledged, snapshotted or sealed."""
@@ -235,13 +235,13 @@ class Server:
         self.replica.status.refusal = self.group.refusal
         limit = MemoryLimit(self.replica)
         value_limit = ValueLimit(self.config, self.replica)
-        value_limit.look()
+        value_limit.check()
         snapshots = self.group.snapshots
         self.housekeeping.each_tick += [
             snapshots.start_if_due,
             limit.tick,
-            value_limit.look,
-            self._begin_reaping,
+            value_limit.check,
+            self._begin_lazy_free,
             self._announce,
             self.connections.watches.tidy,
             self.replica.blocked.tidy,
@@ -249,7 +249,7 @@ class Server:
             self._tidy_orders,
         ]
         if self.replica.this_node.client_tls is not None:
-            self.housekeeping.each_tick.append(self.replica.this_node.client_tls.look)
+            self.housekeeping.each_tick.append(self.replica.this_node.client_tls.check)
         self.housekeeping.late = self.lag.note
         self.lag.stop()
         self.housekeeping.start()
@@ -274,23 +274,23 @@ class Server:
     def _tidy_orders(self) -> None:
         self.replica.runner.long_reads.orders.tidy(self.replica.runner.wall_clock_ms())
 
-    def _begin_reaping(self) -> None:
-        if not self._is_reaping and any(map(has_waste, self.machine.databases)):
-            self._is_reaping = True
-            self._reap()
+    def _begin_lazy_free(self) -> None:
+        if not self._is_freeing and any(map(has_waste, self.machine.databases)):
+            self._is_freeing = True
+            self._lazy_free()
 
-    def _reap(self) -> None:
+    def _lazy_free(self) -> None:
         """Lazily free dropped data, one slice per turn, and return its memory to the system."""
         retired = list(filter(has_waste, self.machine.databases))
         if retired:
             key_bytes = max(each.retired_key_bytes for each in retired)
-            free_slice(retired, min(REAP_KEYS, REAP_BYTES // (key_bytes + 1) + 1), self._reaped_values)
+            free_slice(retired, min(LAZY_FREE_KEYS, LAZY_FREE_BYTES // (key_bytes + 1) + 1), self._freed_values)
         else:
-            self._reaped_values.free_region()
+            self._freed_values.free_region()
             allocator.give_back()
-            self._is_reaping = len(self._reaped_values) > 0
-        if self._is_reaping:
-            self.loop.call_later(REAP_SECONDS, self._reap)
+            self._is_freeing = len(self._freed_values) > 0
+        if self._is_freeing:
+            self.loop.call_later(LAZY_FREE_SECONDS, self._lazy_free)
 
     def _config_changed(self, fields: frozenset[str]) -> None:
         set_level(self.config.log_level)

@@ -4,7 +4,7 @@ A new cluster refuses such a setting (cluster/opening), and so does CONFIG SET o
 cluster only warns, because an upgrade or a new disk must not keep it from starting.
 
 Guarantees: one warning each time the condition becomes true: at startup, or when a second voter is added.
-Leaves to the caller: calling ``look`` periodically. dispatch/admission refuses commands that are too long.
+Leaves to the caller: calling ``check`` periodically. dispatch/admission refuses commands that are too long.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ class ValueLimit:
         self._replica = replica
         self._is_said = False
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Warn if the setting has become too large."""
         is_too_large = self._config.value_bytes_max > CLUSTER_VALUE_BYTES_MAX and not self._replica.node.is_sole_voter
         if is_too_large and not self._is_said:

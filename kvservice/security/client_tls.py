@@ -61,7 +61,7 @@ class ClientTls:
 
     def context(self, port: Port) -> ssl.SSLContext:
         """Return the context for a connection that begins now."""
-        self.look()
+        self.check()
         return self._contexts[port]
 
     @property
@@ -101,7 +101,7 @@ class ClientTls:
         files: list[Path] = [self._cert, self._key, *([self._authority] if self._authority is not None else [])]
         return [(found.st_mtime_ns, found.st_ino) for found in (path.stat() for path in files)]
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Reload the files if they have changed. Checks at most once a second."""
         now_s = monotonic()
         if now_s - self._looked_s < LOOK_SECONDS:

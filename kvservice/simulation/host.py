@@ -138,7 +138,7 @@ class Host(Generic[P]):
         """Return what this machine takes for the time."""
         return EPOCH_MS + self.world.clock.now_us // 1000 + self.offset_ms
 
-    def steady_clock_ms(self) -> int:
+    def monotonic_clock_ms(self) -> int:
         """Return the time since the run began: the wall clock runs by the same quartz, and is set besides."""
         return self.world.clock.now_us // 1000
 

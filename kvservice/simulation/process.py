@@ -190,7 +190,7 @@ class Process:
             self.state,
             self,
             wall_clock_ms=host.wall_clock_ms,
-            steady_clock_ms=host.steady_clock_ms,
+            monotonic_clock_ms=host.monotonic_clock_ms,
             reader=self,
             crash_point=host.reach,
             last_stamp_ms=opened.end.last_stamp_ms,

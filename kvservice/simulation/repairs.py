@@ -1,4 +1,4 @@
-"""Digests and repairs between simulated processes: the `Courier` of kvservice.cluster.repair.
+"""Digests and repairs between simulated processes: the `RepairTransport` of kvservice.cluster.repair.
 
 Guarantees: the decisions and the exchange of files are the shipped ones; only the way between the nodes is simulated.
 Leaves to the caller: making one for each process that has started (kvservice.simulation.diverging_world).
@@ -46,12 +46,12 @@ class SimulatedRepairs:
 
     def _each_second(self) -> None:
         self.process.later(1, self._each_second)
-        self.containment.look()
+        self.containment.check()
         self.containment.hand_over()
-        self.repair.look()
-        self.tell()
+        self.repair.check()
+        self.broadcast()
 
-    def tell(self) -> None:
+    def broadcast(self) -> None:
         """Tell the others this node's digest and status."""
         name, digest = self._host.name, self.containment.digest()
         for peer in self.process.node.raft.peers:
@@ -62,8 +62,8 @@ class SimulatedRepairs:
     def heard(self, peer: str, digest: StateDigest) -> None:
         """Take what another node tells."""
         if peer in self.process.node.configuration.members:
-            self.containment.heard(peer, digest)
-            self.repair.look()
+            self.containment.digest_received(peer, digest)
+            self.repair.check()
 
     async def take_snapshot(self) -> bool:
         """Take a snapshot of the state as it is now; tell whether there is one then."""

@@ -9,7 +9,7 @@ So the data served afterwards came from disk, no acknowledged write is missing, 
 Guarantees: the keys are replaced only if every live key has the same value, encoding and expiry time, and the history
 digests match. Otherwise nothing changes and the reply names the difference.
 Leaves to the caller: enough memory for two copies of the keys.
-Bounds: the reload fails if more than NOTED_BYTES_MAX of entries arrive while the file is written and loaded.
+Bounds: the reload fails if more than BUFFERED_BYTES_MAX of entries arrive while the file is written and loaded.
 Reference: Redis DEBUG RELOAD, which blocks the server while it runs.
 """
 
@@ -35,7 +35,7 @@ from persistence.errors import StorageError
 from persistence.snapshot import snapshot_path
 from replication.core.messages import Entry, EntryKind
 
-NOTED_BYTES_MAX: Final = 256 * 1024 * 1024
+BUFFERED_BYTES_MAX: Final = 256 * 1024 * 1024
 """Two seconds of a disk that writes 128 MB/s."""
 ENTRY_BYTES: Final = 200
 """The memory that an entry takes in addition to its payload."""
@@ -61,28 +61,28 @@ class ReloadedMachine:
 
     def __init__(self, fresh: Machine) -> None:
         self.machine = fresh
-        self._noted: deque[Entry] = deque()
-        self._noted_bytes = 0
+        self._buffered: deque[Entry] = deque()
+        self._buffered_bytes = 0
         self.failure = ""
         self._is_loaded = False
 
     @property
-    def is_level(self) -> bool:
+    def is_caught_up(self) -> bool:
         """Whether it is loaded and has applied all buffered entries."""
-        return self._is_loaded and not self._noted
+        return self._is_loaded and not self._buffered
 
     def note(self, entry: Entry) -> None:
         """Buffer or apply an entry that the main state machine is applying. On the hot path during a reload."""
         if self.failure:
             return
-        if self.is_level:
+        if self.is_caught_up:
             self._apply(entry)
             return
-        self._noted.append(entry)
-        self._noted_bytes += len(entry.payload) + ENTRY_BYTES
-        if self._noted_bytes > NOTED_BYTES_MAX:
+        self._buffered.append(entry)
+        self._buffered_bytes += len(entry.payload) + ENTRY_BYTES
+        if self._buffered_bytes > BUFFERED_BYTES_MAX:
             self.failure = "more was written meanwhile than is kept"
-            self._noted.clear()
+            self._buffered.clear()
 
     def loaded(self) -> None:
         """Record that the snapshot is loaded, so the buffered entries may be applied."""
@@ -90,8 +90,8 @@ class ReloadedMachine:
 
     def catch_up(self, deadline: float) -> None:
         """Apply buffered entries until ``perf_counter`` reaches the deadline."""
-        while self._noted and perf_counter() < deadline:
-            self._apply(self._noted.popleft())
+        while self._buffered and perf_counter() < deadline:
+            self._apply(self._buffered.popleft())
 
     def _apply(self, entry: Entry) -> None:
         fresh = self.machine
@@ -122,39 +122,39 @@ class Reload:
         self._snapshots = snapshots
         self._new_machine = new_machine
         self._spawn = spawn
-        self._twin: ReloadedMachine | None = None
+        self._reloaded: ReloadedMachine | None = None
 
     def start(self) -> Pending:
         """Begin; the reply is OK or what went wrong. Raises RequestError while a snapshot is being written."""
-        if self._twin is not None:
+        if self._reloaded is not None:
             raise RequestError("a reload is under way already")
         machine = self._runner.machine
         if machine.is_paused:
             raise RequestError("a long command is being applied; try again when it has ended")
         saved = self._snapshots.save()
-        twin = self._twin = ReloadedMachine(self._new_machine())
+        reloaded = self._reloaded = ReloadedMachine(self._new_machine())
         path = snapshot_path(self._directory, machine.index, machine.term)
-        self._runner.follow = twin.note
+        self._runner.follow = reloaded.note
         pending = Pending()
-        saved.then(lambda reply: self._saved(twin, path, reply, pending))
+        saved.then(lambda reply: self._saved(reloaded, path, reply, pending))
         return pending
 
-    def _saved(self, twin: ReloadedMachine, path: Path, reply: Reply, pending: Pending) -> None:
+    def _saved(self, reloaded: ReloadedMachine, path: Path, reply: Reply, pending: Pending) -> None:
         if isinstance(reply, ErrorReply):
             self._end()
             pending.resolve(reply)
         else:
-            self._spawn(self._load(twin, path, pending))
+            self._spawn(self._load(reloaded, path, pending))
 
-    async def _load(self, twin: ReloadedMachine, path: Path, pending: Pending) -> None:
+    async def _load(self, reloaded: ReloadedMachine, path: Path, pending: Pending) -> None:
         started = perf_counter()
         ours = self._runner.machine
         try:
-            await recovery.load_file(path, self._disk, twin.machine)
-            twin.loaded()
-            await self._compare(ours, twin)
+            await recovery.load_file(path, self._disk, reloaded.machine)
+            reloaded.loaded()
+            await self._compare(ours, reloaded)
             # No await between the comparison and the switch, so no entry is applied in between.
-            ours.adopt(twin.machine)
+            ours.adopt(reloaded.machine)
         except (ReloadFailed, StorageError) as error:
             log.error(Event.KEYSPACE_NOT_RELOADED, index=ours.index, error=str(error))
             pending.resolve(ErrorReply(RequestError(f"Error trying to load the snapshot: {error}")))
@@ -168,7 +168,7 @@ class Reload:
         finally:
             self._end()
 
-    async def _compare(self, ours: Machine, twin: ReloadedMachine) -> None:
+    async def _compare(self, ours: Machine, reloaded: ReloadedMachine) -> None:
         """Return in an event-loop turn in which both machines are equal. Raise ReloadFailed if they differ."""
         slot = 0
         while True:
@@ -176,20 +176,20 @@ class Reload:
                 await asyncio.sleep(PAUSE_SECONDS)
                 continue
             deadline = perf_counter() + SLICE_SECONDS
-            twin.catch_up(deadline)
-            while twin.is_level and slot < SLOTS and perf_counter() < deadline:
+            reloaded.catch_up(deadline)
+            while reloaded.is_caught_up and slot < SLOTS and perf_counter() < deadline:
                 # Both are at the same index, and later entries are applied to both, so a compared slot stays equal.
-                if not twin.failure and not ours.has_same_slot(twin.machine, slot):
+                if not reloaded.failure and not ours.has_same_slot(reloaded.machine, slot):
                     raise ReloadFailed(f"keys of slot {slot} are not as they were saved")
                 slot += 1
-            if twin.failure:
-                raise ReloadFailed(twin.failure)
-            if slot == SLOTS and twin.is_level:
-                if not ours.is_equal(twin.machine):
+            if reloaded.failure:
+                raise ReloadFailed(reloaded.failure)
+            if slot == SLOTS and reloaded.is_caught_up:
+                if not ours.is_equal(reloaded.machine):
                     raise ReloadFailed("the digests of the histories differ")
                 return
             await asyncio.sleep(PAUSE_SECONDS)
 
     def _end(self) -> None:
-        self._twin = None
+        self._reloaded = None
         self._runner.follow = None

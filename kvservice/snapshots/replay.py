@@ -137,12 +137,12 @@ def new_raft(
     *,
     configuration: Configuration | None = None,
     settings: Settings | None = None,
-    chance: Callable[[int], int] | None = None,
+    random_below: Callable[[int], int] | None = None,
 ) -> Raft:
     """Build the Raft core from the recovered state.
 
     ``applied`` is the snapshot's index, and ``configuration`` the members at that index; by default this node alone.
-    ``chance(n)`` returns a random number from 0 to n - 1.
+    ``random_below(n)`` returns a random number from 0 to n - 1.
     """
     raft_log = RaftLog(
         end.last_index,
@@ -158,7 +158,7 @@ def new_raft(
         end.hard_state,
         configuration or Configuration((name,)),
         raft_log,
-        chance or Random().randrange,
+        random_below or Random().randrange,
     )
 
 

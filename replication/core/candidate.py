@@ -4,7 +4,7 @@ An election: pre-vote (would a majority vote for me? changes no state) → vote 
 leader.
 
 A node that knows its leader is gone, from a timeout or a reset connection, retries with short timeouts, up to
-HURRIED_ELECTIONS_MAX times. These rules keep a failed election from costing a second full timeout, without disturbing
+QUICK_ELECTIONS_MAX times. These rules keep a failed election from costing a second full timeout, without disturbing
 one that may still succeed (without pre-vote, only C and D apply):
 
 A. An unanswered pre-vote is retried after a few random ticks. The others may have heard the leader a tick later than
@@ -33,7 +33,7 @@ from replication.core.leader import become_leader
 from replication.core.messages import RequestVote, TimeoutNow, VoteReply
 from replication.core.quorum import VoteResult, vote_result
 from replication.core.settings import Role
-from replication.core.state import HURRIED_ELECTIONS_MAX, RaftState
+from replication.core.state import QUICK_ELECTIONS_MAX, RaftState
 
 CONTAINED_TIMEOUTS: Final = 6
 """In minimum election timeouts, so 2.4 s by default. Any other node that can win has won by then."""
@@ -48,9 +48,9 @@ def tick(raft: RaftState) -> None:
         raft.leaderless_ticks += raft.election_elapsed
     # Losing a leader starts a series of short timeouts, and each further timeout uses up one of them.
     if raft.leader is not None:
-        raft.hurried_elections = HURRIED_ELECTIONS_MAX
-    elif raft.hurried_elections:
-        raft.hurried_elections -= 1
+        raft.quick_elections = QUICK_ELECTIONS_MAX
+    elif raft.quick_elections:
+        raft.quick_elections -= 1
     raft.leader = None
     if may_campaign(raft):
         campaign(raft)
@@ -98,7 +98,7 @@ def become_pre_candidate(raft: RaftState) -> None:
     for peer in voting_peers(raft):
         raft.send(peer, request)
     # A sole voter has won already.
-    judge(raft)
+    count_votes(raft)
 
 
 def become_candidate(raft: RaftState) -> None:
@@ -127,7 +127,7 @@ def became_durable(raft: RaftState) -> None:
     """Count this node's own vote, now that it is durable."""
     if not raft.is_pre_vote:
         raft.votes[raft.name] = True
-        judge(raft)
+        count_votes(raft)
 
 
 def vote_reply(raft: RaftState, sender: str, message: VoteReply) -> None:
@@ -143,10 +143,10 @@ def vote_reply(raft: RaftState, sender: str, message: VoteReply) -> None:
     # A late pre-vote reply must not count as a vote, nor the reverse.
     if message.pre_vote is raft.is_pre_vote:
         raft.votes.setdefault(sender, message.granted)
-        judge(raft)
+        count_votes(raft)
 
 
-def judge(raft: RaftState) -> None:
+def count_votes(raft: RaftState) -> None:
     """End the election if it is decided. Otherwise use the answers so far to set how long to wait for the rest."""
     configuration = raft.configuration
     result = vote_result(configuration.voters, raft.votes, configuration.outgoing)
@@ -163,7 +163,7 @@ def judge(raft: RaftState) -> None:
     elif False in raft.votes.values():
         if is_pre_vote:
             raft.wait_full_timeout()  # B
-        elif raft.hurried_elections and have_all_answered(raft):
+        elif raft.quick_elections and have_all_answered(raft):
             raft.restart_election_timer()  # D
 
 

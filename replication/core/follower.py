@@ -27,7 +27,7 @@ from replication.core.messages import (
     VoteReply,
 )
 from replication.core.settings import Role
-from replication.core.state import FORGOTTEN_TICKS, HURRIED_ELECTIONS_MAX, RaftState
+from replication.core.state import LEADER_LOST_TICKS, QUICK_ELECTIONS_MAX, RaftState
 
 
 def become_follower(raft: RaftState, term: int, leader: str | None) -> None:
@@ -63,19 +63,19 @@ def follow(raft: RaftState, leader: str) -> None:
         assert raft.leader is None, "two leaders in one term"
         raft.leader = leader
         raft.is_removed = False
-        raft.hurried_elections = 0
+        raft.quick_elections = 0
         raft.restart_election_timer()
 
 
 def leader_lost(raft: RaftState) -> None:
     """Forget a leader that is known to be gone, and campaign after a short random delay."""
     raft.leader = None
-    raft.hurried_elections = HURRIED_ELECTIONS_MAX
+    raft.quick_elections = QUICK_ELECTIONS_MAX
     raft.election_elapsed = 0
-    raft.election_timeout = 1 + raft.chance(FORGOTTEN_TICKS)
+    raft.election_timeout = 1 + raft.random_below(LEADER_LOST_TICKS)
 
 
-def hear_commit(raft: RaftState, commit_index: int) -> None:
+def note_leader_commit(raft: RaftState, commit_index: int) -> None:
     """Record the leader's commit index, only to report this node's lag. This commits nothing."""
     if raft.leader_committed is None or commit_index > raft.leader_committed:
         raft.leader_committed = commit_index
@@ -86,7 +86,7 @@ def append_entries(raft: RaftState, sender: str, message: AppendEntries) -> None
     follow(raft, sender)
     log = raft.log
     _, previous_index, previous_term, commit_index, entries, read_round, lost_seen = message
-    hear_commit(raft, commit_index)
+    note_leader_commit(raft, commit_index)
     # Quarantine, cases A and B. A leader that is unaware of the loss still counts the lost acknowledgements.
     if raft.is_quarantined and raft.lost_commit_index is None:
         if not lost_seen:
@@ -122,7 +122,7 @@ def heartbeat(raft: RaftState, sender: str, message: Heartbeat) -> None:
     """Answer a heartbeat, and advance the commit index."""
     follow(raft, sender)
     # A leader that does not send leader_commit leaves it 0, and then commit_index is the best estimate.
-    hear_commit(raft, max(message.commit_index, message.leader_commit))
+    note_leader_commit(raft, max(message.commit_index, message.leader_commit))
     if raft.is_quarantined and raft.lost_commit_index is None:
         refuse_as_lost(raft, sender, 0, message.read_round)
         return

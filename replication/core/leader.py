@@ -27,9 +27,9 @@ from replication.core.quorum import committed_index, is_granted
 from replication.core.read_index import ReadRounds
 from replication.core.sending import (
     has_more_to_send,
-    nudge,
     send_appends,
     send_commit_index,
+    send_empty_append,
     send_heartbeat,
     send_heartbeats,
 )
@@ -49,7 +49,7 @@ def become_leader(raft: RaftState) -> None:
     raft.role = Role.LEADER
     raft.leader = raft.name
     raft.votes = {}
-    raft.hurried_elections = 0
+    raft.quick_elections = 0
     raft.election_elapsed = 0
     raft.heartbeat_elapsed = 0
     raft.transferee = None
@@ -164,17 +164,17 @@ def append_reply(raft: RaftState, sender: str, message: AppendReply) -> None:
 def acknowledged(raft: RaftState, peer: str, progress: Progress, message: AppendReply) -> None:
     """Handle a successful append reply."""
     _, _, index, _, _, read_round, _ = message
-    is_news = progress.acknowledged(index)
+    is_new = progress.acknowledged(index)
     state = progress.state
     # The probe has found where the logs match, so pipelining can start. A delayed reply below match shows nothing.
     if state is PROBE:
-        if is_news or index == progress.match:
+        if is_new or index == progress.match:
             progress.become_replicate()
-    elif state is SNAPSHOT and progress.match >= raft.log.base_index and is_news:
+    elif state is SNAPSHOT and progress.match >= raft.log.base_index and is_new:
         # The peer has caught up to where the log starts, so there is no need to wait for the snapshot's result.
         progress.become_replicate()
-    if is_news:
-        progress.is_nudge_due = False
+    if is_new:
+        progress.is_empty_append_due = False
         # The peer has regained everything that it may have lost.
         if progress.lost_until and progress.match >= progress.lost_until:
             progress.lost_seen = False
@@ -209,9 +209,9 @@ def heartbeat_reply(raft: RaftState, sender: str, message: HeartbeatReply) -> No
     progress.busy_ticks = 0
     progress.resume()
     # The peer is up but has acknowledged nothing since the heartbeat, so appends may have been lost. Probe for that.
-    if progress.is_nudge_due and progress.match < raft.log.last_index and progress.state is REPLICATE:
-        progress.is_nudge_due = False
-        nudge(raft, sender, progress)
+    if progress.is_empty_append_due and progress.match < raft.log.last_index and progress.state is REPLICATE:
+        progress.is_empty_append_due = False
+        send_empty_append(raft, sender, progress)
     answered_round(raft, progress, message.read_round)
 
 

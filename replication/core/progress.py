@@ -46,9 +46,9 @@ class Progress:
         "busy_ticks",
         "commit_sent",
         "is_awaited",
+        "is_empty_append_due",
         "is_fetching",
         "is_learner",
-        "is_nudge_due",
         "lost_round",
         "lost_seen",
         "lost_until",
@@ -95,7 +95,7 @@ class Progress:
         """Send nothing until an answer comes: a probe is under way, or the window is full."""
         self.is_fetching = False
         """The entries to send next are being read from disk."""
-        self.is_nudge_due = False
+        self.is_empty_append_due = False
         """Nothing was acknowledged since the last heartbeat, so its reply triggers an empty append to detect losses."""
         self.commit_sent = 0
         """The commit index last sent to the peer."""

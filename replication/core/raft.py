@@ -114,9 +114,9 @@ class Raft(RaftState):
         hard_state: HardState,
         configuration: Configuration,
         log: RaftLog,
-        chance: Callable[[int], int],
+        random_below: Callable[[int], int],
     ) -> None:
-        super().__init__(name, settings, hard_state, configuration, log, chance)
+        super().__init__(name, settings, hard_state, configuration, log, random_below)
         self.use_configuration(configuration)
 
     # -- what it is ---------------------------------------------------------------------------------------------------
@@ -267,7 +267,7 @@ class Raft(RaftState):
         progress.resume()
         if progress.match < self.log.last_index and progress.state is leader.REPLICATE:
             # Appends in flight may have been lost. Find out now, since clients wait until the transfer ends.
-            sending.nudge(self, to, progress)
+            sending.send_empty_append(self, to, progress)
         leader.maybe_hand_over(self)
 
     def forget_leader(self) -> None:

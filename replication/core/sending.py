@@ -76,13 +76,13 @@ def peers_to_ask(raft: RaftState, reached: set[str]) -> list[str]:
 
 
 def send_heartbeats(raft: RaftState) -> None:
-    """Send a heartbeat to every peer, and arm the check for lost appends (``Progress.is_nudge_due``)."""
+    """Send a heartbeat to every peer, and arm the check for lost appends (``Progress.is_empty_append_due``)."""
     reads = raft.reads
     if raft.settings.read_lease:
         reads.start_timed(raft.ticks)
     reads.asked = reads.dedicated = reads.round
     for peer, progress in raft.progress.items():
-        progress.is_nudge_due = True
+        progress.is_empty_append_due = True
         send_heartbeat(raft, peer, progress)
 
 
@@ -181,7 +181,7 @@ def send_append(
     progress.sent(previous_index + len(entries), entries_bytes)
 
 
-def nudge(raft: RaftState, peer: str, progress: Progress) -> None:
+def send_empty_append(raft: RaftState, peer: str, progress: Progress) -> None:
     """Send an append without entries, whose answer tells what the peer lacks."""
     previous_term = raft.log.term_of(progress.next - 1)
     if previous_term is not None:

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from replication.core.membership import Configuration
     from replication.core.progress import Progress
 
-HURRIED_ELECTIONS_MAX: Final = 10
+QUICK_ELECTIONS_MAX: Final = 10
 """Elections with a short timeout after the leader is lost. If all fail, the quorum is probably lost too."""
-FORGOTTEN_TICKS: Final = 6
+LEADER_LOST_TICKS: Final = 6
 """A node that knows its leader is gone campaigns after 1 to this many ticks: 10 to 60 ms."""
 RETRY_TICKS_MIN: Final = 4
 RETRY_TICKS: Final = 12
@@ -41,14 +41,12 @@ class RaftState:
         "acknowledged_leader",
         "acknowledged_round",
         "busy_ticks",
-        "chance",
         "configuration",
         "election_elapsed",
         "election_timeout",
         "fetches",
         "handed_out",
         "heartbeat_elapsed",
-        "hurried_elections",
         "is_campaign_due",
         "is_contained",
         "is_pre_vote",
@@ -71,6 +69,8 @@ class RaftState:
         "peers",
         "pending_configuration_index",
         "progress",
+        "quick_elections",
+        "random_below",
         "reads",
         "reads_ready",
         "role",
@@ -92,12 +92,12 @@ class RaftState:
         hard_state: HardState,
         configuration: Configuration,
         log: RaftLog,
-        chance: Callable[[int], int],
+        random_below: Callable[[int], int],
     ) -> None:
-        # chance(n) returns a number from 0 to n - 1.
+        # random_below(n) returns a number from 0 to n - 1.
         self.name = name
         self.settings = settings
-        self.chance = chance
+        self.random_below = random_below
         self.log = log
         self.term, self.vote, self.is_quarantined = hard_state
         self.handed_out = hard_state
@@ -122,7 +122,7 @@ class RaftState:
         """Ticks since the leader's last message that were excused because the leader was busy."""
         self.election_timeout = 0
         """In ticks, drawn anew whenever the timer restarts."""
-        self.hurried_elections = 0
+        self.quick_elections = 0
         """How many more elections may use the short timeout, because the leader is known to be gone."""
         self.is_pre_vote = False
         self.is_transfer = False
@@ -208,10 +208,12 @@ class RaftState:
         self.is_campaign_due = False
 
     def restart_election_timer(self) -> None:
-        """Restart the timer with a random timeout, which is short while ``hurried_elections`` remain."""
-        if self.hurried_elections:
+        """Restart the timer with a random timeout, which is short while ``quick_elections`` remain."""
+        if self.quick_elections:
             self.election_elapsed = 0
-            self.election_timeout = min(RETRY_TICKS_MIN + self.chance(RETRY_TICKS), self.settings.election_ticks_min)
+            self.election_timeout = min(
+                RETRY_TICKS_MIN + self.random_below(RETRY_TICKS), self.settings.election_ticks_min
+            )
         else:
             self.wait_full_timeout()
 
@@ -220,4 +222,4 @@ class RaftState:
         settings = self.settings
         self.election_elapsed = 0
         span = settings.election_ticks_max - settings.election_ticks_min + 1
-        self.election_timeout = settings.election_ticks_min + self.chance(span)
+        self.election_timeout = settings.election_ticks_min + self.random_below(span)

@@ -85,7 +85,7 @@ class Member:
             self.machine,
             Switchboard(cluster, self),
             wall_clock_ms=lambda: cluster.now_ms + self.clock_error_ms,
-            steady_clock_ms=lambda: cluster.now_ms,
+            monotonic_clock_ms=lambda: cluster.now_ms,
             last_stamp_ms=end.last_stamp_ms,
             kept_bytes=cluster.kept_bytes,
             crash_point=self._reach,

@@ -35,7 +35,7 @@ def node(
     term: int | None = None,
     vote: str = "",
     committed: int = 0,
-    chance: Callable[[int], int] = lambda count: 0,
+    random_below: Callable[[int], int] = lambda count: 0,
     settings: Settings = PLAIN,
 ) -> Raft:
     """Return a node of a group of ``size`` whose log has entries of ``terms``, all of them durable."""
@@ -47,7 +47,7 @@ def node(
     log.commit(committed)
     known_term = term if term is not None else log.last_term
     voters = tuple(f"n{number}" for number in range(1, size + 1))
-    return Raft(name, settings, HardState(known_term, vote), Configuration(voters), log, chance)
+    return Raft(name, settings, HardState(known_term, vote), Configuration(voters), log, random_below)
 
 
 def turn(raft: Raft, is_stored: bool = True) -> Outgoing:

@@ -138,13 +138,17 @@ class PeerNode:
             join=self._join,
             find=lambda sender: self.peers.find(sender),
             on_greeted=lambda introduction: self.peers.greeted(introduction),
-            on_unheard=lambda sender: self.peers.unheard(sender),
+            on_stream_ended=lambda sender: self.peers.stream_ended(sender),
             on_defect=self.defects.append,
             on_refused=lambda caller, _address, text: self.refused.append((caller, text)),
             secret=self.secret,
         )
         self.peers = Peers(
-            self.identity, self.dialer, self.sender, hears=self.servicer.hears, on_event=self.listener.note
+            self.identity,
+            self.dialer,
+            self.sender,
+            has_stream_from=self.servicer.has_stream_from,
+            on_event=self.listener.note,
         )
         self.peers.attach(self.listener)
         self.server = PeerServer(f"{host}:{port}", self.servicer, options, tls)

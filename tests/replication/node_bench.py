@@ -154,7 +154,7 @@ class Bench:
             self.wire,
             reader=reader,
             wall_clock_ms=lambda: self.now_ms,
-            steady_clock_ms=lambda: self.now_ms,
+            monotonic_clock_ms=lambda: self.now_ms,
             crash_point=lambda point: self.told.append(point),
             last_stamp_ms=last_stamp_ms,
             soon=self.soon.append,

@@ -121,7 +121,7 @@ async def test_a_second_stream_of_the_same_start_takes_the_place_of_the_first_wi
         second.knows(n2)
         await second.has_opened(n2)
         await until(lambda: first.listener.lost)
-        assert n2.servicer.hears("n1")
+        assert n2.servicer.has_stream_from("n1")
         assert n2.listener.lost == []
         await first.peers.stop()
 
@@ -144,7 +144,7 @@ async def test_nodes_that_know_each_other_only_by_greeting_do_not_keep_each_othe
         assert n2.peers.links["n1"].in_return
         n1.knows()
         await until(lambda: not n1.peers.links and not n2.peers.links)
-        await until(lambda: not n1.servicer.hears("n2") and not n2.servicer.hears("n1"))
+        await until(lambda: not n1.servicer.has_stream_from("n2") and not n2.servicer.has_stream_from("n1"))
 
 
 async def test_a_removed_peer_gets_what_is_sent_in_that_turn_and_then_nothing(tmp_path: Path) -> None:
@@ -156,7 +156,7 @@ async def test_a_removed_peer_gets_what_is_sent_in_that_turn_and_then_nothing(tm
         n1.peers.send("n2", [HEARTBEAT])
         await asyncio.sleep(0)
         n1.peers.send("n2", [HEARTBEAT])
-        await until(lambda: not n2.servicer.hears("n1"))
+        await until(lambda: not n2.servicer.has_stream_from("n1"))
         assert len(n2.listener.received) == 2
 
 

@@ -182,7 +182,7 @@ def test_followers_draw_their_election_timeouts_at_random() -> None:
     chance = random.Random(5).randrange
     drawn = set()
     for _ in range(ROUNDS * 2):
-        raft = node(term=1, chance=chance)
+        raft = node(term=1, random_below=chance)
         raft.step("n2", Heartbeat(1, 0, 0))
         drawn.add(ticks_until_term_grows(raft))
     assert drawn == set(range(PLAIN.election_ticks_min, PLAIN.election_ticks_max + 1))
@@ -190,7 +190,7 @@ def test_followers_draw_their_election_timeouts_at_random() -> None:
 
 def test_candidates_draw_their_election_timeouts_at_random() -> None:
     """Section 5.2: each candidate restarts its randomized election timeout at the start of an election."""
-    raft = candidate(node(chance=random.Random(6).randrange))
+    raft = candidate(node(random_below=random.Random(6).randrange))
     drawn = {ticks_until_term_grows(raft) for _ in range(ROUNDS * 2)}
     assert drawn == set(range(PLAIN.election_ticks_min, PLAIN.election_ticks_max + 1))
 
@@ -209,7 +209,7 @@ def test_followers_rarely_time_out_together() -> None:
     chance = random.Random(7).randrange
 
     def group() -> list[Raft]:
-        followers = [node(f"n{number}", size=5, term=1, chance=chance) for number in range(1, 6)]
+        followers = [node(f"n{number}", size=5, term=1, random_below=chance) for number in range(1, 6)]
         for raft in followers:
             raft.step("n9", Heartbeat(1, 0, 0))
         return followers
@@ -222,7 +222,7 @@ def test_candidates_rarely_time_out_together() -> None:
     chance = random.Random(8).randrange
 
     def group() -> list[Raft]:
-        return [candidate(node(f"n{number}", size=5, chance=chance)) for number in range(1, 6)]
+        return [candidate(node(f"n{number}", size=5, random_below=chance)) for number in range(1, 6)]
 
     assert conflicts(group) < 0.15
 

@@ -226,7 +226,7 @@ def asks_before_own_vote_is_durable() -> Planted:
         request = RequestVote(raft.term, raft.log.last_index, raft.log.last_term, False, raft.is_transfer)
         for peer in candidate.voting_peers(raft):
             raft.send(peer, request)
-        candidate.judge(raft)
+        candidate.count_votes(raft)
 
     with patch.object(candidate, "become_candidate", become_candidate):
         yield
@@ -245,7 +245,7 @@ def pre_votes_count_as_votes() -> Planted:
 
     def vote_reply(raft: Raft, sender: str, message: VoteReply) -> None:
         raft.votes.setdefault(sender, message.granted)
-        candidate.judge(raft)
+        candidate.count_votes(raft)
 
     with patch.dict(HANDLERS[Role.CANDIDATE], {VoteReply: vote_reply}):
         yield

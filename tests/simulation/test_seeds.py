@@ -205,13 +205,13 @@ def test_members_that_are_renewed_one_after_the_other_reach_the_newest_level_whe
 
 @pytest.mark.parametrize("level", range(OLDEST_LEVEL, NEWEST_LEVEL))
 def test_a_level_that_is_raised_too_early_is_noticed(level: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    look = Levels.look
+    look = Levels.check
 
     def believe_all(levels: Levels, node: Node) -> None:
         levels._said_by = lambda _peer: NEWEST_LEVEL
         look(levels, node)
 
-    monkeypatch.setattr(Levels, "look", believe_all)
+    monkeypatch.setattr(Levels, "check", believe_all)
     # It takes a renewed leader beside a member that is not renewed yet.
     conditions = RENEWED._replace(faults=("kill", "transfer", "transfer"), first_level=level)
     failures = (simulate(seed, 20, conditions).failure for seed in range(20))

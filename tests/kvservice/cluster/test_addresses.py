@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvservice.cluster.addresses import Movers, advertised, can_be_dialed
+from kvservice.cluster.addresses import AddressUpdater, advertised, can_be_dialed
 from kvservice.cluster.members import Addresses, Members
 from kvservice.settings.values import HostPort
 from replication.core.membership import CHANGE_ADDRESS, Change, Configuration
@@ -25,17 +25,17 @@ class Setting:
         self.reached = {"n2": "n2:7401", "n3": "n3:7401"}
         self.changes: list[Change] = []
         plane = SimpleNamespace(reached=lambda: self.reached)
-        self.movers = Movers(self.members, plane.reached)
+        self.updater = AddressUpdater(self.members, plane.reached)
         self.node: Any = SimpleNamespace(is_leader=True, change=self._change)
 
     def _change(self, changes: list[Change], done: Callable[[Exception | None], None]) -> None:
         self.changes += changes
         done(None)
 
-    def look(self) -> list[Change]:
+    def check(self) -> list[Change]:
         """Look once; return what was proposed."""
         self.changes = []
-        self.movers.look(self.node)
+        self.updater.check(self.node)
         return self.changes
 
 
@@ -45,39 +45,39 @@ def setting() -> Setting:
 
 
 def test_a_a_leader_that_has_moved_tells_the_others(setting: Setting) -> None:
-    assert setting.look() == []
+    assert setting.check() == []
     setting.members.own = Addresses("elsewhere:7401")
-    assert setting.look() == [Change(CHANGE_ADDRESS, "n1", "elsewhere:7401")]
+    assert setting.check() == [Change(CHANGE_ADDRESS, "n1", "elsewhere:7401")]
     setting.members.own = Addresses("0.0.0.0:7401")
-    assert setting.look() == []
+    assert setting.check() == []
 
 
 def test_b_a_member_that_is_reached_elsewhere_has_moved(setting: Setting) -> None:
     setting.reached["n2"] = "elsewhere:7401"
-    assert setting.look() == [Change(CHANGE_ADDRESS, "n2", "elsewhere:7401")]
+    assert setting.check() == [Change(CHANGE_ADDRESS, "n2", "elsewhere:7401")]
 
 
 def test_b_members_are_written_down_one_after_the_other(setting: Setting) -> None:
     setting.reached = {"n2": "elsewhere:7401", "n3": "there:7401"}
-    assert [change.name for change in setting.look()] == ["n2"]
+    assert [change.name for change in setting.check()] == ["n2"]
     setting.members.configuration_changed(
         Configuration(("n1", "n2", "n3"), addresses={**ADDRESSES, "n2": "elsewhere:7401"}), 6
     )
-    assert [change.name for change in setting.look()] == ["n3"]
+    assert [change.name for change in setting.check()] == ["n3"]
 
 
 def test_c_a_member_that_is_reached_where_it_should_be_or_not_at_all_stays_there(setting: Setting) -> None:
     del setting.reached["n3"]
-    assert setting.look() == []
+    assert setting.check() == []
 
 
 def test_who_does_not_lead_or_is_alone_writes_nothing_down(setting: Setting) -> None:
     setting.reached["n2"] = "elsewhere:7401"
     setting.node.is_leader = False
-    assert setting.look() == []
+    assert setting.check() == []
     setting.node.is_leader = True
     setting.members.configuration_changed(Configuration(("n1",), addresses={"n1": "n1:1"}), 6)
-    assert setting.look() == []
+    assert setting.check() == []
 
 
 @pytest.mark.parametrize(

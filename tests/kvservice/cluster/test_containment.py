@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec import msgpack
 
-from kvservice.cluster.containment import LEADER_LOOKS, NO_DIGEST, SILENT_LOOKS, Containment, Status
+from kvservice.cluster.containment import LEADER_CHECKS, NO_DIGEST, SILENT_CHECKS, Containment, Status
 from kvservice.cluster.errors import Diverged
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_files import RECORD, RepairFiles
@@ -48,7 +48,7 @@ class Member:
         self.connections = Connections(self.replica)
         self.raft = lone_raft.node(size=size, terms=[1] * entries)
         self.raft.leader = "n2"
-        self.node = Node(self.raft, None, self.replica.runner, wall_clock_ms=int, steady_clock_ms=int)
+        self.node = Node(self.raft, None, self.replica.runner, wall_clock_ms=int, monotonic_clock_ms=int)
         self.replica.node = self.node
         directory = DataDir.open(Path("/n1"), self.disk, identity=b"n1", make_salt=lambda: b"12345678", lock=False)
         files = RepairFiles(directory, self.disk, no_crash)
@@ -56,13 +56,13 @@ class Member:
             self.replica, self.node, files, files.open(), other_refusal=nothing, on_failed=pytest.fail
         )
         self.replica.status.refusal = self.replica.divergence.refusal
-        courier = SimpleNamespace(tell=nothing)
+        transport = SimpleNamespace(broadcast=nothing)
         self.repair = Repair(
             self.replica,
             self.node,
             None,
             self.containment,
-            courier,
+            transport,
             None,
             spawn=lambda work: work.close(),
             on_failed=None,
@@ -76,10 +76,12 @@ class Member:
             self.raft.log.append(lone_raft.entries([1], index)[0])
         machine.begin_entry(index, 1, 1000 * index, b"")
         machine.end_entry()
-        self.containment.look()
+        self.containment.check()
         for peer, state in states.items():
             state, status = state if isinstance(state, tuple) else (state, Status())
-            self.containment.heard(peer, StateDigest(index, machine.digests.value ^ state, b"", msgpack.encode(status)))
+            self.containment.digest_received(
+                peer, StateDigest(index, machine.digests.value ^ state, b"", msgpack.encode(status))
+            )
         return self
 
     def answer_a_write(self):
@@ -95,7 +97,7 @@ class Member:
 
     @property
     def begins_repair(self):
-        self.repair.look()
+        self.repair.check()
         return self.containment.status.is_repairing
 
 
@@ -106,7 +108,7 @@ def test_what_was_applied_last_is_told_once_nothing_comes_after_it():
         member.machine.begin_entry(index, 1, 5000, b"")
         member.machine.end_entry()
     for _ in range(3):
-        member.containment.look()
+        member.containment.check()
         told.append(member.containment.digest().covered_index)
     assert told == [1, 2, 2]
 
@@ -131,7 +133,7 @@ def test_a_node_stops_serving_if_it_differs_from_a_majority_or_without_one_from_
 ):
     member = Member(size).second(**states)
     assert member.serves is at_once
-    for _ in range(LEADER_LOOKS):
+    for _ in range(LEADER_CHECKS):
         member.second(**states)
     assert member.serves is in_the_end
 
@@ -144,7 +146,7 @@ def test_learners_make_no_majority():
 
 def test_only_a_newer_equal_digest_ends_it_and_no_restart_does():
     member = Member().second(n2=SAME, n3=SAME)
-    for _ in range(LEADER_LOOKS + 1):
+    for _ in range(LEADER_CHECKS + 1):
         member.second(n2=1)
     assert not member.serves, "that it was equal to n3 before it differed says nothing"
     member = member.restarted()
@@ -189,7 +191,7 @@ def test_it_does_not_unless_every_other_voter_agrees_and_none_is_being_repaired(
 
 def test_it_does_not_by_what_a_voter_said_before_it_fell_silent():
     member = Member().second(n2=1, n3=1)
-    for _ in range(SILENT_LOOKS + 1):
+    for _ in range(SILENT_CHECKS + 1):
         member.second(n2=1)
     assert (member.begins_repair, member.repair.obstacle()) == (False, "n3 does not answer")
 

@@ -28,9 +28,9 @@ class Setting:
         self.levels = Levels(self.bench.replica, lambda peer: self.said[peer])
         self.node: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
 
-    def look(self) -> list[bytes]:
+    def check(self) -> list[bytes]:
         """Look, let happen what follows, and return what was proposed so far."""
-        self.levels.look(self.node)
+        self.levels.check(self.node)
         self.bench.turn()
         self.bench.commit()
         return self.bench.payloads()
@@ -38,24 +38,24 @@ class Setting:
 
 def test_the_level_rises_once_when_the_last_member_has_said_that_it_can_read_it() -> None:
     setting = Setting(n2=0, n3=OLDEST_LEVEL)
-    assert setting.look() == []
+    assert setting.check() == []
     setting.said["n2"] = NEWEST_LEVEL
-    assert setting.look() == []
+    assert setting.check() == []
     setting.said["n3"] = NEWEST_LEVEL
     setting.node.is_leader = False
-    assert setting.look() == []
+    assert setting.check() == []
     setting.node.is_leader = True
-    assert setting.look() == [RAISED]
+    assert setting.check() == [RAISED]
     assert setting.bench.machine.level == NEWEST_LEVEL
-    assert setting.look() == [RAISED]
+    assert setting.check() == [RAISED]
     setting.said["n2"] = OLDEST_LEVEL
-    assert setting.look() == [RAISED], "it never falls"
+    assert setting.check() == [RAISED], "it never falls"
 
 
 def test_it_is_proposed_once_while_the_entry_is_on_its_way() -> None:
     setting = Setting(n2=NEWEST_LEVEL)
     for _ in range(3):
-        setting.levels.look(setting.node)
+        setting.levels.check(setting.node)
         setting.bench.turn()
     assert setting.bench.payloads() == [RAISED]
 

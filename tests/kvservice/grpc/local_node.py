@@ -118,7 +118,7 @@ class LocalNode:
             self.log,
             self.replica.runner,
             wall_clock_ms=lambda: time_ns() // 1_000_000,
-            steady_clock_ms=lambda: monotonic_ns() // 1_000_000,
+            monotonic_clock_ms=lambda: monotonic_ns() // 1_000_000,
         )
         self.replica.node = node
         self.log.durable = node.durable

@@ -171,7 +171,7 @@ async def test_a_state_that_is_replaced_meanwhile_ends_the_reload() -> None:
 
 
 async def test_more_than_is_kept_ends_the_reload(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reload, "NOTED_BYTES_MAX", 1000)
+    monkeypatch.setattr(reload, "BUFFERED_BYTES_MAX", 1000)
     bench = ReloadBench()
     bench.write("SET k text")
     replies = bench.begin()

@@ -192,7 +192,7 @@ class Replaying:
             self.storage,
             replica.runner,
             wall_clock_ms=lambda: 0,
-            steady_clock_ms=lambda: 0,
+            monotonic_clock_ms=lambda: 0,
             last_stamp_ms=end.last_stamp_ms,
         )
 

@@ -23,7 +23,7 @@ def asking(raft: Raft, ticks: int) -> list[int]:
 
 
 def test_a_lost_leader_is_replaced_soon_and_a_bounded_number_of_elections_is_hurried() -> None:
-    raft = node(term=1, chance=lambda count: count - 1, settings=Settings())
+    raft = node(term=1, random_below=lambda count: count - 1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n3")
     assert raft.leader == "n2"
@@ -32,7 +32,7 @@ def test_a_lost_leader_is_replaced_soon_and_a_bounded_number_of_elections_is_hur
 
 
 def test_a_leader_that_is_silent_is_replaced_as_one_that_is_lost() -> None:
-    raft = node(term=1, chance=lambda count: count - 1, settings=Settings())
+    raft = node(term=1, random_below=lambda count: count - 1, settings=Settings())
     raft.step("n2", Heartbeat(1, 0, 0))
     assert asking(raft, 60 + 10 * 15 + 60) == [60] + [15] * 10 + [60]
     raft.step("n2", Heartbeat(1, 0, 0))
@@ -103,7 +103,7 @@ def test_who_has_voted_gives_the_candidate_its_time() -> None:
 def test_who_has_a_longer_log_than_the_node_that_asks_stands_for_election(
     silent_ticks: int, log: list[int], is_missed: bool
 ) -> None:
-    raft = node(terms=log, term=1, chance=lambda count: count - 1, settings=Settings(check_quorum=False))
+    raft = node(terms=log, term=1, random_below=lambda count: count - 1, settings=Settings(check_quorum=False))
     raft.step("n2", Heartbeat(1, 0, 0))
     for _ in range(silent_ticks):
         raft.tick()
@@ -114,20 +114,22 @@ def test_who_has_a_longer_log_than_the_node_that_asks_stands_for_election(
 
 
 def test_a_hurry_is_never_longer_than_a_timeout() -> None:
-    raft = node(term=1, chance=lambda count: count - 1, settings=Settings(election_ticks_min=5, election_ticks_max=7))
+    raft = node(
+        term=1, random_below=lambda count: count - 1, settings=Settings(election_ticks_min=5, election_ticks_max=7)
+    )
     raft.step("n2", Heartbeat(1, 0, 0))
     assert asking(raft, 17) == [7, 5, 5]
 
 
 @pytest.mark.parametrize("members", [Configuration(("n2", "n3"), learners=("n1",)), Configuration(("n2", "n3"))])
 def test_who_may_not_stand_waits_on_whatever_its_log_is(members: Configuration) -> None:
-    raft = node(terms=[1], term=1, settings=Settings(check_quorum=False), chance=lambda count: count - 1)
+    raft = node(terms=[1], term=1, settings=Settings(check_quorum=False), random_below=lambda count: count - 1)
     raft.use_configuration(members)
     raft.step("n2", Heartbeat(1, 0, 0))
     for _ in range(40):
         raft.tick()
     raft.step("n3", RequestVote(2, 0, 0, True, False))
-    assert (raft.leader, raft.hurried_elections) == ("n2", 0)
+    assert (raft.leader, raft.quick_elections) == ("n2", 0)
 
 
 def test_a_leader_that_is_heard_of_again_ends_the_hurry() -> None:
@@ -135,7 +137,7 @@ def test_a_leader_that_is_heard_of_again_ends_the_hurry() -> None:
     raft.step("n2", Heartbeat(1, 0, 0))
     raft.peer_unreachable("n2")
     raft.step("n2", Heartbeat(1, 0, 0))
-    assert (raft.leader, raft.hurried_elections, raft.election_timeout) == ("n2", 0, 40)
+    assert (raft.leader, raft.quick_elections, raft.election_timeout) == ("n2", 0, 40)
 
 
 def test_a_learner_waits_for_a_leader_and_does_not_campaign() -> None:

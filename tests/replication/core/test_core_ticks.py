@@ -22,7 +22,7 @@ def told(thing: object) -> object:
         return [told(value) for value in thing]
     names = [name for kind in type(thing).__mro__ for name in getattr(kind, "__slots__", ())]
     if names and not isinstance(thing, tuple):
-        return {name: told(getattr(thing, name)) for name in names if name != "chance"}
+        return {name: told(getattr(thing, name)) for name in names if name != "random_below"}
     return thing
 
 
@@ -43,7 +43,7 @@ class Watched(Schedule):
 
 def copy_of(raft: Raft) -> Raft:
     """Copy a core, with the chance and the members that it shares with nobody who changes them."""
-    return deepcopy(raft, {id(shared): shared for shared in (raft.chance, raft.configuration)})
+    return deepcopy(raft, {id(shared): shared for shared in (raft.random_below, raft.configuration)})
 
 
 def compare(raft: Raft, idle: int) -> None:
