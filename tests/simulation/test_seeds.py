@@ -208,7 +208,7 @@ def test_a_level_that_is_raised_too_early_is_noticed(level: int, monkeypatch: py
     look = Levels.check
 
     def believe_all(levels: Levels, node: Node) -> None:
-        levels._said_by = lambda _peer: NEWEST_LEVEL
+        levels._announced_by = lambda _peer: NEWEST_LEVEL
         look(levels, node)
 
     monkeypatch.setattr(Levels, "check", believe_all)
