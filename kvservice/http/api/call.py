@@ -22,7 +22,7 @@ class Call:
     """The context that is passed to a route's handler."""
 
     def __init__(self, replica: Replica, vitals: Vitals, session: ApiSession, request_id: str) -> None:
-        self.replica = self.service = replica
+        self.replica = replica
         self.config = replica.config
         self.vitals = vitals
         self.session = session
