@@ -1,7 +1,8 @@
-"""A Redan node with one more way in, plain HTTP: GET and PUT of /keys/KEY. For bench/protocols only.
+"""A Redan node with one more way in, plain HTTP: GET and PUT of /keys/KEY. For bench/decisions/protocols only.
 
-Usage: python -m bench.http_node HTTP_PORT FLAGS, with the flags of ``redan serve``, each followed by its value. The
-application is Starlette on uvicorn, on the node's own event loop; it takes the same path as the other ways in.
+Usage: python -m bench.decisions.http_node HTTP_PORT FLAGS, with the flags of ``redan serve``, each followed by its
+value. The application is Starlette on uvicorn, on the node's own event loop; it takes the same path as the other ways
+in.
 """
 
 from __future__ import annotations
