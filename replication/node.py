@@ -285,7 +285,7 @@ class Node:
         told = self.raft.leader_committed
         return None if told is None else max(0, told - self.applied_index)
 
-    def told_if_missed(self, peer: str) -> int | None:
+    def applied_bound_if_silent(self, peer: str) -> int | None:
         """On the leader, return the highest index that an unresponsive peer can have applied; None if it responds.
 
         Entries of earlier terms count as applied, because the peer may have been their leader.

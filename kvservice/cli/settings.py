@@ -33,9 +33,9 @@ def serve_command(arguments: Sequence[str], environ: Mapping[str, str]) -> int:
         return _report(error.problems)
     prefer_poller(os.environ)
     keep_quiet(os.environ)
-    from kvservice.observability.log_stream import free_standard_error
+    from kvservice.observability.log_stream import unblock_standard_error
 
-    free_standard_error()
+    unblock_standard_error()
     from kvservice.process.server import run  # imported after validation, so that errors appear immediately
 
     return run(loaded.config)

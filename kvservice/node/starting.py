@@ -36,7 +36,7 @@ class StartingNode:
     now_ms = 0
     lag_entries: int | None = None
 
-    def told_if_missed(self, _peer: str) -> int | None:
+    def applied_bound_if_silent(self, _peer: str) -> int | None:
         """Return None: no peer is known yet."""
         return None
 

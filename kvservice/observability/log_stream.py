@@ -17,7 +17,7 @@ import threading
 from queue import SimpleQueue
 from typing import Final, TextIO, cast
 
-from kvservice.observability.logs import Event, Log, tell_left_out
+from kvservice.observability.logs import Event, Log, report_rate_limited
 
 WAITING_CHARACTERS_MAX: Final = 1024 * 1024
 """The queue limit: about 5,000 lines, far more than a startup logs."""
@@ -91,9 +91,9 @@ class LogStream(io.TextIOBase):
         return True
 
 
-def free_standard_error() -> None:
+def unblock_standard_error() -> None:
     """Make standard error non-blocking for the whole process, including tracebacks."""
     stream = LogStream(STANDARD_ERROR)
     sys.stderr = cast(TextIO, stream)
     atexit.register(stream.finish)
-    atexit.register(tell_left_out)  # runs first
+    atexit.register(report_rate_limited)  # runs first

@@ -44,132 +44,151 @@ class Event(StrEnum):
         event.meaning = meaning
         return event
 
-    NODE_STARTING = "node_starting", "The process has its settings and begins."
-    NODE_READY = "node_ready", "Clients are served from here on."
-    NODE_STOPPED = "node_stopped", "The process ends, with this exit code."
+    NODE_STARTING = "node_starting", "The process has read its settings and is starting."
+    NODE_READY = "node_ready", "The node is ready to serve clients."
+    NODE_STOPPED = "node_stopped", "The process is exiting with this exit code."
     LISTENING = "listening", "A port is open."
-    LISTEN_FAILED = "listen_failed", "An address is taken, or is not one of this machine. Exit code 1."
-    ACCEPT_FAILED = "accept_failed", "No open file is left for a client. It waits until one is."
+    LISTEN_FAILED = "listen_failed", "An address is in use, or does not belong to this machine. Exit code 1."
+    ACCEPT_FAILED = "accept_failed", "No file descriptor is left for a new client, which waits until one is free."
     BUFFERS_FULL = (
         "buffers_full",
-        "Unfinished commands and unread replies of all clients took too much memory. One that held much was closed, "
-        "or its gRPC calls were ended.",
+        "The input and output buffers of all clients together took too much memory. A client with large buffers was "
+        "disconnected, or its gRPC calls were ended.",
     )
     CLIENT_TOO_SLOW = (
         "client_too_slow",
-        "A client stopped reading with more than `output_buffer_bytes_max` unread. It was closed, or its gRPC calls "
-        "were ended.",
+        "A client stopped reading with more than `output_buffer_bytes_max` unread. It was disconnected, or its gRPC "
+        "calls were ended.",
     )
     REPLY_FAILED = (
         "reply_failed",
-        "A reply or message could not be encoded or sent, as when memory is short. Its client got an error or was "
-        "closed.",
+        "A reply or message could not be encoded or sent, for example for lack of memory. The client got an error or "
+        "was disconnected.",
     )
     SUBSCRIBER_TOO_SLOW = (
         "subscriber_too_slow",
-        "A subscriber left more unread than `client-output-buffer-limit` allows, and was closed.",
+        "A subscriber exceeded `client-output-buffer-limit` and was disconnected.",
     )
     SETTINGS_CHANGED = "settings_changed", "CONFIG SET changed these settings."
     VALUE_LIMIT_NOT_CARRIED = (
         "value_limit_not_carried",
-        "`value_bytes_max` is above 32 MiB, and a cluster of several voters refuses longer values all the same.",
+        "`value_bytes_max` is above 32 MiB, but a cluster with several voters refuses larger values anyway.",
     )
-    CERTIFICATE_TAKEN = "certificate_taken", "The files of the certificate for clients were replaced, and are in use."
-    USERS_LOADED = "users_loaded", "The users of `aclfile` are those of the cluster now."
-    USERS_NOT_LOADED = "users_not_loaded", "A file of users cannot be read or used. The users stay as they were."
+    CERTIFICATE_TAKEN = (
+        "certificate_taken",
+        "The TLS files for client connections were replaced, and the new ones are in use.",
+    )
+    USERS_LOADED = "users_loaded", "The users in `aclfile` have replaced the cluster's users."
+    USERS_NOT_LOADED = "users_not_loaded", "A file of users is unreadable or invalid. The users are unchanged."
     USER_RULES_DAMAGED = (
         "user_rules_damaged",
-        "An earlier version stored rules for this user that cannot be read back. The user has only the rights that "
-        "are certain; `ACL SETUSER` repairs it.",
+        "An earlier version stored rules for this user that cannot be parsed. The user keeps only the permissions "
+        "that are certain. `ACL SETUSER` repairs it.",
     )
     USERS_NOT_KEPT = (
         "users_not_kept",
-        "The file `USERS` cannot be written. While it loads, the next start knows older users.",
+        "The file `USERS` cannot be written. The next start uses outdated users until it has read its log.",
     )
 
-    DATA_DIRECTORY_OPENED = "data_directory_opened", "The log was found, or made."
+    DATA_DIRECTORY_OPENED = "data_directory_opened", "The log was opened or created."
     DATA_DIRECTORY_REFUSED = (
         "data_directory_refused",
-        "The text names file and reason. Exit code 3, or 2 if `databases` is too small for the data.",
+        "The data directory cannot be used; `error` names the file and the reason. Exit code 3, or 2 if `databases` "
+        "is too small for the data.",
     )
     LOG_TAIL_CUT = (
         "log_tail_cut",
-        "The last write before a crash was unfinished. It was never acknowledged and is gone.",
+        "The last write before a crash was incomplete. It was never acknowledged, and was discarded.",
     )
-    LOG_SEALED = "log_sealed", "The log was closed in order; the next start replays nothing."
-    DISK_FAILED = "disk_failed", "A write or sync failed. The node ends with exit code 3."
+    LOG_SEALED = "log_sealed", "The log was closed cleanly; the next start replays nothing."
+    DISK_FAILED = "disk_failed", "A write or sync failed. The node exits with code 3."
     DAMAGE_FOUND = (
         "damage_found",
-        "A snapshot or an old part of the log is damaged, and something else replaces it. Run `redan verify`.",
+        "A snapshot or an old part of the log is damaged, and the node uses other data instead. Run `redan verify`.",
     )
-    REPLAY_STARTED = "replay_started", "The node reads the log behind its snapshot."
-    REPLAY_PROGRESS = "replay_progress", "How far it is, once a second."
+    REPLAY_STARTED = "replay_started", "The node is replaying the log entries after its snapshot."
+    REPLAY_PROGRESS = "replay_progress", "The progress of loading a snapshot or replaying the log, once a second."
     REPLAY_FINISHED = "replay_finished", "The data is loaded."
     SNAPSHOT_LOADED = "snapshot_loaded", "The node loaded its newest snapshot."
     SNAPSHOT_STARTED = "snapshot_started", "A snapshot is being written."
     SNAPSHOT_FINISHED = "snapshot_finished", "A snapshot is on disk."
-    SNAPSHOT_FAILED = "snapshot_failed", "The log still has everything. The next snapshot is tried when it is due."
-    KEYSPACE_RELOADED = "keyspace_reloaded", "DEBUG RELOAD: the keys now come from the disk."
+    SNAPSHOT_FAILED = (
+        "snapshot_failed",
+        "A snapshot could not be written. The log still holds all data, and the next snapshot is tried when it is due.",
+    )
+    KEYSPACE_RELOADED = "keyspace_reloaded", "DEBUG RELOAD has replaced the keys with those loaded from disk."
     KEYSPACE_NOT_RELOADED = (
         "keyspace_not_reloaded",
         "DEBUG RELOAD found a difference or could not load, and kept the keys. Please report a difference.",
     )
 
-    CLUSTER_AWAITED = "cluster_awaited", "A node without data waits for others. Says for whom and why, every 5 s."
-    CLUSTER_ENTERED = "cluster_entered", "The node founded a cluster, joined one, or came back."
-    CLUSTER_REFUSED = "cluster_refused", "The settings do not fit what other members say. Exit code 2."
-    REMOVED_FROM_CLUSTER = "removed_from_cluster", "This node is no member any more: stop it."
+    CLUSTER_AWAITED = (
+        "cluster_awaited",
+        "A starting node is waiting for other members. Says for which ones and why, every 5 s.",
+    )
+    CLUSTER_ENTERED = "cluster_entered", "The node founded a cluster, joined one, or restarted as a member."
+    CLUSTER_REFUSED = "cluster_refused", "The settings contradict what other members report. Exit code 2."
+    REMOVED_FROM_CLUSTER = "removed_from_cluster", "This node was removed from the cluster. Stop it."
     QUARANTINE_BEGUN = (
         "quarantine_begun",
-        "This node's disk lost what it had acknowledged. It has no vote until it has caught up.",
+        "This node may lack entries that it had acknowledged. It does not vote until it has caught up.",
     )
     FEATURE_LEVEL_REACHED = (
         "feature_level_reached",
-        "Every member can read this level. The cluster uses what is new in it, and refuses earlier versions.",
+        "Every member supports this feature level. The cluster now uses its features, and refuses earlier versions.",
     )
-    QUARANTINE_ENDED = "quarantine_ended", "It has caught up and has its vote back."
+    QUARANTINE_ENDED = "quarantine_ended", "This node has caught up, and its quarantine is over."
     DAMAGE_SET_ASIDE = (
         "damage_set_aside",
-        "Damaged files were moved into `damaged/`, and the data comes from elsewhere. Check the disk.",
+        "Damaged files were moved into `damaged/`, and the data is restored from another copy. Check the disk.",
     )
-    LEADER_CHANGED = "leader_changed", "Who leads now, in which term."
+    LEADER_CHANGED = "leader_changed", "The leader or the term has changed."
     LEADERSHIP_HANDED_OVER = (
         "leadership_handed_over",
-        "A node that stops asked another one to lead; `leader` is who leads now.",
+        "A stopping node asked another one to take over; `leader` is the leader now.",
     )
-    MEMBERS_CHANGED = "members_changed", "The voters and learners from here on."
-    PEER_CONNECTED = "peer_connected", "The way to another node is open."
-    PEER_LOST = "peer_lost", "The way to another node ended; the text says why."
-    PEER_UNREACHABLE = "peer_unreachable", "Another node cannot be reached; the text says why. Once for each reason."
-    SNAPSHOT_SENT = "snapshot_sent", "Another node was far behind and got a snapshot."
-    SNAPSHOT_NOT_SENT = "snapshot_not_sent", "It could not be sent, and is tried again."
+    MEMBERS_CHANGED = "members_changed", "The new voters and learners."
+    PEER_CONNECTED = "peer_connected", "The connection to another node is open."
+    PEER_LOST = "peer_lost", "The connection to another node ended; `text` says why."
+    PEER_UNREACHABLE = (
+        "peer_unreachable",
+        "Another node cannot be reached; `text` says why. Logged once for each reason.",
+    )
+    SNAPSHOT_SENT = (
+        "snapshot_sent",
+        "This node sent a snapshot to a node that was far behind, or that is being repaired.",
+    )
+    SNAPSHOT_NOT_SENT = "snapshot_not_sent", "A snapshot transfer failed, and will be retried."
     PEER_REFUSED = (
         "peer_refused",
-        "A caller on the port between nodes had another cluster, name or secret. Is it no node of yours?",
+        "A caller on the peer port had the wrong cluster id, name or secret. Check whether it is one of your nodes.",
     )
     LEASE_NOT_HONOURED = (
         "lease_not_honoured",
-        "Reads go by rounds, because this peer's `read_mode` or `election_timeout_ms` differs.",
+        "Reads use ReadIndex instead of a lease, because this peer's `read_mode` or `election_timeout_ms` differs.",
     )
-    SNAPSHOT_RECEIVED = "snapshot_received", "This node was far behind and got a snapshot."
+    SNAPSHOT_RECEIVED = "snapshot_received", "This node was far behind and received a snapshot from the leader."
     TICKS_LATE = (
         "ticks_late",
-        "The node stood still for 100 ms or more: the machine lacks CPU, the disk stalled, or there is a defect.",
+        "The Raft timer was 100 ms or more late: the machine lacks CPU, the disk stalled, or there is a bug.",
     )
     STATE_DIVERGED = "state_diverged", "A peer holds other data: [divergence](trouble.md#divergence)."
     STATE_AGREES_AGAIN = "state_agrees_again", "A peer that had diverged has the right data again."
     SERVING_STOPPED = "serving_stopped", "This node's data [differs](trouble.md#divergence): it refuses data commands."
-    SERVING_RESUMED = "serving_resumed", "This node's data is that of the others again, and it serves."
-    REPAIR_STARTED = "repair_started", "This node has asked `source` for its state, to replace its own."
-    REPAIR_FINISHED = "repair_finished", "It has loaded that state; its old snapshots are in the directory `kept`."
+    SERVING_RESUMED = "serving_resumed", "This node's data matches the other members' again, and it serves clients."
+    REPAIR_STARTED = "repair_started", "This node has requested the state of `source`, to replace its own."
+    REPAIR_FINISHED = (
+        "repair_finished",
+        "This node has loaded the state of `source`. Its old snapshots are in the directory `kept`.",
+    )
     REPAIR_FAILED = (
         "repair_failed",
-        "A repair was given up or has to try again; `error` says why. No data was replaced.",
+        "A repair was abandoned or will be retried; `error` says why. No data was replaced.",
     )
 
     CLOCK_STEPPED = (
         "clock_stepped",
-        "The wall clock was set. If it stays ahead, keys expire early. Check the time service.",
+        "The wall clock jumped. If it stays ahead, keys expire early. Check time synchronization.",
     )
 
     CLIENTS_LIMITED = (
@@ -178,17 +197,19 @@ class Event(StrEnum):
     )
     PROTOCOL_BROKEN = (
         "protocol_broken",
-        "A client sent what is no command, or a value longer than `value_bytes_max`. It was told so and disconnected.",
+        "A client sent malformed input, or a value longer than `value_bytes_max`. It got an error and was "
+        "disconnected.",
     )
-    AUTHENTICATION_FAILED = "authentication_failed", "A wrong password, from this address."
-    HANDSHAKE_FAILED = "handshake_failed", "A caller of a TLS port was not let in; `error` says why."
+    AUTHENTICATION_FAILED = "authentication_failed", "A client at this address gave a wrong password."
+    HANDSHAKE_FAILED = "handshake_failed", "A TLS handshake with a client failed; `error` says why."
     CERTIFICATE_REFUSED = (
         "certificate_refused",
-        "The certificate for clients was replaced by files that cannot be used. The one from before stays in use.",
+        "The TLS files for client connections were replaced with unusable ones. The previous ones stay in use.",
     )
     CERTIFICATE_ENDS = (
         "certificate_ends",
-        "The certificate for clients or for peers (`purpose`) ends within 30 days. Replace its files. Once a day.",
+        "The certificate for clients or for peers (`purpose`) expires within 30 days. Replace its files. Logged once "
+        "a day.",
     )
     ALARM_RAISED = "alarm_raised", "One of the [alarms](#alarms) has begun."
     ALARM_ENDED = "alarm_ended", "The cause of an alarm is gone."
@@ -197,27 +218,25 @@ class Event(StrEnum):
         "`REDAN_CRASH_POINT` is set, for tests: the process will kill itself there.",
     )
 
-    DRAIN_STARTED = "drain_started", "An orderly stop begins."
+    DRAIN_STARTED = "drain_started", "A graceful shutdown has begun."
     DRAIN_TIMED_OUT = (
         "drain_timed_out",
         "Commands were still waiting for the disk or the leader at `shutdown_timeout_seconds`.",
     )
-    COMMAND_DEFECT = (
-        "command_defect",
-        "A command met a defect and answered an error. Please report it with the traceback.",
-    )
-    SCRIPT_LOGGED = "script_logged", "What a script gave to `redis.log`, or why the process of the scripts ended."
+    COMMAND_DEFECT = "command_defect", "A command hit a bug and returned an error. Please report it with the traceback."
+    SCRIPT_LOGGED = "script_logged", "A script's message to `redis.log`, or the reason why the script process ended."
     DEFECT_FOUND = (
         "defect_found",
-        "A defect outside of a command. If it cut short consensus, an entry or the routing of commands, the node ends "
-        "with exit code 1. Please report it.",
+        "A bug outside a command. If it interrupted Raft, the applying of an entry or the routing of commands, the "
+        "node exits with code 1. Please report it.",
     )
     EVENT_LOOP_STALLED = (
         "event_loop_stalled",
-        "Nobody was served for half a second or more: the machine lacks CPU, the disk stalled, or there is a defect.",
+        "The event loop was blocked for half a second or more: the machine lacks CPU, the disk stalled, or there is a "
+        "bug.",
     )
-    LOG_LINES_DROPPED = "log_lines_dropped", "So many lines are missing in the log; the text says why."
-    LIBRARY_MESSAGE = "library_message", "From a library; `component` says which."
+    LOG_LINES_DROPPED = "log_lines_dropped", "`count` lines are missing from the log; `reason` says why."
+    LIBRARY_MESSAGE = "library_message", "A message from the library that `component` names."
 
 
 class Log:
@@ -261,7 +280,7 @@ def configure(*, node: str, level: str, form: str, stream: TextIO | None = None)
         else structlog.processors.JSONRenderer()
     )
     processors = [_guard_fields, _escape_fields if as_text else structlog.processors.format_exc_info]
-    _state.limit = LogLimit(_tell_left_out)
+    _state.limit = LogLimit(_log_rate_limited)
     _state.node = node
     _state.stream = stream
     _state.logger = structlog.wrap_logger(
@@ -279,7 +298,7 @@ def set_level(level: str) -> None:
     logging.getLogger().setLevel(logging.DEBUG if level == "debug" else max(LEVELS[level], logging.WARNING))
 
 
-def tell_left_out() -> None:
+def report_rate_limited() -> None:
     """Log the counts of rate-limited lines now."""
     _state.limit.end_all()
 
@@ -299,7 +318,7 @@ class _LogState:
 
     def __init__(self) -> None:
         self.threshold = logging.WARNING
-        self.limit = LogLimit(_tell_left_out)
+        self.limit = LogLimit(_log_rate_limited)
         self.divert: Callable[[str, dict[str, object]], None] | None = None
         self.node = ""
         self.stream: TextIO = sys.stderr
@@ -323,7 +342,7 @@ class _LogState:
             return
 
 
-def _tell_left_out(kind: Kind, count: int) -> None:
+def _log_rate_limited(kind: Kind, count: int) -> None:
     component, event = kind
     reason = f"more than {LINES_MAX} a minute"
     _state.emit("warning", component, Event.LOG_LINES_DROPPED, {"count": count, "dropped": event, "reason": reason})

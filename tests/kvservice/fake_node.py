@@ -58,7 +58,7 @@ class QueueNode:
         self.missed: dict[str, int] = {}
         """What each peer was told that is not heard of."""
 
-    def told_if_missed(self, peer: str) -> int | None:
+    def applied_bound_if_silent(self, peer: str) -> int | None:
         """Return up to which entry a peer that is not heard of can have applied."""
         return self.missed.get(peer)
 

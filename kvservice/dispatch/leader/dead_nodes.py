@@ -37,7 +37,7 @@ class DeadNodes:
             if incarnation != own and own.startswith(name + SEPARATOR):
                 dead.append((incarnation, self._applied_before_restart()))
             elif incarnation != own and self._status.node.is_leader:
-                last_index = self._status.node.told_if_missed(name.decode())
+                last_index = self._status.node.applied_bound_if_silent(name.decode())
                 if self._is_dead(incarnation, last_index):
                     dead.append((incarnation, last_index or 0))
         return dead

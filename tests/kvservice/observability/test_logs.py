@@ -11,7 +11,7 @@ import pytest
 
 from kvservice.observability import log_limit, logs
 from kvservice.observability.log_limit import LINES_MAX
-from kvservice.observability.logs import FIELD_CHARACTERS_MAX, Event, Log, configure, set_level, tell_left_out
+from kvservice.observability.logs import FIELD_CHARACTERS_MAX, Event, Log, configure, report_rate_limited, set_level
 
 log = Log("test")
 
@@ -117,7 +117,7 @@ def test_what_comes_too_often_is_counted_instead(lines: Lines) -> None:
     assert events.count(("test", "authentication_failed")) == events.count(("other", "authentication_failed"))
     assert events.count(("test", "authentication_failed")) == LINES_MAX
     assert events[-1] == ("test", "drain_timed_out"), "other events have their own limit"
-    tell_left_out()
+    report_rate_limited()
     log.warning(Event.AUTHENTICATION_FAILED)
     *_, ours, others, again = lines.objects()
     assert (ours["event"], ours["component"], ours["dropped"]) == ("log_lines_dropped", "test", "authentication_failed")
