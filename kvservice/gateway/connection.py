@@ -23,7 +23,7 @@ from typing import Final, cast
 
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import RequestError
-from kvservice.gateway.lingering_close import part
+from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.outbox import Outbox
 from kvservice.gateway.output_limit import OutputLimit
 from kvservice.gateway.unsent import Unsent
@@ -43,15 +43,15 @@ READ_SLICE_BYTES: Final = 16 * 1024
 
 uvloop reads up to 32 times 256 KiB per iteration, so without this limit one flooding client stalls others for seconds.
 """
-TURN_BYTES: Final = 1024 * 1024
+ITERATION_BYTES: Final = 1024 * 1024
 """Approximate output per connection and event-loop iteration, for a client that reads as fast as it is written to."""
 OUT_BYTES_MAX: Final = 64 * 1024
 """Larger output is written immediately. If the kernel leaves this much unsent, later replies stay unencoded."""
 WRITE_BUFFER_BYTES: Final = 1024 * 1024
 """Unread output up to which input is still read: many clients send a whole pipeline before they read any reply."""
-EOF_LOOK_SECONDS: Final = 0.05
-LOOK_SECONDS: Final = 1.0
-IDLE_LOOKS_MAX: Final = 3
+EOF_POLL_SECONDS: Final = 0.05
+STALL_CHECK_SECONDS: Final = 1.0
+STALLED_CHECKS_MAX: Final = 3
 """A client over its output limit is disconnected after this many consecutive checks find that it has read nothing.
 
 Checks are counted instead of seconds because a client cannot read while this node's event loop is blocked.
@@ -82,7 +82,7 @@ class Connection(Session, asyncio.Protocol):
         self._waiting = self._unsent.deliveries
         """Replies that are queued unencoded, because they are large or the client is not reading."""
         self._is_sending_due = False
-        self._is_look_due = False
+        self._is_stall_check_due = False
         self._written_bytes = 0
         """Total bytes handed to the transport."""
         self._outbox = outbox
@@ -97,7 +97,7 @@ class Connection(Session, asyncio.Protocol):
         self._is_closing = False
         self._failure = b""
         """The error line for a protocol error, sent after all other replies."""
-        self._parting: socket.socket | None = None
+        self._lingering: socket.socket | None = None
         """A duplicate of the socket for a lingering close, so that a client that is still sending gets the error."""
 
     # -- asyncio ------------------------------------------------------------------------------------------------------
@@ -109,9 +109,9 @@ class Connection(Session, asyncio.Protocol):
         sock: socket.socket | None = transport.get_extra_info("socket")
         self.is_unix = sock is not None and sock.family == socket.AF_UNIX
         self.is_tls = transport.get_extra_info("sslcontext") is not None
-        self.local_address = _spelled(transport.get_extra_info("sockname"))
+        self.local_address = _format_address(transport.get_extra_info("sockname"))
         # Clients of a Unix socket have no address; Redis shows the server's.
-        self.address = self.local_address if self.is_unix else _spelled(transport.get_extra_info("peername"))
+        self.address = self.local_address if self.is_unix else _format_address(transport.get_extra_info("peername"))
         rights = self._connections.this_node.rights
         if not self.is_unix and rights.default.needs_no_password and denies(self._connections.config, self.address):
             self._deny(transport)
@@ -136,9 +136,9 @@ class Connection(Session, asyncio.Protocol):
         """Unregister the session and release its buffers."""
         self.is_closed = True
         self._transport = None
-        if self._parting is not None:
-            part(self._loop, self._parting)
-            self._parting = None
+        if self._lingering is not None:
+            linger(self._loop, self._lingering)
+            self._lingering = None
         if self.awaited is not None:
             self.awaited.resolve(None)
         self._connections.disconnected(self)
@@ -214,12 +214,12 @@ class Connection(Session, asyncio.Protocol):
         if not self.is_closed:
             # Poll, because a queued command may block later, and the connection is not notified when that happens. The
             # socket would otherwise stay open until a keepalive probe fails.
-            self._loop.call_later(EOF_LOOK_SECONDS, self._end_after_eof)
+            self._loop.call_later(EOF_POLL_SECONDS, self._end_after_eof)
 
     def pause_writing(self) -> None:
         """Stop encoding replies: the transport's write buffer is full."""
         self._is_write_paused = True
-        self._hold_back()
+        self._apply_output_limits()
 
     def resume_writing(self) -> None:
         """Continue with the queued replies."""
@@ -272,7 +272,7 @@ class Connection(Session, asyncio.Protocol):
         """Whether the client's unread output exceeds ``output_buffer_bytes_max``."""
         return self.output_buffer_bytes > self._connections.config.output_buffer_bytes_max
 
-    def plain_protocol(self) -> int:
+    def fast_path_protocol(self) -> int:
         """Return the RESP version in which the compiled front may serve this client on the fast path, or 0."""
         # The front knows only database 0 and default session options, and it writes straight to the socket's buffer. So
         # no earlier input may be unparsed and no earlier reply outstanding.
@@ -296,10 +296,10 @@ class Connection(Session, asyncio.Protocol):
 
     def rights_changed(self) -> None:
         """Make the compiled front fetch the user's ACL rules again; it caches them per connection."""
-        if (ask_again := getattr(self._transport, "ask_again", None)) is not None:
-            ask_again()
+        if (recheck_fast_path := getattr(self._transport, "recheck_fast_path", None)) is not None:
+            recheck_fast_path()
 
-    def lend(self, count: int, is_round: bool) -> None:
+    def add_pending_batches(self, count: int, is_round: bool) -> None:
         """Count this client's batches in the front as pending, so that its later commands are ordered after them."""
         self.pending += count
         self.lane = self._connections.replica.router.lane + is_round
@@ -309,7 +309,7 @@ class Connection(Session, asyncio.Protocol):
         if self.is_closed:
             return
         if self.reply_mode != "on":
-            replies = self._kept(replies)
+            replies = self._filter_by_reply_mode(replies)
         try:
             if self._is_write_paused or self._waiting or self.coming_bytes or size_of(replies) > SLICE_BYTES:
                 # Queue the replies unencoded if the client is not reading, if earlier replies are still queued, or if
@@ -318,7 +318,7 @@ class Connection(Session, asyncio.Protocol):
                 if replies:
                     self._unsent.add_replies(replies, self.protocol)
                 self._send_waiting()
-                self._hold_back()
+                self._apply_output_limits()
             elif replies:
                 # The common case: small replies for a client that keeps up.
                 encoded = encode_resp2(replies) if self.protocol == 2 else encode_resp3(replies)
@@ -340,13 +340,13 @@ class Connection(Session, asyncio.Protocol):
         if self._is_write_paused or self._waiting or len(encoded) > SLICE_BYTES:
             self._unsent.add_push(encoded)
             self._send_waiting()
-            self._hold_back()
+            self._apply_output_limits()
         else:
             self._write(encoded)
         # Pausing input does not slow down the publishers, so a slow subscriber has to be disconnected.
         if self._is_write_paused and not self.is_closed:
             unread = self._encoded_bytes + self._unsent.pushed_bytes
-            if self._output_limit.is_passed(unread, self._loop.time()):
+            if self._output_limit.is_exceeded(unread, self._loop.time()):
                 log.warning(Event.SUBSCRIBER_TOO_SLOW, address=self.address, bytes=unread)
                 self._connections.stats.subscribers_closed += 1
                 self.close(after_replies=False)
@@ -394,31 +394,31 @@ class Connection(Session, asyncio.Protocol):
         self._out, self._out_bytes = [], 0
         self._count_buffers()
 
-    def _hold_back(self) -> None:
+    def _apply_output_limits(self) -> None:
         """Apply backpressure and the output limits to a client with unread replies."""
         self._count_buffers()
         if self.is_closed or not (self._waiting or self._is_write_paused):
             return
         # Otherwise the compiled front would write its replies ahead of those queued here, or into the middle of one.
-        if (leave_replies := getattr(self._transport, "leave_replies", None)) is not None:
-            leave_replies()
+        if (leave_fast_path := getattr(self._transport, "leave_fast_path", None)) is not None:
+            leave_fast_path()
         if self.output_buffer_bytes > WRITE_BUFFER_BYTES:
             self._pause_reading()
-        if self.is_backed_up and not self._is_look_due:
-            self._look_later(0)
+        if self.is_backed_up and not self._is_stall_check_due:
+            self._schedule_stall_check(0)
 
-    def _look_later(self, idle_looks: int) -> None:
-        self._is_look_due = True
-        self._loop.call_later(LOOK_SECONDS, self._look, self._sent_bytes, idle_looks)
+    def _schedule_stall_check(self, stalled_checks: int) -> None:
+        self._is_stall_check_due = True
+        self._loop.call_later(STALL_CHECK_SECONDS, self._check_stalled, self._sent_bytes, stalled_checks)
 
-    def _look(self, sent_bytes: int, idle_looks: int) -> None:
+    def _check_stalled(self, sent_bytes: int, stalled_checks: int) -> None:
         """Disconnect a client that stays over its output limit without reading anything."""
-        self._is_look_due = False
+        self._is_stall_check_due = False
         if self.is_closed or not self.is_backed_up:
             return
-        idle_looks = idle_looks + 1 if self._sent_bytes == sent_bytes else 0
-        if idle_looks < IDLE_LOOKS_MAX:
-            self._look_later(idle_looks)
+        stalled_checks = stalled_checks + 1 if self._sent_bytes == sent_bytes else 0
+        if stalled_checks < STALLED_CHECKS_MAX:
+            self._schedule_stall_check(stalled_checks)
             return
         log.warning(Event.CLIENT_TOO_SLOW, address=self.address, bytes=self.output_buffer_bytes)
         self._connections.stats.subscribers_closed += 1
@@ -452,7 +452,7 @@ class Connection(Session, asyncio.Protocol):
 
     def _send_waiting(self) -> None:
         """Encode and write queued replies until the transport is full or this iteration's byte budget is spent."""
-        stats, left_bytes = self._connections.stats, TURN_BYTES
+        stats, left_bytes = self._connections.stats, ITERATION_BYTES
         while self._waiting and not (self._is_write_paused or self._is_sending_due):
             if left_bytes <= 0:
                 # Yield to other clients and continue in the next event-loop iteration.
@@ -475,7 +475,7 @@ class Connection(Session, asyncio.Protocol):
         if not (self._is_write_paused or self.is_closed):
             self.resume_writing()
 
-    def _kept(self, replies: list[Reply]) -> list[Reply]:
+    def _filter_by_reply_mode(self, replies: list[Reply]) -> list[Reply]:
         """Drop the replies that CLIENT REPLY suppresses. Push messages are always sent."""
         kept: list[Reply] = []
         for reply in replies:
@@ -503,7 +503,7 @@ class Connection(Session, asyncio.Protocol):
         connected = self._transport.get_extra_info("socket") if self._transport is not None else None
         if connected is not None:
             with suppress(OSError):  # out of file descriptors
-                self._parting = socket.socket(fileno=os.dup(connected.fileno()))
+                self._lingering = socket.socket(fileno=os.dup(connected.fileno()))
 
     def _end_if_answered(self) -> None:
         """Finish closing if no command or reply is outstanding."""
@@ -554,7 +554,7 @@ def keep_alive(sock: socket.socket, seconds: int) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
 
 
-def _spelled(address: object) -> str:
+def _format_address(address: object) -> str:
     """Return a socket address as Redis shows it."""
     if isinstance(address, tuple) and len(address) >= 2:
         host = f"[{address[0]}]" if ":" in str(address[0]) else address[0]

@@ -68,7 +68,7 @@ cdef extern from "<unistd.h>" nogil:
     int close(int descriptor)
 
 cdef enum:
-    GROUP = 64
+    RUN_COMMANDS_MAX = 64
     EVENTS = 512
     # Input read per client and poll, as in Redis: about 0.1 ms of fast-path commands.
     SLICE_BYTES = 16 * 1024
@@ -105,16 +105,16 @@ cdef class Front:
     cdef set _transports
     cdef list _dirty
     cdef list _resumed
-    cdef list _gone
-    cdef CommandBatch _gathered
+    cdef list _dropped
+    cdef CommandBatch _for_log
     cdef CommandBatch _for_round
-    cdef CommandBatch _riders
-    cdef Buffer _unheard
+    cdef CommandBatch _after_writes
+    cdef Buffer _discarded
     cdef char* _chunk
-    cdef long long _turn
-    cdef bint _is_turning
+    cdef long long _poll_number
+    cdef bint _is_polling
     cdef bint _is_flush_due
-    cdef int _read_way
+    cdef int _read_path
     cdef bint _may_write
     cdef public bint answers_pings
     cdef object _now_s
@@ -143,7 +143,7 @@ cdef class Front:
         self._transports = set()
         self._dirty = []
         self._resumed = []
-        self._gone = []
+        self._dropped = []
         self._epoll = epoll_create1(EPOLL_CLOEXEC)
         self._chunk = <char*>malloc(2 * READ_BYTES)
         if self._epoll < 0 or self._chunk == NULL:
@@ -153,7 +153,7 @@ cdef class Front:
         if self._epoll >= 0:
             close(self._epoll)
         free(self._chunk)
-        free(self._unheard.content)
+        free(self._discarded.content)
 
     def fileno(self) -> int:
         """Return the epoll descriptor, which is readable when a client socket is ready."""
@@ -164,12 +164,12 @@ cdef class Front:
         self._bounds.key_bytes_max = min(key_bytes_max, CUT_BYTES_MAX)
         self._bounds.text_bytes_max = min(text_bytes_max, CUT_BYTES_MAX)
 
-    def take_specs(self, SpecTable specs, names: list[bytes]) -> None:
+    def set_specs(self, SpecTable specs, names: list[bytes]) -> None:
         """Set the table of commands that run through their Python functions, and the names of all commands."""
         self._fast_path.calls = specs
         self._last_names = names
 
-    def let_specs(self, may_run: bool) -> None:
+    def enable_specs(self, may_run: bool) -> None:
         """Enable or disable the commands of the spec table."""
         self._bounds.specs = &self._fast_path.calls.specs if may_run else NULL
 
@@ -183,7 +183,7 @@ cdef class Front:
         transport._session = session
         transport._descriptor = connected.fileno()
         transport._out_bytes_max = 1024 * 1024
-        transport._is_other = True
+        transport._uses_connection = True
         event.events = EPOLLIN
         event.data.ptr = <void*>transport
         if epoll_ctl(self._epoll, EPOLL_CTL_ADD, transport._descriptor, &event) < 0:
@@ -193,10 +193,10 @@ cdef class Front:
 
     # -- polling
 
-    def turn(
+    def poll(
         self,
         db,
-        read_way: int,
+        read_path: int,
         may_write: bool,
         now_ms: int,
         stamp_ms: int,
@@ -212,12 +212,12 @@ cdef class Front:
         cdef epoll_event events[EVENTS]
         cdef int count, at
         cdef Transport transport
-        cdef CommandBatch group
-        self._turn += 1
-        self._read_way = read_way
+        cdef CommandBatch batch
+        self._poll_number += 1
+        self._read_path = read_path
         self._may_write = may_write
         self._now_s = now_s
-        self._is_turning = True
+        self._is_polling = True
         self._served = 0
         self._wall_clock_ms = wall_clock_ms
         self._fast_path.begin(db, now_ms, stamp_ms, wall_clock_ms)
@@ -227,22 +227,22 @@ cdef class Front:
                 resumed, self._resumed = self._resumed, []
                 for transport in resumed:
                     if not transport._is_closed:
-                        self._go_on(transport)
+                        self._route_held_input(transport)
             count = epoll_wait(self._epoll, events, EVENTS, 0)
             for at in range(count):
                 transport = <Transport>events[at].data.ptr
                 if not transport._is_closed:
                     self._serve(transport, events[at].events)
         finally:
-            self._finish_plain()
-            self._is_turning = False
+            self._finish_fast_path()
+            self._is_polling = False
         self.flush()
-        groups = self._gathered, self._for_round, self._riders
-        self._gathered = self._for_round = self._riders = None
-        for group in groups:
-            if group is not None:
-                group._close(arrived_ns)
-        return *groups, self._served
+        batches = self._for_log, self._for_round, self._after_writes
+        self._for_log = self._for_round = self._after_writes = None
+        for batch in batches:
+            if batch is not None:
+                batch._close(arrived_ns)
+        return *batches, self._served
 
     def counts(self) -> tuple[int, ...]:
         """Return and reset the counters.
@@ -263,7 +263,7 @@ cdef class Front:
         self._reads = self._bytes_read = self._writes = self._bytes_written = 0
         return found
 
-    cdef int _finish_plain(self) except -1:
+    cdef int _finish_fast_path(self) except -1:
         self._hits += self._fast_path.hits
         self._misses += self._fast_path.misses
         return self._fast_path.finish()
@@ -271,14 +271,14 @@ cdef class Front:
     cdef int _serve(self, Transport transport, uint32_t events) except -1:
         if events & EPOLLOUT:
             transport._is_blocked = False
-            self._watch(transport)
-            self._mark(transport)
+            self._update_epoll(transport)
+            self._mark_dirty(transport)
         if events & EPOLLIN and not (transport._is_paused or transport._is_held or transport._has_ended):
             # If resumed input has already put this client into a batch, its new input waits for the next poll.
-            if transport._turn != self._turn:
+            if transport._poll_number != self._poll_number:
                 self._read(transport)
         elif events & (EPOLLHUP | EPOLLERR):
-            self._lose(transport)
+            self._drop(transport)
         return 0
 
     cdef int _read(self, Transport transport) except -1:
@@ -287,13 +287,12 @@ cdef class Front:
         if had:
             # An incomplete command from the previous read goes in front of the new bytes.
             memcpy(self._chunk, transport._unread.content, had)
-        got = receive(
-            transport._descriptor, transport._tls, self._chunk + had, READ_BYTES if transport._is_other else SLICE_BYTES
-        )
+        cdef size_t most = READ_BYTES if transport._uses_connection else SLICE_BYTES
+        got = receive(transport._descriptor, transport._tls, self._chunk + had, most)
         if got == NOT_NOW:
             return 0
         if got == BROKEN:
-            return self._lose(transport)
+            return self._drop(transport)
         transport._unread.size = 0
         self._served += 1
         if transport._waits_for_round:
@@ -302,35 +301,35 @@ cdef class Front:
             return self._hold(transport, self._chunk, self._chunk + had + got)
         if got == 0:
             return self._end(transport)
-        return self._take(transport, self._chunk, self._chunk + had + got, got)
+        return self._route(transport, self._chunk, self._chunk + had + got, got)
 
-    cdef int _go_on(self, Transport transport) except -1:
+    cdef int _route_held_input(self, Transport transport) except -1:
         """Process the input that was held back."""
         cdef size_t size = transport._unread.size
-        self._watch(transport)
+        self._update_epoll(transport)
         if size:
             memcpy(self._chunk, transport._unread.content, size)
             transport._unread.size = 0
-            self._take(transport, self._chunk, self._chunk + size, 0)
+            self._route(transport, self._chunk, self._chunk + size, 0)
         return 0
 
-    cdef int _take(self, Transport transport, const char* at, const char* end, Py_ssize_t got) except -1:
+    cdef int _route(self, Transport transport, const char* at, const char* end, Py_ssize_t got) except -1:
         """Route a chunk of one client's input: answer it now, add it to a batch or pass it to the Connection."""
         cdef Command command
         cdef int kind
         cdef const char* place = at
         cdef Py_ssize_t reads = 0, writes = 0, stopped
         cdef int last_spec = 0
-        cdef CommandBatch group
+        cdef CommandBatch batch
         if self.answers_pings and not transport._waiting and ping_size(at, end):
             at += self._answer_pings(transport, at, end)
             if at == end:
                 return 0
         kind = cut(at, end, &self._bounds, &command)
         # Not a fast-path command, or the session's state (MULTI, another database, pending replies) rules it out.
-        if kind == OTHER or (transport._is_other and not self._is_plain(transport)):
+        if kind == OTHER or (transport._uses_connection and not self._try_fast_path(transport)):
             return self._hand_over(transport, at, end)
-        if kind != CUT and not command.is_write and not transport._waiting and self._read_way == _AT_ONCE:
+        if kind != CUT and not command.is_write and not transport._waiting and self._read_path == _AT_ONCE:
             # Leading reads are answered now: the local state is current and no earlier reply is outstanding.
             if self._fast_path.calls is not None:
                 self._fast_path.calls.session = transport._session
@@ -372,19 +371,19 @@ cdef class Front:
             if writes:
                 if not self._may_write:
                     return self._hand_over(transport, at, end)
-                group = self._gathered = self._group(self._gathered)
+                batch = self._for_log = self._batch_or_new(self._for_log)
             elif transport._waiting:
                 # These reads must see the client's own pending writes, so they run after them.
-                group = self._riders = self._group(self._riders)
-            elif self._read_way == _IN_ROUNDS:
-                group = self._for_round = self._group(self._for_round)
+                batch = self._after_writes = self._batch_or_new(self._after_writes)
+            elif self._read_path == _IN_ROUNDS:
+                batch = self._for_round = self._batch_or_new(self._for_round)
                 transport._waits_for_round = True
             else:
                 # The front may not serve reads now; the general path waits, forwards or refuses.
                 return self._hand_over(transport, at, end)
-            group._add(transport, at, place - at)
-            group.reads += reads
-            group.writes += writes
+            batch._add(transport, at, place - at)
+            batch.reads += reads
+            batch.writes += writes
             self._note_read(transport, place - at, last_spec)
         if place < end:
             put(&transport._unread, place, end - place)
@@ -393,7 +392,7 @@ cdef class Front:
     cdef Py_ssize_t _answer_pings(self, Transport transport, const char* at, const char* end) except -1:
         """Answer the PINGs at the start of the input, if the client may run them; return the bytes consumed."""
         cdef Py_ssize_t length = 0, size
-        if transport._is_other and not self._is_plain(transport):
+        if transport._uses_connection and not self._try_fast_path(transport):
             return 0
         if transport._prefixes is not None and not transport._prefixes[PING_SPEC]:
             return 0
@@ -404,7 +403,7 @@ cdef class Front:
             note(&self._run_here, PING_SPEC)
             length += size
             size = ping_size(at + length, end)
-        self._mark(transport)
+        self._mark_dirty(transport)
         self._note_read(transport, length, PING_SPEC)
         return length
 
@@ -420,12 +419,12 @@ cdef class Front:
                 return False
         return True
 
-    cdef CommandBatch _group(self, CommandBatch group):
-        if group is None:
-            group = CommandBatch.__new__(CommandBatch)
-            group._front = self
-            group._transports = []
-        return group
+    cdef CommandBatch _batch_or_new(self, CommandBatch batch):
+        if batch is None:
+            batch = CommandBatch.__new__(CommandBatch)
+            batch._front = self
+            batch._transports = []
+        return batch
 
     cdef int _note_read(self, Transport transport, Py_ssize_t size, int last_spec) except -1:
         self._reads += 1
@@ -448,13 +447,13 @@ cdef class Front:
 
         With ``are_reads``, stop at the first write. ``prefixes`` is None if no ACL check is needed or it has been made.
         """
-        cdef Command commands[GROUP]
+        cdef Command commands[RUN_COMMANDS_MAX]
         cdef const char* place = text + start
         cdef int count, done, at
         cdef size_t before = out.size
         while True:
             count = 0
-            while count < GROUP and place < text + end:
+            while count < RUN_COMMANDS_MAX and place < text + end:
                 if cut(place, text + end, &self._bounds, &commands[count]) <= CUT:
                     break
                 if are_reads and commands[count].is_write:
@@ -478,44 +477,44 @@ cdef class Front:
 
     # -- between the front and a Connection
 
-    cdef bint _is_plain(self, Transport transport) except -1:
+    cdef bint _try_fast_path(self, Transport transport) except -1:
         """Move a client from its Connection back to the fast path if its state allows; return whether it did."""
-        if transport._lent:
+        if transport._counted_pending:
             return False
-        cdef int protocol = transport._session.plain_protocol()
+        cdef int protocol = transport._session.fast_path_protocol()
         if not protocol:
             return False
         transport._protocol = protocol
         transport._prefixes = self._prefixes_of(transport._session)
-        transport._is_other = transport._is_answered_there = False
+        transport._uses_connection = transport._batches_use_connection = False
         return True
 
     cdef int _hand_over(self, Transport transport, const char* at, const char* end) except -1:
         """Pass input to the client's Connection."""
-        self._lend(transport)
-        transport._is_other = True
+        self._count_as_pending(transport)
+        transport._uses_connection = True
         text = PyBytes_FromStringAndSize(at, end - at)
         # The Connection may run commands itself, so publish the fast path's accounting first and reload its view of the
         # database afterwards.
         db, now_ms, stamp_ms = self._fast_path._db, self._fast_path._now_ms, self._fast_path._stamp_ms
-        self._finish_plain()
+        self._finish_fast_path()
         if self._hits or self._misses or self._run_here.kinds:
             self._count()
         try:
             transport._session.data_received(text)
         except Exception as error:
             self._report(transport._session, error)
-            self._lose(transport)
+            self._drop(transport)
         finally:
             self._fast_path.begin(db, now_ms, stamp_ms, self._wall_clock_ms)
         return 0
 
-    cdef int _lend(self, Transport transport) except -1:
+    cdef int _count_as_pending(self, Transport transport) except -1:
         """Count the client's batches as pending in its session, so that later commands are ordered after them."""
-        cdef int more = transport._waiting - transport._lent
+        cdef int more = transport._waiting - transport._counted_pending
         if more:
-            transport._lent += more
-            transport._session.lend(more, transport._waits_for_round)
+            transport._counted_pending += more
+            transport._session.add_pending_batches(more, transport._waits_for_round)
         return 0
 
     cdef int _hold(self, Transport transport, const char* at, const char* end) except -1:
@@ -523,7 +522,7 @@ cdef class Front:
         if at < end:
             put(&transport._unread, at, end - at)
         transport._is_held = True
-        return self._watch(transport)
+        return self._update_epoll(transport)
 
     cdef int _resume(self, Transport transport) except -1:
         """Schedule the held-back input for the next poll."""
@@ -535,24 +534,24 @@ cdef class Front:
     cdef int _end(self, Transport transport) except -1:
         """Handle end of input: the client has closed its sending side."""
         transport._has_ended = True
-        self._watch(transport)
-        self._lend(transport)
-        transport._is_other = True
+        self._update_epoll(transport)
+        self._count_as_pending(transport)
+        transport._uses_connection = True
         if not transport._session.eof_received():
             transport.close()
         return 0
 
-    cdef int _lose(self, Transport transport) except -1:
+    cdef int _drop(self, Transport transport) except -1:
         if not transport._is_closed:
             transport._is_closed = True
             epoll_ctl(self._epoll, EPOLL_CTL_DEL, transport._descriptor, NULL)
-            self._gone.append(transport)
-            self._note(transport)
+            self._dropped.append(transport)
+            self._send_soon(transport)
         return 0
 
     # -- writing
 
-    cdef int _mark(self, Transport transport) except -1:
+    cdef int _mark_dirty(self, Transport transport) except -1:
         if not transport._is_dirty:
             transport._is_dirty = True
             self._dirty.append(transport)
@@ -560,20 +559,20 @@ cdef class Front:
 
     cdef int _answered(self, Transport transport) except -1:
         """Mark replies for sending. Large ones go now, so that what stays unsent is counted before others add more."""
-        self._mark(transport)
+        self._mark_dirty(transport)
         if transport._out.size > WRITE_BYTES and not transport._is_full:
             self._send(transport)
         return 0
 
-    cdef int _note(self, Transport transport) except -1:
+    cdef int _send_soon(self, Transport transport) except -1:
         """Mark a transport for sending, and schedule a flush if no poll is running."""
-        self._mark(transport)
-        if not self._is_turning and not self._is_flush_due:
+        self._mark_dirty(transport)
+        if not self._is_polling and not self._is_flush_due:
             self._is_flush_due = True
             self._call_soon(self.flush)
         return 0
 
-    cdef int _watch(self, Transport transport) except -1:
+    cdef int _update_epoll(self, Transport transport) except -1:
         cdef epoll_event event
         cdef bint reads = not (
             transport._is_paused or transport._is_held or transport._has_ended or transport._is_closing
@@ -595,8 +594,8 @@ cdef class Front:
             for transport in dirty:
                 transport._is_dirty = False
                 self._send(transport)
-        while self._gone:
-            gone, self._gone = self._gone, []
+        while self._dropped:
+            gone, self._dropped = self._dropped, []
             for transport in gone:
                 self._transports.discard(transport)
                 close_socket(transport._socket)
@@ -613,13 +612,13 @@ cdef class Front:
             sent = transmit(transport._descriptor, transport._tls, transport._out.content, transport._out.size)
             self._writes += 1
             if sent == BROKEN:
-                return self._lose(transport)
+                return self._drop(transport)
             transport._out.size -= sent
             if transport._out.size:
                 # The socket buffer is full: keep the rest and wait for EPOLLOUT.
                 memmove(transport._out.content, transport._out.content + sent, transport._out.size)
                 transport._is_blocked = True
-                self._watch(transport)
+                self._update_epoll(transport)
             elif transport._out.room > READ_BYTES:
                 # Do not keep a large buffer after one large reply.
                 free(transport._out.content)
@@ -634,5 +633,5 @@ cdef class Front:
             transport._is_full = False
             transport._session.resume_writing()
         if transport._is_closing and not transport._out.size:
-            self._lose(transport)
+            self._drop(transport)
         return 0

@@ -36,7 +36,7 @@ cdef class CommandBatch:
         self.callers += 1
         self._transports.append(transport)
         transport._waiting += 1
-        transport._turn = self._front._turn
+        transport._poll_number = self._front._poll_number
         return 0
 
     cdef int _close(self, object arrived_ns) except -1:
@@ -81,7 +81,7 @@ cdef class CommandBatch:
         cdef FastPath fast_path = front._fast_path
         cdef Transport transport
         cdef Py_ssize_t at = self._ends[self._next - 1] if self._next else 0, end, stopped
-        cdef list rest = [], lent = []
+        cdef list rest = [], counted = []
         cdef Buffer* out
         fast_path.begin(db, now_ms, stamp_ms, wall_clock_ms)
         try:
@@ -90,11 +90,11 @@ cdef class CommandBatch:
                 end = self._ends[self._next]
                 self._next += 1
                 stopped = at
-                if not transport._is_answered_there:
+                if not transport._batches_use_connection:
                     if fast_path.calls is not None:
                         fast_path.calls.session = transport._session
                     # The writes of a disconnected client are in the log and must still run; discard the replies.
-                    out = &front._unheard if transport._is_closed else &transport._out
+                    out = &front._discarded if transport._is_closed else &transport._out
                     try:
                         stopped = front._run(self._commands.content, at, end, out, transport._protocol, False, None)
                     except MemoryError as error:
@@ -102,27 +102,27 @@ cdef class CommandBatch:
                             raise  # it is unknown which writes were applied, so this state must not be used
                         transport._session.reply_failed(error)
                         stopped = end
-                    front._unheard.size = 0
+                    front._discarded.size = 0
                     front._answered(transport)
                 if stopped < end:
                     # Once the Connection produces one reply it must produce all later ones, to keep their order.
-                    transport._is_other = transport._is_answered_there = True
+                    transport._uses_connection = transport._batches_use_connection = True
                     rest.append((transport._session, self._commands.content[stopped:end]))
-                self._leave(transport, lent)
+                self._remove_from_batch(transport, counted)
                 at = end
         finally:
-            front._finish_plain()
+            front._finish_fast_path()
             self.counts = taken(&front._run_here)
             self.answers = fast_path.calls.answers() if self.writes and fast_path.calls is not None else []
         if self._next == self.callers:
             self._transports = []
-        return rest, lent
+        return rest, counted
 
-    cdef int _leave(self, Transport transport, list lent) except -1:
+    cdef int _remove_from_batch(self, Transport transport, list counted) except -1:
         transport._waiting -= 1
-        if transport._waiting < transport._lent:
-            transport._lent -= 1
-            lent.append(transport._session)
+        if transport._waiting < transport._counted_pending:
+            transport._counted_pending -= 1
+            counted.append(transport._session)
         if not transport._waiting:
             transport._waits_for_round = False
         if transport._is_held and transport._waiting < WAITING_MAX // 2 and not transport._waits_for_round:
@@ -139,10 +139,10 @@ cdef class CommandBatch:
         cdef list calls = []
         for place in range(self.callers):
             transport = self._transports[place]
-            self._front._lend(transport)
+            self._front._count_as_pending(transport)
             transport._waiting -= 1
-            transport._lent -= 1
-            transport._is_other = True
+            transport._counted_pending -= 1
+            transport._uses_connection = True
             if not transport._waiting:
                 transport._waits_for_round = False
             if transport._is_held:

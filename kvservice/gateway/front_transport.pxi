@@ -14,11 +14,11 @@ cdef class Transport:
     cdef int _protocol
     cdef list _prefixes  # allowed key prefixes by spec number; None for an unrestricted user
     cdef int _waiting  # batches that hold commands of this client
-    cdef int _lent  # how many of those the session counts as pending
-    cdef long long _turn
+    cdef int _counted_pending  # how many of those the session counts as pending
+    cdef long long _poll_number
     cdef bint _waits_for_round
-    cdef bint _is_other  # new input goes to the Connection
-    cdef bint _is_answered_there  # so do the commands that are already in batches
+    cdef bint _uses_connection  # new input goes to the Connection
+    cdef bint _batches_use_connection  # so do the commands that are already in batches
     cdef bint _is_dirty
     cdef bint _is_held  # reading was stopped by the front
     cdef bint _is_paused  # reading was stopped by the Connection
@@ -32,13 +32,13 @@ cdef class Transport:
         free(self._unread.content)
         free(self._out.content)
 
-    def ask_again(self) -> None:
+    def recheck_fast_path(self) -> None:
         """Make the front ask the Connection, before the next command, whether the fast path still applies."""
-        self._is_other = True
+        self._uses_connection = True
 
-    def leave_replies(self) -> None:
+    def leave_fast_path(self) -> None:
         """Leave the fast path, also for the commands that are already in batches."""
-        self._is_other = self._is_answered_there = True
+        self._uses_connection = self._batches_use_connection = True
 
     # -- the asyncio transport interface
 
@@ -62,22 +62,22 @@ cdef class Transport:
         """Send bytes by the next event-loop iteration. May call ``pause_writing`` before it returns."""
         if not self._is_closed:
             put(&self._out, PyBytes_AS_STRING(text), PyBytes_GET_SIZE(text))
-            self._front._note(self)
+            self._front._send_soon(self)
             if self._out.size > WRITE_BYTES:
                 self._front._send(self)
 
     def close(self) -> None:
         """Close once the buffered output has been sent."""
         self._is_closing = True
-        self._front._watch(self)
-        self._front._note(self)
+        self._front._update_epoll(self)
+        self._front._send_soon(self)
 
     def abort(self) -> None:
         """Close now and discard the buffered output."""
         free(self._out.content)
         self._out.content = NULL
         self._out.size = self._out.room = 0
-        self._front._lose(self)
+        self._front._drop(self)
 
     def is_closing(self) -> bool:
         """Return whether the transport is closing or closed."""
@@ -86,9 +86,9 @@ cdef class Transport:
     def pause_reading(self) -> None:
         """Stop reading from the client."""
         self._is_paused = True
-        self._front._watch(self)
+        self._front._update_epoll(self)
 
     def resume_reading(self) -> None:
         """Resume reading from the client."""
         self._is_paused = False
-        self._front._watch(self)
+        self._front._update_epoll(self)

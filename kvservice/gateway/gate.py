@@ -24,7 +24,7 @@ from persistence.compiled import load
 _front: Final[Any] = load("kvservice.gateway.front")
 _spec_table: Final[Any] = load("kvservice.state_machine.spec_table")
 
-TURNS_NS_MAX: Final = 1_000_000
+POLL_NS_MAX: Final = 1_000_000
 """How long the front keeps polling for ready clients before it yields to the event loop."""
 
 
@@ -41,22 +41,22 @@ class Gate:
         self._replica = replica = connections.replica
         self._limits = limits
         self._loop = loop
-        self._front: Any = _front.Front(loop.call_soon, self._report, self._count, self._turn_soon, self._prefixes_of)
+        self._front: Any = _front.Front(loop.call_soon, self._report, self._count, self._poll_soon, self._prefixes_of)
         self._prefixes: WeakKeyDictionary[User, list[Prefixes]] = WeakKeyDictionary()
         """Allowed key prefixes of users with restricted ACLs.
 
         Changing a user's rules creates a new User, so entries never go stale.
         """
-        self._is_turn_due = False
+        self._is_poll_due = False
         self._started_ns = 0
         groups, machine = replica.runner.groups, replica.machine
         groups.read_again = self._read_again
         self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.note_slow)
-        self._front.take_specs(self._specs, [spec.name.upper().encode() for spec in groups.specs])
+        self._front.set_specs(self._specs, [spec.name.upper().encode() for spec in groups.specs])
         self._specs_level = max(spec.level for spec in groups.specs)
         self._has_specs = False
         """Whether the front also runs the commands of the spec table, besides its built-in ones."""
-        loop.add_reader(self._front.fileno(), self._turn)
+        loop.add_reader(self._front.fileno(), self._poll)
 
     def close(self) -> None:
         """Stop polling the front."""
@@ -74,14 +74,14 @@ class Gate:
         """Write all buffered replies."""
         self._front.flush()
 
-    def _turn_soon(self) -> None:
-        if not self._is_turn_due:
-            self._is_turn_due = True
-            self._loop.call_soon(self._turn)
+    def _poll_soon(self) -> None:
+        if not self._is_poll_due:
+            self._is_poll_due = True
+            self._loop.call_soon(self._poll)
 
-    def _turn(self) -> None:
+    def _poll(self) -> None:
         """Serve the clients that are ready, and submit the batches that the front collects. Hot path."""
-        self._is_turn_due = False
+        self._is_poll_due = False
         connections, replica, front = self._connections, self._replica, self._front
         if connections.on_submit is not None:
             connections.on_submit()
@@ -90,17 +90,17 @@ class Gate:
         served = 1
         self._specs.watched_ns = runner.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
-        while served and self._started_ns - begun_ns < TURNS_NS_MAX:
+        while served and self._started_ns - begun_ns < POLL_NS_MAX:
             # Checked on every pass, because the previous pass may have changed the node's state.
             at_once, in_rounds, may_write = connections.may_use_fast_path()
             front.answers_pings = at_once or not connections.checks_each_command
             # Spec-table commands are batched only once every member can apply all of them.
             if self._has_specs != (machine.level >= self._specs_level):
                 self._has_specs = not self._has_specs
-                self._front.let_specs(self._has_specs)
+                self._front.enable_specs(self._has_specs)
             wall_clock_ms = runner.wall_clock_ms()
             now_ms = clock.now_ms = clock.stamp_ms if runner.is_stale else max(wall_clock_ms, clock.stamp_ms)
-            writes, reads, riders, served = front.turn(
+            writes, reads, reads_after_writes, served = front.poll(
                 machine.databases[0],
                 _front.AT_ONCE if at_once else _front.IN_ROUNDS if in_rounds else _front.NO,
                 may_write,
@@ -113,8 +113,8 @@ class Gate:
             self._count()
             if writes is not None:
                 connections.submit_command_batch(writes)
-            if riders is not None:
-                router.read_behind_writes(riders)
+            if reads_after_writes is not None:
+                router.read_behind_writes(reads_after_writes)
             if reads is not None:
                 router.read_command_batch(reads)
             self._started_ns = perf_counter_ns()

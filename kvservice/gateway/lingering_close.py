@@ -2,7 +2,7 @@
 
 Closing a socket with unread input resets the connection, and the client may lose the last bytes sent to it.
 
-Guarantees: at most LEAVING_MAX sockets linger, each for at most LEAVING_SECONDS. Further input is discarded.
+Guarantees: at most LINGERING_MAX sockets linger, each for at most LINGER_SECONDS. Further input is discarded.
 Reference: RFC 9112, section 9.6 (the same technique for HTTP).
 """
 
@@ -13,23 +13,23 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-LEAVING_MAX: Final = 100
-LEAVING_SECONDS: Final = 30.0
+LINGERING_MAX: Final = 100
+LINGER_SECONDS: Final = 30.0
 """Enough to send a 16 MiB value at 5 Mbit/s; many clients read only after they have sent everything."""
 READ_BYTES: Final = 256 * 1024
 
-_leaving: Final[set[socket.socket]] = set()
+_lingering: Final[set[socket.socket]] = set()
 
 
-def part(loop: asyncio.AbstractEventLoop, connected: socket.socket) -> None:
+def linger(loop: asyncio.AbstractEventLoop, connected: socket.socket) -> None:
     """Shut down the sending side, then close the socket when the client closes it or the timeout passes."""
-    if len(_leaving) >= LEAVING_MAX:
+    if len(_lingering) >= LINGERING_MAX:
         connected.close()
         return
 
     def end() -> None:
         timer.cancel()
-        _leaving.discard(connected)
+        _lingering.discard(connected)
         loop.remove_reader(connected)
         connected.close()
 
@@ -46,6 +46,6 @@ def part(loop: asyncio.AbstractEventLoop, connected: socket.socket) -> None:
     connected.setblocking(False)
     with suppress(OSError):
         connected.shutdown(socket.SHUT_WR)
-    _leaving.add(connected)
-    timer = loop.call_later(LEAVING_SECONDS, end)
+    _lingering.add(connected)
+    timer = loop.call_later(LINGER_SECONDS, end)
     loop.add_reader(connected, read)

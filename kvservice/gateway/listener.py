@@ -16,7 +16,7 @@ from typing import Final, cast
 from kvservice.dispatch.connections import Connections
 from kvservice.gateway import gate
 from kvservice.gateway.connection import Connection
-from kvservice.gateway.lingering_close import part
+from kvservice.gateway.lingering_close import linger
 from kvservice.gateway.outbox import Outbox
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.limits import Limits
@@ -165,7 +165,7 @@ class Listener:
         else:
             with suppress(OSError):
                 connected.send(TOO_MANY)
-            part(self._loop, connected)
+            linger(self._loop, connected)
 
     async def _secure(self, connected: socket.socket) -> None:
         tls = self._connections.this_node.client_tls

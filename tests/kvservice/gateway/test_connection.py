@@ -105,9 +105,9 @@ def test_the_front_serves_nobody_who_is_in_the_middle_of_a_command(
     loop: asyncio.AbstractEventLoop, begun: bytes
 ) -> None:
     connection, _wire = connected(Bench(), loop)
-    assert connection.plain_protocol() == 2
+    assert connection.fast_path_protocol() == 2
     connection.data_received(begun)
-    assert connection.plain_protocol() == 0
+    assert connection.fast_path_protocol() == 0
 
 
 def test_a_connection_knows_its_last_command(loop: asyncio.AbstractEventLoop) -> None:

@@ -41,13 +41,13 @@ class Client:
         self.last_name = b""
         self.transport = bench.front.add(ours, self)
 
-    def plain_protocol(self) -> int:
+    def fast_path_protocol(self) -> int:
         return 0 if self.handed_over else self.protocol
 
     def data_received(self, text: bytes) -> None:
         self.handed_over += text
 
-    def lend(self, count: int, is_round: bool) -> None:
+    def add_pending_batches(self, count: int, is_round: bool) -> None:
         self.lent.append((count, is_round))
 
     def eof_received(self) -> bool:
@@ -78,8 +78,8 @@ class Bench:
         self.front.limit(1000, 1000)
         self.db = Database(0, Clock())
 
-    def turn(self, reads: int, may_write: bool = True) -> tuple[object, ...]:
-        return self.front.turn(self.db, reads, may_write, 1000, 1000, 1000, 7.5, 0)
+    def poll(self, reads: int, may_write: bool = True) -> tuple[object, ...]:
+        return self.front.poll(self.db, reads, may_write, 1000, 1000, 1000, 7.5, 0)
 
     def run(self, group: object) -> tuple[list[object], list[object]]:
         found = group.run(self.db, 1000, 1000, 1000)  # type: ignore[attr-defined]
@@ -104,7 +104,7 @@ def test_reads_are_answered_in_the_turn_that_brings_them(bench: Bench) -> None:
     bench.db.set(b"a", b"one")
     client.ask(b"GET", b"a")
     client.ask(b"MGET", b"a", b"b")
-    assert bench.turn(front_module.AT_ONCE) == (None, None, None, 1)
+    assert bench.poll(front_module.AT_ONCE) == (None, None, None, 1)
     assert client.socket.recv(99) == b"$3\r\none\r\n*2\r\n$3\r\none\r\n$-1\r\n"
     assert (client.last_active_s, client.last_name) == (7.5, b"GET")
 
@@ -114,7 +114,7 @@ def test_writes_of_all_clients_are_one_group_with_one_payload(bench: Bench) -> N
     first.ask(b"SET", b"a", b"1")
     second.ask(b"SET", b"a", b"2")
     second.ask(b"GET", b"a")
-    writes, _, _, served = bench.turn(front_module.AT_ONCE)
+    writes, _, _, served = bench.poll(front_module.AT_ONCE)
     assert served == 2
     assert sorted(writes.payload.split(b"*3")[1:]) == [  # type: ignore[attr-defined]
         b"\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n",
@@ -127,13 +127,13 @@ def test_writes_of_all_clients_are_one_group_with_one_payload(bench: Bench) -> N
 def test_what_a_client_asks_during_its_round_waits_for_the_end_of_it(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"GET", b"a")
-    _, reads, _, _ = bench.turn(front_module.IN_ROUNDS)
+    _, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
     client.ask(b"SET", b"a", b"new")
-    assert bench.turn(front_module.IN_ROUNDS) == (None, None, None, 1)
+    assert bench.poll(front_module.IN_ROUNDS) == (None, None, None, 1)
     bench.run(reads)
     assert client.socket.recv(99) == b"$-1\r\n"
     assert bench.wakes == [True]
-    writes, _, _, _ = bench.turn(front_module.IN_ROUNDS)
+    writes, _, _, _ = bench.poll(front_module.IN_ROUNDS)
     bench.run(writes)
     assert client.socket.recv(99) == b"+OK\r\n"
 
@@ -141,9 +141,9 @@ def test_what_a_client_asks_during_its_round_waits_for_the_end_of_it(bench: Benc
 def test_another_command_behind_writes_is_counted_behind_them(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"SET", b"a", b"1")
-    writes, _, _, _ = bench.turn(front_module.AT_ONCE)
+    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
     client.ask(b"INCR", b"a")
-    bench.turn(front_module.AT_ONCE)
+    bench.poll(front_module.AT_ONCE)
     assert client.handed_over == encode_command([b"INCR", b"a"])
     assert client.lent == [(1, False)]
     assert bench.run(writes) == ([], [client])
@@ -153,7 +153,7 @@ def test_an_unfolded_group_is_given_back_and_never_run(bench: Bench) -> None:
     client, other = Client(bench), Client(bench)
     client.ask(b"SET", b"a", b"1")
     other.ask(b"GET", b"a")
-    writes, reads, _, _ = bench.turn(front_module.IN_ROUNDS)
+    writes, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
     assert writes.unfold() == [(client, encode_command([b"SET", b"a", b"1"]))]  # type: ignore[attr-defined]
     assert reads.unfold() == [(other, encode_command([b"GET", b"a"]))]  # type: ignore[attr-defined]
     assert (client.lent, other.lent) == ([(1, False)], [(1, True)])
@@ -163,9 +163,9 @@ def test_an_unfolded_group_is_given_back_and_never_run(bench: Bench) -> None:
 def test_the_writes_of_a_client_that_has_left_are_applied(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"SET", b"a", b"1")
-    writes, _, _, _ = bench.turn(front_module.AT_ONCE)
+    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
     client.socket.close()
-    bench.turn(front_module.AT_ONCE)
+    bench.poll(front_module.AT_ONCE)
     assert client.is_lost
     bench.run(writes)
     assert bench.db.get(b"a") == 1
@@ -175,12 +175,12 @@ def test_what_is_no_plain_command_goes_to_the_connection_with_all_behind_it(benc
     client = Client(bench)
     other = encode_command([b"SET", b"a", b"1", b"NX"]) + encode_command([b"GET", b"a"])
     client.socket.sendall(encode_command([b"GET", b"a"]) + other)
-    bench.turn(front_module.AT_ONCE)
+    bench.poll(front_module.AT_ONCE)
     assert client.handed_over == other
     for odd in ODD:
         client = Client(bench)
         client.socket.sendall(odd)
-        bench.turn(front_module.AT_ONCE)
+        bench.poll(front_module.AT_ONCE)
         assert client.handed_over == odd
 
 
@@ -190,7 +190,7 @@ def test_a_value_of_another_kind_is_left_to_the_commands_own_function(bench: Ben
     client.ask(b"SET", b"a", b"1")
     client.ask(b"GET", b"grown")
     client.ask(b"GET", b"a")
-    writes, _, _, _ = bench.turn(front_module.AT_ONCE)
+    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
     rest, _ = bench.run(writes)
     assert rest == [(client, encode_command([b"GET", b"grown"]) + encode_command([b"GET", b"a"]))]
     assert client.socket.recv(99) == b"+OK\r\n"
@@ -199,14 +199,14 @@ def test_a_value_of_another_kind_is_left_to_the_commands_own_function(bench: Ben
 def test_a_client_that_is_held_back_goes_on_when_its_group_is_unfolded(bench: Bench) -> None:
     client = Client(bench)
     client.ask(b"GET", b"a")
-    _, reads, _, _ = bench.turn(front_module.IN_ROUNDS)
+    _, reads, _, _ = bench.poll(front_module.IN_ROUNDS)
     client.ask(b"GET", b"b")
-    bench.turn(front_module.IN_ROUNDS)
+    bench.poll(front_module.IN_ROUNDS)
     assert bench.wakes == []
     reads.unfold()  # type: ignore[attr-defined]
     assert bench.wakes == [True]
     client.protocol = 0
-    bench.turn(front_module.NO)
+    bench.poll(front_module.NO)
     assert client.handed_over == encode_command([b"GET", b"b"])
 
 
@@ -214,13 +214,13 @@ def test_pings_are_answered_without_a_leader_but_never_before_earlier_replies(be
     bench.front.answers_pings = True
     client = Client(bench)
     client.socket.sendall(b"PING\r\n*1\r\n$4\r\nping\r\n")
-    bench.turn(front_module.NO, may_write=False)
+    bench.poll(front_module.NO, may_write=False)
     assert client.socket.recv(100) == b"+PONG\r\n" * 2
     assert bench.front.counts()[0] == [(3, 2)]
     client.ask(b"SET", b"k", b"v")
-    writes, _, _, _ = bench.turn(front_module.AT_ONCE)
+    writes, _, _, _ = bench.poll(front_module.AT_ONCE)
     client.ask(b"PING")
-    bench.turn(front_module.AT_ONCE)
+    bench.poll(front_module.AT_ONCE)
     assert client.handed_over == b"*1\r\n$4\r\nPING\r\n"
     bench.run(writes)
     assert client.socket.recv(100) == b"+OK\r\n"

@@ -153,7 +153,7 @@ def test_replies_that_wait_keep_their_protocol_and_their_place_among_pushes():
     connection.data_received(b"GET none\r\n")
     connection.push(b"+pushed\r\n")
     connection.data_received(b"HELLO 3\r\n")
-    assert connection.plain_protocol() == 0
+    assert connection.fast_path_protocol() == 0
     connection.resume_writing()
     bench.turn()
     assert wire.sent.startswith(b"$-1\r\n+pushed\r\n%")
