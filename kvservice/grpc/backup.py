@@ -21,8 +21,8 @@ import google_crc32c
 
 from kvservice.commands.internal.backups import BEGIN, RECORD
 from kvservice.errors import Loading, NoPermission, RequestError
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.status import InvalidField
 from kvservice.node.starting import StartingNode
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -55,9 +55,9 @@ class NotKept(RequestError):  # noqa: N818 - named like the other errors
 class BackupService:
     """Implements redan.backup.v1.BackupService."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
-        self._replica = edge.replica
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._replica = backend.replica
 
     async def begin_backup(
         self, _request: backup_pb2.BeginBackupRequest, context: CallContext
@@ -68,7 +68,7 @@ class BackupService:
         assert isinstance(index, int)
         while self._readable_index() < index:  # noqa: ASYNC110 - the Raft core has no event for this
             await asyncio.sleep(POLL_SECONDS)
-        return backup_pb2.BeginBackupResponse(index=index, header=self._edge.header())
+        return backup_pb2.BeginBackupResponse(index=index, header=self._backend.header())
 
     async def record_backup(
         self, request: backup_pb2.RecordBackupRequest, context: CallContext
@@ -79,7 +79,7 @@ class BackupService:
             raise InvalidField("target", f"must have 1 to {TARGET_CHARACTERS_MAX} printable characters")
         numbers = (request.snapshot_index, request.size_bytes, request.log_index)
         await self._write(context, [RECORD, request.target.encode(), *(b"%d" % number for number in numbers)])
-        return backup_pb2.RecordBackupResponse(header=self._edge.header())
+        return backup_pb2.RecordBackupResponse(header=self._backend.header())
 
     async def read_snapshot(
         self, request: backup_pb2.ReadSnapshotRequest, context: CallContext
@@ -90,7 +90,7 @@ class BackupService:
             raise InvalidField("offset", "is behind the end of the file that is resumed")
         # Raises Loading: a node that is still loading may not know its ACL users yet.
         self._node()
-        respond = partial(backup_pb2.ReadSnapshotResponse, header=self._edge.header())
+        respond = partial(backup_pb2.ReadSnapshotResponse, header=self._backend.header())
         preparing = asyncio.ensure_future(self._prepare(request))
         try:
             while not (await asyncio.wait([preparing], timeout=PROGRESS_SECONDS))[0]:
@@ -121,17 +121,17 @@ class BackupService:
             index += len(entries)
             for response in _responses(entries, self._piece_bytes):
                 self._authorize(context)
-                response.header.CopyFrom(self._edge.header())
+                response.header.CopyFrom(self._backend.header())
                 yield response
 
     def _authorize(self, context: CallContext) -> None:
-        with self._edge.session(context) as session:
+        with self._backend.session(context) as session:
             if session.forbids is not None:
                 raise NoPermission("a backup holds everything, so it needs a user with the rules +@all ~* &*")
 
     @property
     def _piece_bytes(self) -> int:
-        return min(PIECE_BYTES_MAX, self._edge.config.grpc_max_message_bytes // 2)
+        return min(PIECE_BYTES_MAX, self._backend.config.grpc_max_message_bytes // 2)
 
     def _node(self) -> Node:
         """Return the Raft node. Raise Loading while the state is being restored, and Diverged if it has diverged."""
@@ -148,7 +148,7 @@ class BackupService:
         return min(log.applied, log.durable)
 
     async def _write(self, context: CallContext, args: Args) -> Reply:
-        reply = await self._edge.one(context, 0, args)
+        reply = await self._backend.one(context, 0, args)
         if isinstance(reply, ErrorReply):
             raise reply.cause
         return reply
@@ -163,7 +163,7 @@ class BackupService:
 
     async def _prepare(self, request: backup_pb2.ReadSnapshotRequest) -> tuple[Path, backup_pb2.SnapshotFile]:
         """Return the verified file that a request asks for. Raise StorageError, OSError, RedanError."""
-        directory = self._edge.config.data_dir / "snapshots"
+        directory = self._backend.config.data_dir / "snapshots"
         if request.HasField("resume"):
             path = snapshot_path(directory, request.resume.index, request.resume.term)
         else:

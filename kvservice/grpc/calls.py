@@ -54,7 +54,7 @@ class Response(Protocol):
 
 
 class NotAMessage(RequestError):  # noqa: N818 - named like the other errors
-    """The bytes of a request are no message of its type."""
+    """The request cannot be decoded as a message of its type."""
 
     reason = "MALFORMED_MESSAGE"
 

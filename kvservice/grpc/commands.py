@@ -111,7 +111,7 @@ def check_range(asked: kv_pb2.KeyRange, config: Config) -> tuple[bytes, bytes | 
     return first, end or None
 
 
-def check_named(request: Message, field: str) -> None:
+def check_not_empty(request: Message, field: str) -> None:
     """Raise InvalidField if a write request is entirely empty. An empty key is valid if another field is set."""
     if not request.ByteSize():
         raise InvalidField(field, "is required")

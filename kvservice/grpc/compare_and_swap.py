@@ -1,16 +1,16 @@
 """The CompareAndSwap call, built as a transaction with one comparison and one write.
 
 Guarantees: if the comparison fails, the current string is read in the same atomic step and returned.
-Leaves to the caller: running the command with request-id deduplication (grpc/edge).
+Leaves to the caller: running the command with request-id deduplication (grpc/backend).
 Reference: commands/internal/txn.
 """
 
 from __future__ import annotations
 
 from kvservice.commands.internal.txn import ABSENT, EQUAL, Comparison, composed
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
-from kvservice.grpc.commands import check_key, check_named, check_value, expiring, succeeded
-from kvservice.grpc.edge import Edge
+from kvservice.grpc.commands import check_key, check_not_empty, check_value, expiring, succeeded
 from kvservice.grpc.status import InvalidField
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
@@ -19,28 +19,28 @@ from redan.kv.v1 import kv_pb2
 class CompareAndSwap:
     """Implements KVService.CompareAndSwap."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     async def __call__(
         self, request: kv_pb2.CompareAndSwapRequest, context: CallContext
     ) -> kv_pb2.CompareAndSwapResponse:
         """SET or DEL if the key is as expected, and GET if not."""
-        reply = succeeded(await self._edge.once(context, request, self._command_of(request)))
+        reply = succeeded(await self._backend.once(context, request, self._command_of(request)))
         assert isinstance(reply, list)
         has_held, answers = reply
         assert isinstance(answers, list)
         if has_held:
             succeeded(answers[0])
-            return kv_pb2.CompareAndSwapResponse(header=self._edge.header(), swapped=True)
+            return kv_pb2.CompareAndSwapResponse(header=self._backend.header(), swapped=True)
         # GET fails where the key holds no string.
         current = answers[0] if isinstance(answers[0], bytes) else None
-        return kv_pb2.CompareAndSwapResponse(header=self._edge.header(), current=current)
+        return kv_pb2.CompareAndSwapResponse(header=self._backend.header(), current=current)
 
     def _command_of(self, request: kv_pb2.CompareAndSwapRequest) -> Args:
         """Return the command that does what a request asks for. Raise InvalidField."""
-        config, spec_for = self._edge.config, self._edge.replica.table.spec_for
-        check_named(request, "key")
+        config, spec_for = self._backend.config, self._backend.replica.table.spec_for
+        check_not_empty(request, "key")
         key = check_key(request.key, "key", config)
         expected = Comparison(ABSENT, key)
         if request.HasField("expected"):

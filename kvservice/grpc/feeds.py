@@ -5,7 +5,7 @@ distinct prefix length, so a thousand prefixes of one length cost no more than o
 
 Guarantees: a response that follows the client's position is delivered whole, and one that precedes it is skipped.
 Leaves to the caller: response headers, and the remainder of a response for a client whose position is inside it
-(grpc/watching).
+(grpc/change_feed).
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Scope(NamedTuple):
         return self.end == behind_prefix(self.first)
 
 
-class Packet(NamedTuple):
+class FeedResponse(NamedTuple):
     """An encoded response, and the span of the log that it covers."""
 
     encoded: bytes
@@ -111,19 +111,19 @@ class Watcher:
         """Whether the client gets its feed's live responses. Otherwise it is catching up from the history."""
         self.is_forbidden = False
         """Whether a permission check has failed since the client's last response."""
-        self.waiting: deque[Packet] = deque()
+        self.waiting: deque[FeedResponse] = deque()
         """Responses that are queued and not yet sent."""
         self.bytes_waiting = 0
         self.woken: Future[None] | None = None
 
-    def give(self, packet: Packet) -> None:
+    def give(self, packet: FeedResponse) -> None:
         """Queue the next response."""
         self.waiting.append(packet)
         self.bytes_waiting += len(packet.encoded)
         self.next = packet.end
         self.wake()
 
-    def take(self) -> Packet:
+    def take(self) -> FeedResponse:
         """Dequeue the next response to send."""
         packet = self.waiting.popleft()
         self.bytes_waiting -= len(packet.encoded)

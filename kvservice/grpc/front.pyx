@@ -61,7 +61,7 @@ cdef enum:
     EVENTS = 16
     ROUNDS_MAX = 16
     # Input per poll before yielding to the event loop: about 2,000 short calls, or a dozen batches of 100.
-    TURN_BYTES = 128 * 1024
+    POLL_BYTES = 128 * 1024
     # Input per read from one client: about 300 short calls.
     SLICE_BYTES = 32 * 1024
     # The read size while a client is sending only parts of a long message.
@@ -84,7 +84,7 @@ KEEPALIVE_TICKS = 12
 """Idle time after which a client is sent a keepalive ping: 60 s."""
 ANSWER_TICKS = 4
 """Time for the client to answer that ping: 20 s."""
-PARTING_TICKS = 2
+LINGER_TICKS = 2
 """How long a closing connection lingers, so that the client can read the last frames."""
 
 cdef char[READ_BYTES] _received
@@ -109,7 +109,7 @@ cdef class Connection:
     cdef object _last_method
     cdef object _known
     cdef bytes _known_by
-    """Cached authentication: the token passed to ``Call.let_in``, and the `authorization` header that was accepted."""
+    """The token passed to ``Call.cache_credentials``, and the `authorization` header that was accepted."""
     cdef bint _last_is_stream
     cdef char* _out
     cdef size_t _size
@@ -123,9 +123,9 @@ cdef class Connection:
     cdef long long _sent_at_tick
     """``_sent_bytes`` at the previous tick, to detect a client that has stopped reading."""
     cdef bint _was_backed_up
-    cdef long long _heard
+    cdef long long _last_input_tick
     """The tick at which input last arrived."""
-    cdef bint _has_spoken
+    cdef bint _has_sent_settings
     cdef bint _is_touched
     cdef bint _waits_for_room
 
@@ -173,9 +173,9 @@ cdef class Connection:
         if self._session == NULL:
             # Lingering: discard the input.
             return 0
-        self._heard = self._front._tick
+        self._last_input_tick = self._front._tick
         if redan_h2_receive(self._session, <const uint8_t*>_received, size) < 0:
-            self._part()
+            self._linger()
             return size
         # A read that completed no call is probably part of a long message, which is cheap to take in larger pieces.
         self._slice = READ_BYTES if <size_t>len(self._front._ready) == ready else SLICE_BYTES
@@ -216,11 +216,11 @@ cdef class Connection:
         cdef bint wants_write = nghttp2_session_want_write(self._session) != 0
         if not self._size and not wants_write and not nghttp2_session_want_read(self._session):
             # nghttp2 is done with the session, as after a GOAWAY, and everything has been sent.
-            return self._part()
-        self._watch(self._size > 0 or wants_write)
+            return self._linger()
+        self._update_epoll(self._size > 0 or wants_write)
         return 0
 
-    cdef void _watch(self, bint for_room) noexcept:
+    cdef void _update_epoll(self, bint for_room) noexcept:
         cdef epoll_event event
         if for_room != self._waits_for_room:
             self._waits_for_room = for_room
@@ -240,12 +240,12 @@ cdef class Connection:
             self._session = NULL
         return 0
 
-    cdef int _part(self) except -1:
+    cdef int _linger(self) except -1:
         """Start a lingering close. Closing a socket with unread input could make the client lose the last frames."""
         self._end_calls()
-        self._heard = self._front._tick
+        self._last_input_tick = self._front._tick
         self._slice = READ_BYTES
-        self._watch(False)
+        self._update_epoll(False)
         shutdown(self._descriptor, SHUT_WR)
         return 0
 
@@ -256,12 +256,12 @@ cdef class Connection:
             self._descriptor = -1
             self._front._connections.discard(self)
             if not self._front._connections and self._front.on_empty is not None:
-                self._front._roomy.append(self._front.on_empty)
+                self._front._callbacks_due.append(self._front.on_empty)
         return 0
 
-    cdef int _look(self) except -1:
+    cdef int _on_tick(self) except -1:
         """Run the periodic checks: stalled output, timeouts, keepalive pings and idle buffers."""
-        cdef long long silent = self._front._tick - self._heard
+        cdef long long silent = self._front._tick - self._last_input_tick
         cdef bint is_backed_up = self._unsent_bytes >= self._front.unsent_bytes_max > 0
         if is_backed_up and self._was_backed_up and self._sent_bytes == self._sent_at_tick:
             # Over the output limit at two ticks in a row, and nothing was read in between.
@@ -270,9 +270,9 @@ cdef class Connection:
             is_backed_up = False
         self._was_backed_up, self._sent_at_tick = is_backed_up, self._sent_bytes
         if self._session == NULL:
-            if silent >= PARTING_TICKS:
+            if silent >= LINGER_TICKS:
                 self._close()
-        elif silent >= (KEEPALIVE_TICKS + ANSWER_TICKS if self._has_spoken else HANDSHAKE_TICKS):
+        elif silent >= (KEEPALIVE_TICKS + ANSWER_TICKS if self._has_sent_settings else HANDSHAKE_TICKS):
             # The client never sent its SETTINGS, or did not answer the keepalive ping.
             self._close()
         elif silent == KEEPALIVE_TICKS:
@@ -294,10 +294,10 @@ cdef class Front:
     cdef object _find
     cdef set _connections
     cdef list _ready
-    cdef list _heard
-    cdef list _gone
+    cdef list _with_messages
+    cdef list _aborted
     cdef list _touched
-    cdef list _roomy
+    cdef list _callbacks_due
     cdef long long _tick
     cdef Py_ssize_t _held_bytes
     cdef Py_ssize_t _waiting
@@ -328,7 +328,7 @@ cdef class Front:
         self._on_calls = on_calls
         self._find = find
         self._connections = set()
-        self._ready, self._heard, self._gone, self._touched, self._roomy = [], [], [], [], []
+        self._ready, self._with_messages, self._aborted, self._touched, self._callbacks_due = [], [], [], [], []
         self.message_bytes_max = 4 * 1024 * 1024
         self.request_bytes_max = 1024 * 1024 * 1024
         self.requests_max = 10_000
@@ -364,7 +364,7 @@ cdef class Front:
         cdef nghttp2_settings_entry[3] settings
         connection._front, connection._descriptor, connection.peer = self, connected.fileno(), peer
         connection._socket, connection._tls = connected, connected if isinstance(connected, SSLSocket) else None
-        connection._calls, connection._heard, connection._slice = set(), self._tick, SLICE_BYTES
+        connection._calls, connection._last_input_tick, connection._slice = set(), self._tick, SLICE_BYTES
         event.events, event.data.ptr = EPOLLIN, <void*>connection
         if (
             nghttp2_session_server_new2(&connection._session, _callbacks, <void*>connection, _option)
@@ -380,7 +380,7 @@ cdef class Front:
         nghttp2_session_set_local_window_size(connection._session, NGHTTP2_FLAG_NONE, 0, 16 * WINDOW_BYTES)
         connection._flush()
 
-    def turn(self) -> None:
+    def poll(self) -> None:
         """Read from the ready sockets, dispatch their calls and write the responses. Hot path."""
         cdef epoll_event[EVENTS] events
         cdef int count, place
@@ -396,16 +396,16 @@ cdef class Front:
                     connection._touch()
                 if events[place].events & ~<uint32_t>EPOLLOUT:
                     taken += connection._read()
-            if count < EVENTS or taken >= TURN_BYTES:
+            if count < EVENTS or taken >= POLL_BYTES:
                 break
         if self._ready:
             calls, self._ready = self._ready, []
             self._on_calls(calls)
-        if self._heard:
+        if self._with_messages:
             # After `on_calls`, which is where a new request stream gets its `on_message` callback.
-            calls, self._heard = self._heard, []
+            calls, self._with_messages = self._with_messages, []
             for call in calls:
-                call._tell()
+                call._deliver_messages()
         self.flush()
 
     def flush(self) -> None:
@@ -413,15 +413,15 @@ cdef class Front:
         cdef Connection connection
         cdef Call call
         # The callbacks may produce more output.
-        while self._touched or self._roomy or self._gone:
+        while self._touched or self._callbacks_due or self._aborted:
             touched, self._touched = self._touched, []
             for connection in touched:
                 if connection._descriptor >= 0:
                     connection._flush()
-            told, self._roomy = self._roomy, []
-            for on_room in told:
+            callbacks, self._callbacks_due = self._callbacks_due, []
+            for on_room in callbacks:
                 on_room()
-            calls, self._gone = self._gone, []
+            calls, self._aborted = self._aborted, []
             for call in calls:
                 if call.on_closed is not None:
                     call.on_closed()
@@ -431,10 +431,10 @@ cdef class Front:
         cdef Connection connection
         self._tick += 1
         for connection in [*self._connections]:
-            connection._look()
+            connection._on_tick()
         self.flush()
 
-    def leave(self) -> None:
+    def send_goaway(self) -> None:
         """Send GOAWAY to all clients: no new calls are accepted, and running calls continue."""
         cdef Connection connection
         for connection in [*self._connections]:

@@ -8,7 +8,7 @@ cdef str UNKNOWN_COMPRESSION = "UNKNOWN_COMPRESSION"
 cdef str MESSAGE_TOO_LONG = "MESSAGE_TOO_LONG"
 cdef str MALFORMED_STREAM = "MALFORMED_STREAM"
 
-cdef tuple _UNASKED = (b"accept-encoding", b"content-length", b"grpc-accept-encoding", b"te", b"user-agent")
+cdef tuple _IGNORED_HEADERS = (b"accept-encoding", b"content-length", b"grpc-accept-encoding", b"te", b"user-agent")
 """Headers that client libraries add and no servicer needs."""
 cdef dict _WINDOW_BITS = {b"gzip": MAX_WBITS + 16, b"deflate": MAX_WBITS}
 """zlib's window bits for each supported request compression."""
@@ -96,9 +96,9 @@ cdef class Call:
     cdef bint _is_known
     cdef bint _is_stream
     cdef bint _is_waiting
-    cdef bint _is_heard
+    cdef bint _has_new_messages
     cdef bint _is_other_http
-    cdef bint _has_told_end
+    cdef bint _has_delivered_end
 
     # Sending
     cdef bytes _sending
@@ -126,7 +126,7 @@ cdef class Call:
         """Unsent response bytes of the whole connection."""
         return self._connection._unsent_bytes
 
-    def let_in(self, known) -> None:
+    def cache_credentials(self, known) -> None:
         """Cache the call's `authorization` as accepted, for as long as ``sort_calls`` gets the same ``known``."""
         self._connection._known = known
         self._connection._known_by = self.authorization
@@ -254,7 +254,7 @@ cdef class Call:
         front._held_bytes += size
         return True
 
-    cdef int _let_go(self, Py_ssize_t kept) except -1:
+    cdef int _release(self, Py_ssize_t kept) except -1:
         """Release this call's request bytes from the front's count, except for ``kept`` bytes."""
         self._connection._front._held_bytes -= self._held - kept
         self._held = kept
@@ -266,7 +266,7 @@ cdef class Call:
             self._connection._front._waiting -= 1
         return 0
 
-    cdef int _hear(self, bint is_first) except -1:
+    cdef int _on_frame_received(self, bint is_first) except -1:
         """Advance the call after a HEADERS or DATA frame."""
         cdef Front front = self._connection._front
         if self._is_closed:
@@ -283,24 +283,24 @@ cdef class Call:
             # The call was refused or has already been answered.
             return 0
         if self._is_stream:
-            if (self._messages or self.is_complete) and not self._is_heard:
-                self._is_heard = True
-                front._heard.append(self)
+            if (self._messages or self.is_complete) and not self._has_new_messages:
+                self._has_new_messages = True
+                front._with_messages.append(self)
         elif self.is_complete:
-            self._let_go(0)
+            self._release(0)
             front._ready.append(self)
         return 0
 
-    cdef int _tell(self) except -1:
+    cdef int _deliver_messages(self) except -1:
         """Pass the received messages of a request stream to its servicer."""
-        self._is_heard = False
+        self._has_new_messages = False
         if self.on_message is None:
             return 0
         messages, self._messages = self._messages, []
         for message in messages:
             self.on_message(message)
-        if self.is_complete and not self._has_told_end:
-            self._has_told_end = True
+        if self.is_complete and not self._has_delivered_end:
+            self._has_delivered_end = True
             self.on_message(None)
         return 0
 
@@ -308,7 +308,7 @@ cdef class Call:
         """Acknowledge one message of a request stream, so that the client's flow-control window can reopen."""
         self._unread -= 1
         if self._unread <= 0 and not self._is_closed:
-            self._let_go(self._have)
+            self._release(self._have)
             if self._owed:
                 nghttp2_session_consume_stream(self._connection._session, self._stream_id, self._owed)
                 self._owed = 0
@@ -409,9 +409,9 @@ cdef class Call:
         """Abort the call with a status, and notify its servicer if one is running."""
         self.finish(code, text, trailers)
         self._stop_waiting()
-        self._let_go(0)
+        self._release(0)
         if self.on_closed is not None:
-            self._connection._front._gone.append(self)
+            self._connection._front._aborted.append(self)
         return 0
 
     cdef int _respond_to_other_http(self) except -1:
@@ -454,11 +454,11 @@ cdef class Call:
         self._connection._unsent_bytes -= self._queued + self._sent
         self._sending, self._queue, self._queued, self._sent = None, None, 0, 0
         self._stop_waiting()
-        self._let_go(0)
+        self._release(0)
         if self.on_closed is not None and not self._is_finished:
-            self._connection._front._gone.append(self)
+            self._connection._front._aborted.append(self)
         if self.on_room is not None:
-            self._connection._front._roomy.append(self.on_room)
+            self._connection._front._callbacks_due.append(self.on_room)
             self.on_room = None
         return 0
 
@@ -493,7 +493,7 @@ cdef ssize_t _next_bytes(
     call._queued -= given
     call._connection._sent_bytes += given
     if call.on_room is not None and call._queued <= QUEUED_BYTES:
-        call._connection._front._roomy.append(call.on_room)
+        call._connection._front._callbacks_due.append(call.on_room)
         call.on_room = None
     if call._sending is None and call._is_finished:
         # The data ends here, but the stream ends with the trailers.
@@ -565,7 +565,7 @@ cdef int _on_header(
             call.authorization = connection._last_authorization
     elif name_size != 10 or memcmp(name, "user-agent", 10) != 0:
         key = PyBytes_FromStringAndSize(<const char*>name, name_size)
-        if key not in _UNASKED:
+        if key not in _IGNORED_HEADERS:
             if call.metadata is None:
                 call.metadata = []
             call.metadata.append((key, PyBytes_FromStringAndSize(<const char*>value, value_size)))
@@ -614,7 +614,7 @@ cdef int _on_frame(nghttp2_session* session, const nghttp2_frame* frame, void* u
     cdef void* found
     cdef Call call
     if frame.hd.type == NGHTTP2_SETTINGS:
-        (<Connection>user_data)._has_spoken = True
+        (<Connection>user_data)._has_sent_settings = True
     if frame.hd.type != NGHTTP2_DATA and frame.hd.type != NGHTTP2_HEADERS:
         return 0
     found = nghttp2_session_get_stream_user_data(session, frame.hd.stream_id)
@@ -622,7 +622,7 @@ cdef int _on_frame(nghttp2_session* session, const nghttp2_frame* frame, void* u
         call = <Call>found
         if frame.hd.flags & NGHTTP2_FLAG_END_STREAM:
             call.is_complete = True
-        call._hear(not call._is_known)
+        call._on_frame_received(not call._is_known)
     return 0
 
 

@@ -51,7 +51,7 @@ class Call(Protocol):
     def unsent_bytes(self) -> int:
         """Unsent response bytes of the whole connection."""
 
-    def let_in(self, known: object) -> None:
+    def cache_credentials(self, known: object) -> None:
         """Cache the connection's credentials as accepted."""
 
     def accept(self) -> None:

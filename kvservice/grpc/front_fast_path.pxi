@@ -3,7 +3,7 @@
 
 cdef enum:
     # Longer requests are handled one by one, so that a batch cannot block the event loop.
-    PLAIN_BYTES_MAX = 16 * 1024
+    FAST_PATH_BYTES_MAX = 16 * 1024
 
 
 cdef class FastPathCalls:
@@ -119,20 +119,20 @@ def sort_calls(
 ) -> tuple[FastPathCalls, FastPathCalls, list, list]:
     """Pick the fast-path Get and Set calls out of the calls of one poll. Hot path.
 
-    Return the Gets, the Sets, the candidates whose credentials are not cached yet (``Call.let_in``), and all others.
+    Return the Gets, the Sets, the candidates whose credentials are not cached yet, and all others.
     """
     cdef Call call
     cdef FastPathCalls gets = FastPathCalls.__new__(FastPathCalls), sets = FastPathCalls.__new__(FastPathCalls)
-    cdef list strangers = [], others = []
+    cdef list unverified = [], others = []
     cdef const uint8_t* at
     cdef const uint8_t* end
     cdef bytes key, value
     cdef bint is_get
     for call in calls:
         is_get = call.method is get
-        if (is_get or call.method is set_) and PyBytes_GET_SIZE(call.request) <= PLAIN_BYTES_MAX:
+        if (is_get or call.method is set_) and PyBytes_GET_SIZE(call.request) <= FAST_PATH_BYTES_MAX:
             if call._connection._known is not known or call._connection._known_by is not call.authorization:
-                strangers.append(call)
+                unverified.append(call)
                 continue
             at = <const uint8_t*>PyBytes_AS_STRING(call.request)
             end = at + PyBytes_GET_SIZE(call.request)
@@ -146,4 +146,4 @@ def sort_calls(
                     sets._add(call, [b"SET", key, value])
                     continue
         others.append(call)
-    return gets, sets, strangers, others
+    return gets, sets, unverified, others

@@ -1,6 +1,6 @@
 """A gRPC server on the compiled front, with the interface of grpc.aio's server, so that the same servicers run on both.
 
-Every call that ``take_plain`` does not handle runs its servicer in a task, as with grpc.aio. If the compiled module is
+Every call that the fast path does not handle runs its servicer in a task, as with grpc.aio. If the compiled module is
 missing or disabled, grpc.aio itself is the fallback (grpc/server).
 
 Guarantees: deadlines, cancellation and status behave as with grpc.aio. A connection over the limit is closed
@@ -20,7 +20,7 @@ from typing import Any, Final, NamedTuple, cast
 
 import grpc
 
-from kvservice.grpc.edge import SessionEnded
+from kvservice.grpc.backend import SessionEnded
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
@@ -35,7 +35,7 @@ BACKLOG: Final = 4096
 ACCEPTS_MAX: Final = 100
 """Connections accepted per event-loop iteration."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
-PARTING_SECONDS: Final = 0.5
+LINGER_SECONDS: Final = 0.5
 """Time for clients to read their last responses at shutdown, after the grace period."""
 
 log = Log("grpc")
@@ -46,7 +46,7 @@ def is_built() -> bool:
     return _front is not None
 
 
-class Asked(NamedTuple):
+class CallDetails(NamedTuple):
     """The call details passed to a generic handler, like grpc.HandlerCallDetails."""
 
     method: str
@@ -73,7 +73,7 @@ class FrontServer:
         """The compiled part; its limits may be set."""
         self.front.flush_soon = self.flush_soon
         self.front.on_stalled = lambda address, size: log.warning(Event.CLIENT_TOO_SLOW, address=address, bytes=size)
-        self.take_plain: Callable[[list[Call]], list[Call]] | None = None
+        self.take_fast_path: Callable[[list[Call]], list[Call]] | None = None
         """Optional fast path: receives the ready calls of a poll and returns those that need their servicers."""
         self._connections_max = connections_max
         self._handlers: list[Any] = []
@@ -98,10 +98,10 @@ class FrontServer:
         """Return the method for a path, always as the same object, or None if there is none."""
         if path in self._methods:
             return self._methods[path]
-        asked = Asked(path.decode("latin-1"))
+        details = CallDetails(path.decode("latin-1"))
         for generic in self._handlers:
-            if (handler := generic.service(asked)) is not None:
-                return self._methods.setdefault(path, Method(asked.method, handler))
+            if (handler := generic.service(details)) is not None:
+                return self._methods.setdefault(path, Method(details.method, handler))
         return None
 
     # -- connections
@@ -109,7 +109,7 @@ class FrontServer:
     def start(self, listeners: list[socket.socket]) -> None:
         """Start serving on these bound sockets."""
         self._listeners = listeners
-        self._loop.add_reader(self.front.fileno(), self.front.turn)
+        self._loop.add_reader(self.front.fileno(), self.front.poll)
         for listener in listeners:
             listener.listen(BACKLOG)
             self._loop.add_reader(listener, self._accept_all, listener)
@@ -171,7 +171,7 @@ class FrontServer:
             await self._handshakes.close()
         if self._ticks is not None:
             self._ticks.cancel()
-        self.front.leave()
+        self.front.send_goaway()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=grace)
         running = [*self._tasks]
@@ -184,7 +184,7 @@ class FrontServer:
             empty = asyncio.Event()
             self.front.on_empty = empty.set
             with suppress(TimeoutError):
-                await asyncio.wait_for(empty.wait(), PARTING_SECONDS)
+                await asyncio.wait_for(empty.wait(), LINGER_SECONDS)
         self._loop.remove_reader(self.front.fileno())
         self.front.close()
 
@@ -192,7 +192,7 @@ class FrontServer:
 
     def _begin(self, calls: list[Call]) -> None:
         """Start a servicer task for each call of a poll that the fast path does not take."""
-        for call in calls if self.take_plain is None else self.take_plain(calls):
+        for call in calls if self.take_fast_path is None else self.take_fast_path(calls):
             method: Method = call.method
             context = FrontContext(call, method.handler.response_serializer, self._loop, self.flush_soon)
             if method.is_stream:

@@ -29,11 +29,11 @@ ALWAYS: Final = ("liveness", "redan.cluster.v1.ClusterService")
 WHEN_READY: Final = ("", "readiness", "redan.kv.v1.KVService")
 WHEN_LEADING: Final = ("leader",)
 
-Watching = grpc.aio.ServicerContext[Any, Any]
+HealthContext = grpc.aio.ServicerContext[Any, Any]
 
 
 class UnknownService(RequestError):  # noqa: N818 - named like the other errors
-    """There is no service of the name whose health is asked for."""
+    """The health check names an unknown service."""
 
     grpc_status = "NOT_FOUND"
     reason = "UNKNOWN_SERVICE"
@@ -64,14 +64,14 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # th
         statuses = health_pb2.HealthCheckResponse
         return int(statuses.SERVING if serving and not self._is_stopping else statuses.NOT_SERVING)
 
-    async def Check(self, request: Any, context: Watching) -> Any:  # noqa: N802 - the name of the call
+    async def Check(self, request: Any, context: HealthContext) -> Any:  # noqa: N802 - the name of the call
         """Return the status of one service."""
         status = self.status_of(request.service)
         if status is None:
             await end_with(context, UnknownService(f"there is no health of '{request.service:.64}'"))
         return health_pb2.HealthCheckResponse(status=status)
 
-    async def Watch(self, request: Any, context: Watching) -> AsyncIterator[Any]:  # noqa: N802 - the name of the call
+    async def Watch(self, request: Any, context: HealthContext) -> AsyncIterator[Any]:  # noqa: N802 - the name of the call
         """Stream the status of one service, and every change of it."""
         last: int | None = None
         while True:

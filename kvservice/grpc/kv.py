@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator
 
 from google.protobuf.duration_pb2 import Duration
 
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate
 from kvservice.grpc.commands import (
     ARGS_MAX,
@@ -20,7 +21,7 @@ from kvservice.grpc.commands import (
     check_database,
     check_key,
     check_keys,
-    check_named,
+    check_not_empty,
     check_value,
     deadline_ms,
     expiring,
@@ -31,10 +32,9 @@ from kvservice.grpc.commands import (
     ttl_ms,
 )
 from kvservice.grpc.convert import to_value
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.pipeline import Pipeline
 from kvservice.grpc.request_ids import once
-from kvservice.grpc.scan import read_page, read_walk, token_of
+from kvservice.grpc.scan import read_page, scan_query_of, token_of
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import txn
 from kvservice.grpc.versions import read_version, read_with_version
@@ -60,30 +60,32 @@ TTL_NEVER = -1
 class KeyValueService:
     """Implements the string, key and generic calls of redan.kv.v1.KVService."""
 
-    def __init__(self, edge: Edge, gate: Gate, loop: AbstractEventLoop) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend, gate: Gate, loop: AbstractEventLoop) -> None:
+        self._backend = backend
         self._gate = gate
         self._loop = loop
-        self._config = edge.config
+        self._config = backend.config
 
     async def get(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
         """GET."""
         key = check_key(request.key, "key", self._config)
         if request.versioning:
             return await self._get_versioned(request, context)
-        value = bytes_of(await self._edge.read(context, request, [b"GET", key]))
-        return kv_pb2.GetResponse(header=self._edge.header(), value=value)
+        value = bytes_of(await self._backend.read(context, request, [b"GET", key]))
+        return kv_pb2.GetResponse(header=self._backend.header(), value=value)
 
     async def _get_versioned(self, request: kv_pb2.GetRequest, context: CallContext) -> kv_pb2.GetResponse:
         has_content = known(HAS_CONTENT, request.versioning, "versioning")
-        with self._edge.session(context, request.read_mode) as session:
+        with self._backend.session(context, request.read_mode) as session:
             session.db = check_database(request.database, self._config)
             if has_content:
-                found = await read_with_version(session, self._edge.replica.table, request.key)
+                found = await read_with_version(session, self._backend.replica.table, request.key)
             else:
                 found = await read_version(session, request.key)
-        self._edge.check_size(found.content)
-        response = kv_pb2.GetResponse(header=self._edge.header(), version=found.version, type=found.type_name.decode())
+        self._backend.check_size(found.content)
+        response = kv_pb2.GetResponse(
+            header=self._backend.header(), version=found.version, type=found.type_name.decode()
+        )
         if isinstance(found.content, bytes):
             response.value = found.content
         elif found.content is not None:
@@ -92,33 +94,33 @@ class KeyValueService:
 
     async def set(self, request: kv_pb2.SetRequest, context: CallContext) -> kv_pb2.SetResponse:
         """SET."""
-        check_named(request, "key")
+        check_not_empty(request, "key")
         args = [b"SET", check_key(request.key, "key", self._config), check_value(request.value, "value", self._config)]
         condition = request.condition
         if condition not in SET_CONDITIONS:
             raise InvalidField("condition", f"{condition} is not known to this node")
         args = expiring(args + SET_CONDITIONS[condition], request)
         if not request.return_previous:
-            applied = succeeded(await self._edge.once(context, request, args)) is not None
-            return kv_pb2.SetResponse(header=self._edge.header(), applied=applied)
-        previous = bytes_of(await self._edge.once(context, request, [*args, b"GET"]))
+            applied = succeeded(await self._backend.once(context, request, args)) is not None
+            return kv_pb2.SetResponse(header=self._backend.header(), applied=applied)
+        previous = bytes_of(await self._backend.once(context, request, [*args, b"GET"]))
         # With GET the reply does not say whether the value was stored, but the previous value and the condition do.
         applied = condition == kv_pb2.SET_CONDITION_UNSPECIFIED or (
             (previous is None) == (condition == kv_pb2.SET_CONDITION_IF_ABSENT)
         )
-        return kv_pb2.SetResponse(header=self._edge.header(), applied=applied, previous=previous)
+        return kv_pb2.SetResponse(header=self._backend.header(), applied=applied, previous=previous)
 
     async def delete(self, request: kv_pb2.DeleteRequest, context: CallContext) -> kv_pb2.DeleteResponse:
         """DEL."""
         args = [b"DEL", *check_keys(request.keys[:], self._config)]
-        deleted = integer_of(await self._edge.once(context, request, args))
-        return kv_pb2.DeleteResponse(header=self._edge.header(), deleted=deleted)
+        deleted = integer_of(await self._backend.once(context, request, args))
+        return kv_pb2.DeleteResponse(header=self._backend.header(), deleted=deleted)
 
     async def exists(self, request: kv_pb2.ExistsRequest, context: CallContext) -> kv_pb2.ExistsResponse:
         """EXISTS."""
         args = [b"EXISTS", *check_keys(request.keys[:], self._config)]
-        count = integer_of(await self._edge.read(context, request, args))
-        return kv_pb2.ExistsResponse(header=self._edge.header(), count=count)
+        count = integer_of(await self._backend.read(context, request, args))
+        return kv_pb2.ExistsResponse(header=self._backend.header(), count=count)
 
     async def expire(self, request: kv_pb2.ExpireRequest, context: CallContext) -> kv_pb2.ExpireResponse:
         """PEXPIRE, PEXPIREAT or PERSIST."""
@@ -137,34 +139,34 @@ class KeyValueService:
                 args = [b"PERSIST", key]
             case _:
                 raise InvalidField("expiry", "one of ttl, expire_at and persist is required")
-        applied = integer_of(await self._edge.once(context, request, args)) == 1
-        return kv_pb2.ExpireResponse(header=self._edge.header(), applied=applied)
+        applied = integer_of(await self._backend.once(context, request, args)) == 1
+        return kv_pb2.ExpireResponse(header=self._backend.header(), applied=applied)
 
     async def ttl(self, request: kv_pb2.TtlRequest, context: CallContext) -> kv_pb2.TtlResponse:
         """PTTL."""
         key = check_key(request.key, "key", self._config)
-        left_ms = integer_of(await self._edge.read(context, request, [b"PTTL", key]))
-        response = kv_pb2.TtlResponse(header=self._edge.header(), exists=left_ms != TTL_NO_KEY)
+        left_ms = integer_of(await self._backend.read(context, request, [b"PTTL", key]))
+        response = kv_pb2.TtlResponse(header=self._backend.header(), exists=left_ms != TTL_NO_KEY)
         if left_ms not in (TTL_NO_KEY, TTL_NEVER):
             response.ttl.CopyFrom(Duration(seconds=left_ms // 1000, nanos=left_ms % 1000 * 1_000_000))
         return response
 
     async def increment(self, request: kv_pb2.IncrementRequest, context: CallContext) -> kv_pb2.IncrementResponse:
         """INCRBY."""
-        check_named(request, "key")
+        check_not_empty(request, "key")
         key = check_key(request.key, "key", self._config)
         delta = request.delta if request.HasField("delta") else 1
-        value = integer_of(await self._edge.once(context, request, [b"INCRBY", key, b"%d" % delta]))
-        return kv_pb2.IncrementResponse(header=self._edge.header(), value=value)
+        value = integer_of(await self._backend.once(context, request, [b"INCRBY", key, b"%d" % delta]))
+        return kv_pb2.IncrementResponse(header=self._backend.header(), value=value)
 
     async def multi_get(self, request: kv_pb2.MultiGetRequest, context: CallContext) -> kv_pb2.MultiGetResponse:
         """MGET."""
         args = [b"MGET", *check_keys(request.keys[:], self._config)]
-        values = succeeded(await self._edge.read(context, request, args))
+        values = succeeded(await self._backend.read(context, request, args))
         assert isinstance(values, list)
-        self._edge.check_size(values)
+        self._backend.check_size(values)
         lookups = [kv_pb2.Lookup(value=bytes_of(value)) for value in values]
-        return kv_pb2.MultiGetResponse(header=self._edge.header(), lookups=lookups)
+        return kv_pb2.MultiGetResponse(header=self._backend.header(), lookups=lookups)
 
     async def multi_set(self, request: kv_pb2.MultiSetRequest, context: CallContext) -> kv_pb2.MultiSetResponse:
         """MSET or MSETNX."""
@@ -174,61 +176,61 @@ class KeyValueService:
         args = [b"MSETNX" if request.if_all_absent else b"MSET"]
         for position, entry in enumerate(request.entries):
             if not request.request_id:
-                check_named(entry, f"entries[{position}].key")
+                check_not_empty(entry, f"entries[{position}].key")
             args.append(check_key(entry.key, f"entries[{position}].key", self._config))
             args.append(check_value(entry.value, f"entries[{position}].value", self._config))
-        reply = succeeded(await self._edge.once(context, request, args))
-        return kv_pb2.MultiSetResponse(header=self._edge.header(), applied=reply != 0)
+        reply = succeeded(await self._backend.once(context, request, args))
+        return kv_pb2.MultiSetResponse(header=self._backend.header(), applied=reply != 0)
 
     async def scan(self, request: kv_pb2.ScanRequest, context: CallContext) -> kv_pb2.ScanResponse:
         """SCAN, and MGET for values."""
-        walk = read_walk(request, self._edge)
-        with self._edge.session(context, request.read_mode) as session:
-            session.db = walk.database
-            page = await read_page(session, walk)
-        token = token_of(self._edge, walk, page.cursor)
-        return kv_pb2.ScanResponse(header=self._edge.header(), entries=page.entries, next_page_token=token)
+        query = scan_query_of(request, self._backend)
+        with self._backend.session(context, request.read_mode) as session:
+            session.db = query.database
+            page = await read_page(session, query)
+        token = token_of(self._backend, query, page.cursor)
+        return kv_pb2.ScanResponse(header=self._backend.header(), entries=page.entries, next_page_token=token)
 
     async def scan_stream(
         self, request: kv_pb2.ScanStreamRequest, context: CallContext
     ) -> AsyncGenerator[kv_pb2.ScanStreamResponse, None]:
         """SCAN to the end. Empty pages are skipped, except for the last, which marks the end."""
-        walk = read_walk(request, self._edge)
-        with self._edge.session(context, request.read_mode) as session:
-            session.db = walk.database
+        query = scan_query_of(request, self._backend)
+        with self._backend.session(context, request.read_mode) as session:
+            session.db = query.database
             while True:
-                page = await read_page(session, walk)
+                page = await read_page(session, query)
                 if page.entries or page.cursor == 0:
-                    token = token_of(self._edge, walk, page.cursor)
-                    header = self._edge.header()
+                    token = token_of(self._backend, query, page.cursor)
+                    header = self._backend.header()
                     yield kv_pb2.ScanStreamResponse(header=header, entries=page.entries, next_page_token=token)
                 if page.cursor == 0:
                     return
-                walk = walk._replace(cursor=page.cursor)
+                query = query._replace(cursor=page.cursor)
 
     async def execute(self, request: kv_pb2.ExecuteRequest, context: CallContext) -> kv_pb2.ExecuteResponse:
         """Run any command that is not about a connection."""
         args = request.args[:]
-        error = refusal(args, self._config, self._edge.replica.table)
+        error = refusal(args, self._config, self._backend.replica.table)
         if error is not None:
             raise InvalidField("args", error.text)
-        command = once(self._edge.replica.table, args, request.request_id)
-        reply = succeeded(await self._edge.one(context, request.database, command, request.read_mode))
-        self._edge.check_size(reply)
-        return kv_pb2.ExecuteResponse(header=self._edge.header(), value=to_value(reply))
+        command = once(self._backend.replica.table, args, request.request_id)
+        reply = succeeded(await self._backend.one(context, request.database, command, request.read_mode))
+        self._backend.check_size(reply)
+        return kv_pb2.ExecuteResponse(header=self._backend.header(), value=to_value(reply))
 
     async def txn(self, request: kv_pb2.TxnRequest, context: CallContext) -> kv_pb2.TxnResponse:
         """Evaluate comparisons and run the success or failure commands, atomically."""
-        command = txn(request, self._config, self._edge.replica.table)
-        reply = succeeded(await self._edge.once(context, request, command))
+        command = txn(request, self._config, self._backend.replica.table)
+        reply = succeeded(await self._backend.once(context, request, command))
         assert isinstance(reply, list)
-        self._edge.check_size(reply)
+        self._backend.check_size(reply)
         has_held, values = reply
         assert isinstance(values, list)
         return kv_pb2.TxnResponse(
-            header=self._edge.header(), succeeded=bool(has_held), values=[to_value(value) for value in values]
+            header=self._backend.header(), succeeded=bool(has_held), values=[to_value(value) for value in values]
         )
 
     async def pipeline(self, context: CallContext) -> None:
         """Run batches of commands (kvservice.grpc.pipeline)."""
-        await Pipeline(self._edge, self._gate, context, self._loop).serve()
+        await Pipeline(self._backend, self._gate, context, self._loop).serve()

@@ -14,9 +14,9 @@ from google.protobuf.duration_pb2 import Duration
 
 from kvservice.commands.internal.leases import GET, GRANT, KEEP, LIST, REVOKE
 from kvservice.errors import LeaseNotFound
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import integer_of, lease_number, list_of, ttl_ms
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan import cursor_in, token_at
 from kvservice.grpc.status import InvalidField
@@ -42,17 +42,17 @@ def duration_of(milliseconds: int) -> Duration:
 class LeaseCalls:
     """The calls of KVService whose names begin with Lease."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     async def _write(self, context: CallContext, request_id: str, args: Args) -> int:
         """Run a write that returns an integer, deduplicated by its request id."""
-        return integer_of(await self._edge.one(context, 0, once(self._edge.replica.table, args, request_id)))
+        return integer_of(await self._backend.one(context, 0, once(self._backend.replica.table, args, request_id)))
 
     async def _check_keys(self, context: CallContext, lease_id: int, name: bytes, *arguments: bytes) -> None:
         """Raise NoPermission unless the caller may run a command on every key of a lease, as in etcd."""
-        replica = self._edge.replica
-        with self._edge.session(context) as session:
+        replica = self._backend.replica
+        with self._backend.session(context) as session:
             if (forbids := session.forbids) is None:
                 return
             session.forbids = None  # this read is the node's own; the caller never sees the keys
@@ -73,7 +73,7 @@ class LeaseCalls:
         if milliseconds not in TTL_MS:
             raise InvalidField("ttl", f"is {milliseconds} ms, allowed are a second to 30 days")
         number = await self._write(context, request.request_id, [GRANT, b"%d" % milliseconds])
-        return kv_pb2.LeaseGrantResponse(header=self._edge.header(), lease_id=number, ttl=duration_of(milliseconds))
+        return kv_pb2.LeaseGrantResponse(header=self._backend.header(), lease_id=number, ttl=duration_of(milliseconds))
 
     async def keep_alive(
         self, request: kv_pb2.LeaseKeepAliveRequest, context: CallContext
@@ -81,23 +81,23 @@ class LeaseCalls:
         """REDAN.LEASE.KEEP."""
         await self._check_keys(context, request.lease_id, b"SET", b"")
         milliseconds = await self._write(context, "", [KEEP, lease_number(request.lease_id)])
-        return kv_pb2.LeaseKeepAliveResponse(header=self._edge.header(), ttl=duration_of(milliseconds))
+        return kv_pb2.LeaseKeepAliveResponse(header=self._backend.header(), ttl=duration_of(milliseconds))
 
     async def revoke(self, request: kv_pb2.LeaseRevokeRequest, context: CallContext) -> kv_pb2.LeaseRevokeResponse:
         """REDAN.LEASE.REVOKE."""
         await self._check_keys(context, request.lease_id, b"SET", b"")
         deleted = await self._write(context, request.request_id, [REVOKE, lease_number(request.lease_id)])
-        return kv_pb2.LeaseRevokeResponse(header=self._edge.header(), deleted=deleted)
+        return kv_pb2.LeaseRevokeResponse(header=self._backend.header(), deleted=deleted)
 
     async def get(self, request: kv_pb2.LeaseGetRequest, context: CallContext) -> kv_pb2.LeaseGetResponse:
         """REDAN.LEASE.GET."""
         if request.with_attached:
             await self._check_keys(context, request.lease_id, b"GET")
         args = [GET, lease_number(request.lease_id), b"%d" % request.with_attached]
-        remaining_ms, milliseconds, keys, locks = list_of(await self._edge.one(context, 0, args, request.read_mode))
-        self._edge.check_size([keys, locks])
+        remaining_ms, milliseconds, keys, locks = list_of(await self._backend.one(context, 0, args, request.read_mode))
+        self._backend.check_size([keys, locks])
         return kv_pb2.LeaseGetResponse(
-            header=self._edge.header(),
+            header=self._backend.header(),
             remaining=duration_of(remaining_ms),
             ttl=duration_of(milliseconds),
             keys=[kv_pb2.KeyPlace(database=database, key=key) for database, key in keys],
@@ -108,9 +108,9 @@ class LeaseCalls:
         """REDAN.LEASE.LIST."""
         if request.page_size > PAGE_MAX:
             raise InvalidField("page_size", f"is {request.page_size}, allowed are 0..{PAGE_MAX}")
-        last = cursor_in(self._edge, request.page_token, ASKED)
+        last = cursor_in(self._backend, request.page_token, ASKED)
         count = request.page_size or PAGE_DEFAULT
         args = [LIST, b"%d" % last, b"%d" % count]
-        numbers = list_of(await self._edge.one(context, 0, args, request.read_mode))
-        token = token_at(self._edge, ASKED, numbers[-1]) if len(numbers) == count else ""
-        return kv_pb2.LeaseListResponse(header=self._edge.header(), lease_ids=numbers, next_page_token=token)
+        numbers = list_of(await self._backend.one(context, 0, args, request.read_mode))
+        token = token_at(self._backend, ASKED, numbers[-1]) if len(numbers) == count else ""
+        return kv_pb2.LeaseListResponse(header=self._backend.header(), lease_ids=numbers, next_page_token=token)

@@ -9,19 +9,19 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import (
     bytes_of,
     check_key,
     check_keys,
-    check_named,
+    check_not_empty,
     check_values,
     integer_of,
     known,
     list_of,
     succeeded,
 )
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.waits import seconds_of
 from redan.kv.v1 import kv_pb2
 
@@ -38,9 +38,9 @@ OUT_OF: Final = {**INTO, kv_pb2.LIST_END_UNSPECIFIED: b"LEFT"}
 class ListCalls:
     """The calls of KVService whose names begin with List."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
-        self._config = edge.config
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._config = backend.config
 
     async def push(self, request: kv_pb2.ListPushRequest, context: CallContext) -> kv_pb2.ListPushResponse:
         """RPUSH, LPUSH, RPUSHX or LPUSHX."""
@@ -49,8 +49,8 @@ class ListCalls:
         if request.if_present:
             command += b"X"
         args = [command, key, *check_values(request.values[:], "values", self._config)]
-        length = integer_of(await self._edge.once(context, request, args))
-        return kv_pb2.ListPushResponse(header=self._edge.header(), length=length)
+        length = integer_of(await self._backend.once(context, request, args))
+        return kv_pb2.ListPushResponse(header=self._backend.header(), length=length)
 
     async def pop(self, request: kv_pb2.ListPopRequest, context: CallContext) -> kv_pb2.ListPopResponse:
         """LMPOP or BLMPOP."""
@@ -58,14 +58,14 @@ class ListCalls:
         end = known(OUT_OF, request.end, "end")
         args = [b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % (request.count or 1)]
         args = [b"BLMPOP", seconds_of(request.wait), *args] if request.HasField("wait") else [b"LMPOP", *args]
-        popped = list_of(await self._edge.once(context, request, args))
-        self._edge.check_size(popped)
+        popped = list_of(await self._backend.once(context, request, args))
+        self._backend.check_size(popped)
         key, values = popped or (None, [])
-        return kv_pb2.ListPopResponse(header=self._edge.header(), key=key, values=values)
+        return kv_pb2.ListPopResponse(header=self._backend.header(), key=key, values=values)
 
     async def move(self, request: kv_pb2.ListMoveRequest, context: CallContext) -> kv_pb2.ListMoveResponse:
         """LMOVE or BLMOVE."""
-        check_named(request, "source")
+        check_not_empty(request, "source")
         args = [
             check_key(request.source, "source", self._config),
             check_key(request.destination, "destination", self._config),
@@ -73,28 +73,28 @@ class ListCalls:
             known(INTO, request.destination_end, "destination_end"),
         ]
         args = [b"BLMOVE", *args, seconds_of(request.wait)] if request.HasField("wait") else [b"LMOVE", *args]
-        value = bytes_of(await self._edge.once(context, request, args))
-        return kv_pb2.ListMoveResponse(header=self._edge.header(), value=value)
+        value = bytes_of(await self._backend.once(context, request, args))
+        return kv_pb2.ListMoveResponse(header=self._backend.header(), value=value)
 
     async def range(self, request: kv_pb2.ListRangeRequest, context: CallContext) -> kv_pb2.ListRangeResponse:
         """LRANGE."""
         args = [b"LRANGE", check_key(request.key, "key", self._config), *_bounds(request)]
-        values = list_of(await self._edge.read(context, request, args))
-        self._edge.check_size(values)
-        return kv_pb2.ListRangeResponse(header=self._edge.header(), values=values)
+        values = list_of(await self._backend.read(context, request, args))
+        self._backend.check_size(values)
+        return kv_pb2.ListRangeResponse(header=self._backend.header(), values=values)
 
     async def length(self, request: kv_pb2.ListLengthRequest, context: CallContext) -> kv_pb2.ListLengthResponse:
         """LLEN."""
         key = check_key(request.key, "key", self._config)
-        length = integer_of(await self._edge.read(context, request, [b"LLEN", key]))
-        return kv_pb2.ListLengthResponse(header=self._edge.header(), length=length)
+        length = integer_of(await self._backend.read(context, request, [b"LLEN", key]))
+        return kv_pb2.ListLengthResponse(header=self._backend.header(), length=length)
 
     async def trim(self, request: kv_pb2.ListTrimRequest, context: CallContext) -> kv_pb2.ListTrimResponse:
         """LTRIM."""
-        check_named(request, "key")
+        check_not_empty(request, "key")
         args = [b"LTRIM", check_key(request.key, "key", self._config), *_bounds(request)]
-        succeeded(await self._edge.once(context, request, args))
-        return kv_pb2.ListTrimResponse(header=self._edge.header())
+        succeeded(await self._backend.once(context, request, args))
+        return kv_pb2.ListTrimResponse(header=self._backend.header())
 
 
 def _bounds(request: kv_pb2.ListRangeRequest | kv_pb2.ListTrimRequest) -> list[bytes]:

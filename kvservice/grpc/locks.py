@@ -10,9 +10,9 @@ from __future__ import annotations
 from asyncio import get_running_loop
 
 from kvservice.commands.internal.locks import GET, LOCK, UNLOCK
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_key, integer_of, lease_number, list_of, ttl_ms
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import InvalidField
 from kvservice.node.commands.lock_waits import WAIT
@@ -28,13 +28,13 @@ def _give_up(session: ApiSession) -> None:
 class LockCalls:
     """Lock, Unlock and LockGet."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     def _name(self, name: bytes) -> bytes:
         if not name:
             raise InvalidField("name", "is required")
-        return check_key(name, "name", self._edge.config)
+        return check_key(name, "name", self._backend.config)
 
     async def lock(self, request: kv_pb2.LockRequest, context: CallContext) -> kv_pb2.LockResponse:
         """REDAN.LOCK, or REDAN.LOCK.WAIT."""
@@ -42,11 +42,11 @@ class LockCalls:
         if request.HasField("wait") and request.wait.ToNanoseconds():
             token = await self._wait(context, name, lease, ttl_ms(request.wait, "wait"))
         else:
-            token = integer_of(await self._edge.one(context, 0, [LOCK, name, lease, b""]))
-        return kv_pb2.LockResponse(header=self._edge.header(), acquired=token > 0, token=token)
+            token = integer_of(await self._backend.one(context, 0, [LOCK, name, lease, b""]))
+        return kv_pb2.LockResponse(header=self._backend.header(), acquired=token > 0, token=token)
 
     async def _wait(self, context: CallContext, name: bytes, lease: bytes, milliseconds: int) -> int:
-        with self._edge.session(context) as session:
+        with self._backend.session(context) as session:
             timer = get_running_loop().call_later(milliseconds / 1000, _give_up, session)
             try:
                 [reply] = await session.run([[WAIT, name, lease]])
@@ -57,11 +57,11 @@ class LockCalls:
     async def unlock(self, request: kv_pb2.UnlockRequest, context: CallContext) -> kv_pb2.UnlockResponse:
         """REDAN.UNLOCK."""
         args = [UNLOCK, self._name(request.name), lease_number(request.lease_id)]
-        released = integer_of(await self._edge.one(context, 0, args)) == 1
-        return kv_pb2.UnlockResponse(header=self._edge.header(), released=released)
+        released = integer_of(await self._backend.one(context, 0, args)) == 1
+        return kv_pb2.UnlockResponse(header=self._backend.header(), released=released)
 
     async def get(self, request: kv_pb2.LockGetRequest, context: CallContext) -> kv_pb2.LockGetResponse:
         """REDAN.LOCK.GET."""
         args = [GET, self._name(request.name)]
-        lease_id, token, waiting = list_of(await self._edge.one(context, 0, args, request.read_mode))
-        return kv_pb2.LockGetResponse(header=self._edge.header(), lease_id=lease_id, token=token, waiting=waiting)
+        lease_id, token, waiting = list_of(await self._backend.one(context, 0, args, request.read_mode))
+        return kv_pb2.LockGetResponse(header=self._backend.header(), lease_id=lease_id, token=token, waiting=waiting)

@@ -14,9 +14,9 @@ from typing import Any, Final
 from kvservice.commands.internal.importing import FIRST, HOLD, KEYS, LAST, PIECE, RELEASE, REPLACE
 from kvservice.commands.internal.transactions import composed
 from kvservice.errors import RequestError
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
 from kvservice.grpc.commands import check_database, integer_of, list_of, refusal
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.request_ids import once
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.txn import PARTS_MAX
@@ -28,9 +28,9 @@ from redan.migration.v1 import migration_pb2 as pb
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["MigrationService"]
 
 
-def migration_calls(gate: Gate, edge: Edge) -> Mapping[str, Any]:
+def migration_calls(gate: Gate, backend: Backend) -> Mapping[str, Any]:
     """Return a handler factory for each method."""
-    service = MigrationService(edge)
+    service = MigrationService(backend)
     calls: dict[str, UnaryCall] = {
         "ImportKeys": service.import_keys,
         "ImportPiece": service.import_piece,
@@ -43,9 +43,9 @@ def migration_calls(gate: Gate, edge: Edge) -> Mapping[str, Any]:
 class MigrationService:
     """ImportKeys, ImportPiece, Replay and ReleaseDeadlines."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
-        self._table = edge.replica.table
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._table = backend.replica.table
 
     async def import_keys(self, request: pb.ImportKeysRequest, context: CallContext) -> pb.ImportKeysResponse:
         """REDAN.IMPORT.KEYS."""
@@ -66,10 +66,10 @@ class MigrationService:
         flags: int,
         records: bytes,
     ) -> tuple[int, list[pb.Refusal]]:
-        config = self._edge.config
+        config = self._backend.config
         flags |= REPLACE * request.replace | HOLD * request.hold_deadlines
         args = [name, b"%d" % flags, b"%d" % config.key_bytes_max, b"%d" % config.value_bytes_max, records]
-        expired, refused = list_of(await self._edge.once(context, request, args))
+        expired, refused = list_of(await self._backend.once(context, request, args))
         return expired, [pb.Refusal(database=request.database, key=key, reason=why.decode()) for key, why in refused]
 
     async def replay(self, request: pb.ReplayRequest, context: CallContext) -> pb.ReplayResponse:
@@ -84,7 +84,7 @@ class MigrationService:
         for command in request.commands:
             database, args = command.database, command.args[:]
             try:
-                check_database(database, self._edge.config)
+                check_database(database, self._backend.config)
                 specs.add(self._spec_for(args))
             except RequestError as error:
                 refusals.append(self._refusal(database, args, error.text))
@@ -94,7 +94,7 @@ class MigrationService:
             placed.append((database, args))
         if placed:
             whole = once(self._table, composed(b"", specs, [args for _, args in placed]).args, request.request_id)
-            replies = list_of(await self._edge.one(context, placed[0][0], whole))
+            replies = list_of(await self._backend.one(context, placed[0][0], whole))
             refusals += [
                 self._refusal(*place, reply.cause.text)
                 for place, reply in zip(placed, replies, strict=True)
@@ -107,7 +107,7 @@ class MigrationService:
         # The usual error would quote the arguments, which are the user's values.
         if args and self._table.find(args[0]) is None:
             raise RequestError("Redan does not have this command")
-        if (error := refusal(args, self._edge.config, self._table)) is not None:
+        if (error := refusal(args, self._backend.config, self._table)) is not None:
             raise error
         spec = self._table.spec_for(args)
         if not spec.is_data or "no_multi" in spec.flags:
@@ -129,5 +129,5 @@ class MigrationService:
         """REDAN.IMPORT.RELEASE."""
         if request.slot >= SLOTS:
             raise InvalidField("slot", f"is {request.slot}, allowed are 0..{SLOTS - 1}")
-        reply = await self._edge.one(context, request.database, [RELEASE, b"%d" % request.slot])
+        reply = await self._backend.one(context, request.database, [RELEASE, b"%d" % request.slot])
         return pb.ReleaseDeadlinesResponse(next_slot=integer_of(reply))

@@ -17,7 +17,7 @@ from binascii import crc32
 from struct import Struct
 from typing import Final
 
-from kvservice.grpc.edge import Edge
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.status import InvalidField
 
 OLDEST_VERSION: Final = 1
@@ -28,13 +28,13 @@ VERSION_LEVEL: Final = 2
 _HEAD: Final = Struct(">BI")
 
 
-def new_token(edge: Edge, asked: bytes, place: bytes) -> str:
+def new_token(backend: Backend, asked: bytes, place: bytes) -> str:
     """Return the token for the page of the query ``asked`` that starts at ``place``."""
-    version = VERSION if edge.replica.machine.level >= VERSION_LEVEL else OLDEST_VERSION
-    return urlsafe_b64encode(_HEAD.pack(version, _check_of(edge, asked, version)) + place).decode().rstrip("=")
+    version = VERSION if backend.replica.machine.level >= VERSION_LEVEL else OLDEST_VERSION
+    return urlsafe_b64encode(_HEAD.pack(version, _check_of(backend, asked, version)) + place).decode().rstrip("=")
 
 
-def place_in(edge: Edge, token: str, asked: bytes) -> bytes:
+def place_in(backend: Backend, token: str, asked: bytes) -> bytes:
     """Return the position in a token, or b"" for the empty token of the first page. Raise InvalidField."""
     if not token:
         return b""
@@ -48,10 +48,10 @@ def place_in(edge: Edge, token: str, asked: bytes) -> bytes:
     if len(raw) < _HEAD.size:
         raise InvalidField("page_token", "is not a page token")
     version, found = _HEAD.unpack_from(raw)
-    if found != _check_of(edge, asked, version):
+    if found != _check_of(backend, asked, version):
         raise InvalidField("page_token", "belongs to another request or another cluster")
     return raw[_HEAD.size :]
 
 
-def _check_of(edge: Edge, asked: bytes, version: int) -> int:
-    return crc32(asked, crc32(edge.cluster_id.encode()) if version > OLDEST_VERSION else 0)
+def _check_of(backend: Backend, asked: bytes, version: int) -> int:
+    return crc32(asked, crc32(backend.cluster_id.encode()) if version > OLDEST_VERSION else 0)

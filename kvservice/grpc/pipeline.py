@@ -25,11 +25,11 @@ import grpc
 from google.protobuf.message import DecodeError
 
 from kvservice.errors import RedanError, RequestError
+from kvservice.grpc.backend import Backend, SessionEnded
 from kvservice.grpc.batch_wire import read_uniform_batch
 from kvservice.grpc.calls import CallContext, Gate, NotAMessage
 from kvservice.grpc.commands import check_database, known, refusals
 from kvservice.grpc.convert import encode_values
-from kvservice.grpc.edge import Edge, SessionEnded
 from kvservice.grpc.request_ids import once
 from kvservice.grpc.session import IS_STALE, ApiSession
 from kvservice.grpc.status import InvalidField
@@ -61,8 +61,8 @@ class Batch(NamedTuple):
 class Pipeline:
     """One Pipeline stream."""
 
-    def __init__(self, edge: Edge, gate: Gate, context: CallContext, loop: AbstractEventLoop) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend, gate: Gate, context: CallContext, loop: AbstractEventLoop) -> None:
+        self._backend = backend
         self._gate = gate
         self._context = context
         self._loop = loop
@@ -82,8 +82,8 @@ class Pipeline:
         """Run the stream to its end. Raise the client's error, if any, or SessionEnded."""
         # Send the headers now: grpc.aio refuses a status while they are queued with a first message that is unread.
         await self._context.send_initial_metadata(())
-        sessions = self._edge.replica.this_node.sessions
-        with self._edge.session(self._context) as session:
+        sessions = self._backend.replica.this_node.sessions
+        with self._backend.session(self._context) as session:
             task = current_task()
             assert task is not None
 
@@ -110,7 +110,7 @@ class Pipeline:
                 # Backpressure: wait until the writer has sent earlier responses. A single batch is always admitted.
                 while self._bytes and (
                     self._bytes + len(raw) > BATCH_BYTES
-                    or session.kept_bytes >= self._edge.config.output_buffer_bytes_max
+                    or session.kept_bytes >= self._backend.config.output_buffer_bytes_max
                 ):
                     self._room.clear()
                     await self._room.wait()
@@ -124,19 +124,19 @@ class Pipeline:
     async def _submit(self, session: ApiSession, raw: bytes) -> Batch:
         """Check a batch and submit it."""
         request, commands, request_ids = _read_batch(raw)
-        config = self._edge.config
+        config = self._backend.config
         database = check_database(request.database, config)
         _check_count(len(commands))
         size_bytes = len(raw)
         self._gate.take(size_bytes)
         self._bytes += size_bytes
-        refused = refusals(commands, size_bytes, config, self._edge.replica.table)
+        refused = refusals(commands, size_bytes, config, self._backend.replica.table)
         wrong = {position for position, _error in refused}
         if any(request_ids):
             for at, request_id in enumerate(request_ids):
                 if at not in wrong:
                     field = f"commands[{at}].request_id"
-                    commands[at] = once(self._edge.replica.table, commands[at], request_id, field)
+                    commands[at] = once(self._backend.replica.table, commands[at], request_id, field)
         if refused:
             # The other commands still run. The writer puts the errors back at their positions.
             commands = [args for position, args in enumerate(commands) if position not in wrong]
@@ -157,7 +157,7 @@ class Pipeline:
     async def _read_as(self, session: ApiSession, read_mode: kv_pb2.ReadMode, commands: list[Args]) -> None:
         """Switch to a batch's read mode, after all earlier batches are answered. Raise InvalidField."""
         known(IS_STALE, read_mode, "read_mode")
-        if read_mode and any(map(self._edge.replica.table.may_write, commands)):
+        if read_mode and any(map(self._backend.replica.table.may_write, commands)):
             # A batch with writes ignores the requested read mode.
             read_mode = kv_pb2.READ_MODE_UNSPECIFIED
         if read_mode != self._read_mode:
@@ -185,7 +185,7 @@ class Pipeline:
             replies.insert(position, ErrorReply(error))
         limit_bytes, unsent = self._gate.message_bytes_max - HEADER_BYTES, self._gate.unsent
         await unsent.wait_to_encode(self._context, min(size_of(replies), limit_bytes), is_stream=True)
-        head = kv_pb2.PipelineResponse(header=self._edge.header(), batch_id=batch.batch_id)
+        head = kv_pb2.PipelineResponse(header=self._backend.header(), batch_id=batch.batch_id)
         await unsent.write(self._context, encode_values(replies, limit_bytes, head.SerializeToString()))
         session.release(batch.replies)
         if self._last is batch.replies:

@@ -26,9 +26,9 @@ from kvservice.commands.internal.key_ranges import (
     VALUES,
     behind_prefix,
 )
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_database, check_key, check_range, integer_of, list_of, succeeded
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.page_tokens import new_token, place_in
 from kvservice.grpc.scan import PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX
 from kvservice.grpc.status import InvalidField
@@ -62,17 +62,17 @@ class Listing(NamedTuple):
 class RangeCalls:
     """Implements KVService.Range and KVService.DeleteRange."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
 
     async def range(self, request: kv_pb2.RangeRequest, context: CallContext) -> kv_pb2.RangeResponse:
         """Return a page of keys."""
         if request.limit > PAGE_SIZE_MAX:
             raise InvalidField("limit", f"is {request.limit}, allowed are 0..{PAGE_SIZE_MAX}")
-        listing = _listing_of(request, self._edge.config)._replace(reverse=request.reverse)
+        listing = _listing_of(request, self._backend.config)._replace(reverse=request.reverse)
         left = listing
         if request.page_token:
-            left = listing.behind(place_in(self._edge, request.page_token, listing.asked))
+            left = listing.behind(place_in(self._backend, request.page_token, listing.asked))
         args = [
             RANGE,
             left.first,
@@ -81,11 +81,11 @@ class RangeCalls:
             KEYS if request.keys_only else VALUES,
             DOWN if request.reverse else UP,
         ]
-        place, *page = list_of(await self._edge.read(context, request, args))
+        place, *page = list_of(await self._backend.read(context, request, args))
         return kv_pb2.RangeResponse(
-            header=self._edge.header(),
+            header=self._backend.header(),
             entries=[_entry_of(*page[at : at + 3]) for at in range(0, len(page), 3)],
-            next_page_token="" if place is None else new_token(self._edge, listing.asked, place),
+            next_page_token="" if place is None else new_token(self._backend, listing.asked, place),
         )
 
     async def delete_range(
@@ -96,21 +96,21 @@ class RangeCalls:
             raise InvalidField("limit", f"is {request.limit}, allowed are 0..{DELETED_MAX}")
         if request.WhichOneof("keys") is None:
             raise InvalidField("keys", "one of prefix and range is required")
-        listing = _listing_of(request, self._edge.config)
+        listing = _listing_of(request, self._backend.config)
         await self._put_in_order(context, listing)
         args = [DELETE_RANGE, listing.first, listing.end or b"", b"%d" % request.limit]
-        deleted = integer_of(await self._edge.once(context, request, args))
-        return kv_pb2.DeleteRangeResponse(header=self._edge.header(), deleted=deleted)
+        deleted = integer_of(await self._backend.once(context, request, args))
+        return kv_pb2.DeleteRangeResponse(header=self._backend.header(), deleted=deleted)
 
     async def _put_in_order(self, context: CallContext, listing: Listing) -> None:
         """Make every node build its ordered key index if it may lack one, and wait until the leader has it."""
-        machine = self._edge.replica.machine
+        machine = self._backend.replica.machine
         db = machine.databases[listing.database]
         if db.range_logged_ms > machine.clock.stamp_ms - RENEWED_MS or db.key_count <= AT_ONCE_KEYS:
             return
         for command in (IN_ORDER, ORDERED):
             args = [command, listing.first, listing.end or b""]
-            succeeded(await self._edge.one(context, listing.database, args))
+            succeeded(await self._backend.one(context, listing.database, args))
 
 
 def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, config: Config) -> Listing:

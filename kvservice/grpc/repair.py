@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from kvservice.cluster.group import Repairs
 from kvservice.errors import Loading, NoPermission
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext, Gate, UnaryCall, unary
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.status import InvalidField
 from kvservice.health.monitor import Vitals
 from kvservice.settings.values import parse_member_name
@@ -27,9 +27,9 @@ KEYS_DEFAULT: Final = 100
 KEYS_MAX: Final = 1000
 
 
-def repair_calls(gate: Gate, edge: Edge, vitals: Vitals | None) -> Mapping[str, Any]:
+def repair_calls(gate: Gate, backend: Backend, vitals: Vitals | None) -> Mapping[str, Any]:
     """Return a handler factory for each method."""
-    service = RepairService(edge, vitals)
+    service = RepairService(backend, vitals)
     calls: dict[str, UnaryCall] = {"CompareMembers": service.compare_members, "RepairMembers": service.repair_members}
     return {name: partial(unary, gate, call=call) for name, call in calls.items()}
 
@@ -37,8 +37,8 @@ def repair_calls(gate: Gate, edge: Edge, vitals: Vitals | None) -> Mapping[str, 
 class RepairService:
     """CompareMembers and RepairMembers."""
 
-    def __init__(self, edge: Edge, vitals: Vitals | None) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend, vitals: Vitals | None) -> None:
+        self._backend = backend
         self._vitals = vitals
 
     async def compare_members(
@@ -69,7 +69,7 @@ class RepairService:
 
     def _repairs(self, context: CallContext) -> Repairs:
         """Authorize the caller and return the comparison and repair objects. Raise Loading, NoPermission."""
-        with self._edge.session(context) as session:
+        with self._backend.session(context) as session:
             if session.forbids is not None:
                 raise NoPermission("this shows or replaces any key, so it needs a user with the rules +@all ~* &*")
         repairs = self._vitals.repairs() if self._vitals is not None else None

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.commands import bytes_of, check_database, check_key, succeeded
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.page_tokens import new_token, place_in
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import InvalidField
@@ -26,7 +26,7 @@ Together they stay under the 4 MiB that clients accept by default, unless a sing
 CURSOR_BYTES: Final = 8
 
 
-class Walk(NamedTuple):
+class ScanQuery(NamedTuple):
     """The parameters and current cursor of a scan."""
 
     database: int
@@ -43,12 +43,12 @@ class Page(NamedTuple):
     cursor: int
 
 
-def read_walk(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, edge: Edge) -> Walk:
+def scan_query_of(request: kv_pb2.ScanRequest | kv_pb2.ScanStreamRequest, backend: Backend) -> ScanQuery:
     """Validate a request and return its scan parameters. Raise InvalidField."""
-    database = check_database(request.database, edge.config)
-    match = check_key(request.match, "match", edge.config)
-    cursor = cursor_in(edge, request.page_token, _asked(database, match))
-    return Walk(database, match, page_size_of(request.page_size), request.with_values, cursor)
+    database = check_database(request.database, backend.config)
+    match = check_key(request.match, "match", backend.config)
+    cursor = cursor_in(backend, request.page_token, _asked(database, match))
+    return ScanQuery(database, match, page_size_of(request.page_size), request.with_values, cursor)
 
 
 def page_size_of(asked: int) -> int:
@@ -58,35 +58,35 @@ def page_size_of(asked: int) -> int:
     return asked or PAGE_SIZE_DEFAULT
 
 
-def token_of(edge: Edge, walk: Walk, cursor: int) -> str:
+def token_of(backend: Backend, query: ScanQuery, cursor: int) -> str:
     """Return the token of the page of keys that begins at a cursor; empty at the end."""
-    return token_at(edge, _asked(walk.database, walk.match), cursor)
+    return token_at(backend, _asked(query.database, query.match), cursor)
 
 
-def token_at(edge: Edge, asked: bytes, cursor: int) -> str:
+def token_at(backend: Backend, asked: bytes, cursor: int) -> str:
     """Return the page token for a cursor of the query ``asked``; empty for cursor 0."""
-    return new_token(edge, asked, cursor.to_bytes(CURSOR_BYTES)) if cursor else ""
+    return new_token(backend, asked, cursor.to_bytes(CURSOR_BYTES)) if cursor else ""
 
 
-def cursor_in(edge: Edge, token: str, asked: bytes) -> int:
+def cursor_in(backend: Backend, token: str, asked: bytes) -> int:
     """Return the cursor of a token, 0 of an empty one. Raise InvalidField."""
     if not token:
         return 0
-    place = place_in(edge, token, asked)
+    place = place_in(backend, token, asked)
     if len(place) != CURSOR_BYTES:
         raise InvalidField("page_token", "is not a page token")
     return int.from_bytes(place)
 
 
-async def read_page(session: ApiSession, walk: Walk) -> Page:
+async def read_page(session: ApiSession, query: ScanQuery) -> Page:
     """Return the page at the scan's cursor. The session must have the scan's database selected."""
-    cursor, keys = await _scan(session, walk, walk.page_size)
-    size = walk.page_size
+    cursor, keys = await _scan(session, query, query.page_size)
+    size = query.page_size
     while size > 1 and sum(map(len, keys)) > PAGE_BYTES:
         # The keys are too long for one page, so retry with fewer. SCAN is read-only, so a retry only costs time.
         size //= min(8, size)
-        cursor, keys = await _scan(session, walk, max(1, size))
-    if not walk.with_values or not keys:
+        cursor, keys = await _scan(session, query, max(1, size))
+    if not query.with_values or not keys:
         return Page([kv_pb2.ScanEntry(key=key) for key in keys], cursor)
     [reply] = await session.run([[b"MGET", *keys]])
     values = succeeded(reply)
@@ -104,10 +104,10 @@ async def read_page(session: ApiSession, walk: Walk) -> Page:
     return Page(entries, cursor)
 
 
-async def _scan(session: ApiSession, walk: Walk, count: int) -> tuple[int, list[bytes]]:
-    args = [b"SCAN", b"%d" % walk.cursor, b"COUNT", b"%d" % count]
-    if walk.match:
-        args += [b"MATCH", walk.match]
+async def _scan(session: ApiSession, query: ScanQuery, count: int) -> tuple[int, list[bytes]]:
+    args = [b"SCAN", b"%d" % query.cursor, b"COUNT", b"%d" % count]
+    if query.match:
+        args += [b"MATCH", query.match]
     [reply] = await session.run([args])
     pair = succeeded(reply)
     assert isinstance(pair, list)

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import check_database, check_key, check_value, list_of
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.scan import PAGE_BYTES, cursor_in, page_size_of, token_at
 from redan.kv.v1 import kv_pb2
 
@@ -19,21 +19,21 @@ FEWER: Final = 8
 
 
 async def read_members(
-    edge: Edge, context: CallContext, command: bytes, request: kv_pb2.HashScanRequest | kv_pb2.SetScanRequest
+    backend: Backend, context: CallContext, command: bytes, request: kv_pb2.HashScanRequest | kv_pb2.SetScanRequest
 ) -> tuple[list[bytes], str]:
     """Return the strings on the requested page, and the next page token. Raise InvalidField."""
-    key = check_key(request.key, "key", edge.config)
-    match = check_value(request.match, "match", edge.config)
-    database = check_database(request.database, edge.config)
+    key = check_key(request.key, "key", backend.config)
+    match = check_value(request.match, "match", backend.config)
+    database = check_database(request.database, backend.config)
     asked = b"%b:%d:%d:%b%b" % (command, database, len(key), key, match)
-    cursor = cursor_in(edge, request.page_token, asked)
+    cursor = cursor_in(backend, request.page_token, asked)
     count = page_size_of(request.page_size)
     while True:
         args = [command, key, b"%d" % cursor, b"COUNT", b"%d" % count]
         if match:
             args += [b"MATCH", match]
-        following, texts = list_of(await edge.read(context, request, args))
+        following, texts = list_of(await backend.read(context, request, args))
         if count == 1 or sum(map(len, texts)) <= PAGE_BYTES:
-            edge.check_size(texts)
-            return texts, token_at(edge, asked, int(following))
+            backend.check_size(texts)
+            return texts, token_at(backend, asked, int(following))
         count = max(1, count // FEWER)

@@ -33,13 +33,15 @@ from kvservice.dispatch.connections import Connections
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Overloaded
 from kvservice.grpc import migration, repair
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.backup import BackupService
 from kvservice.grpc.callers import guarded
 from kvservice.grpc.calls import AnyMethod, Gate, bidirectional, server_streaming, unary
+from kvservice.grpc.change_feed import ChangeFeedService
 from kvservice.grpc.cluster import ClusterService
 from kvservice.grpc.compare_and_swap import CompareAndSwap
 from kvservice.grpc.convert import UNREAD, ReplyDropped
-from kvservice.grpc.edge import Edge
+from kvservice.grpc.fast_path import FastPath
 from kvservice.grpc.front_context import ending_of
 from kvservice.grpc.front_server import FrontServer, as_server, is_built
 from kvservice.grpc.hashes import HashCalls
@@ -51,9 +53,7 @@ from kvservice.grpc.locks import LockCalls
 from kvservice.grpc.ranges import RangeCalls
 from kvservice.grpc.sets import SetCalls
 from kvservice.grpc.sorted_sets import SortedSetCalls
-from kvservice.grpc.turn import Turn
 from kvservice.grpc.unsent import UnsentAnswers
-from kvservice.grpc.watching import Watching
 from kvservice.observability.logs import Event, Log
 from kvservice.settings.config import Config
 from kvservice.settings.values import HostPort
@@ -118,20 +118,20 @@ class ApiServer:
         self._members = members
         self._vitals = vitals
         self._servers: list[grpc.aio.Server | FrontServer] = []
-        self._edge: Edge | None = None
-        self._turn: Turn | None = None
+        self._backend: Backend | None = None
+        self._fast_path: FastPath | None = None
 
     async def start(self) -> None:
         """Bind and serve. Raise OSError if the address cannot be bound."""
         config = self._replica.config
         loop = asyncio.get_running_loop()
-        edge = self._edge = Edge(self._connections, self._members, self.gate.unsent, loop)
-        key_value = KeyValueService(edge, self.gate, loop)
-        watching = Watching(edge, loop)
+        backend = self._backend = Backend(self._connections, self._members, self.gate.unsent, loop)
+        key_value = KeyValueService(backend, self.gate, loop)
+        change_feed = ChangeFeedService(backend, loop)
         cluster = ClusterService(self._replica, self._node_health, self._members, self._vitals)
 
         def register(server: grpc.aio.Server) -> None:
-            self._register_all(server, edge, key_value, watching, cluster)
+            self._register_all(server, backend, key_value, change_feed, cluster)
 
         served_by = self._replica.this_node.grpc_server = "compiled" if config.grpc_front and is_built() else "grpc.aio"
         port = await (self._start_front(register) if served_by == "compiled" else self._start_servers(register))
@@ -157,9 +157,9 @@ class ApiServer:
         listeners = await bound("grpc_addr", self._replica.config.grpc_addr)
         server = FrontServer(grpc_connections_max())
         register(as_server(server))
-        assert self._edge is not None
-        self._turn = Turn(self._edge, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
-        server.take_plain = self._turn.take
+        assert self._backend is not None
+        self._fast_path = FastPath(self._backend, self.gate, asyncio.get_running_loop(), server.find, server.flush_soon)
+        server.take_fast_path = self._fast_path.take
         server.front.hold = self._replica.this_node.buffers.hold
         self._limit(server)
         self._replica.this_node.on_config_changed.append(lambda _fields: self._limit(server))
@@ -208,16 +208,16 @@ class ApiServer:
     def _register_all(
         self,
         server: grpc.aio.Server,
-        edge: Edge,
+        backend: Backend,
         key_value: KeyValueService,
-        watching: Watching,
+        change_feed: ChangeFeedService,
         cluster: ClusterService,
     ) -> None:
         names = [
             _register(
                 server,
                 kv_pb2.DESCRIPTOR.services_by_name["KVService"],
-                _key_value_calls(self.gate, key_value, watching, edge),
+                _key_value_calls(self.gate, key_value, change_feed, backend),
             ),
             _register(
                 server,
@@ -227,10 +227,10 @@ class ApiServer:
             _register(
                 server,
                 backup_pb2.DESCRIPTOR.services_by_name["BackupService"],
-                _backup_calls(self.gate, BackupService(edge)),
+                _backup_calls(self.gate, BackupService(backend)),
             ),
-            _register(server, migration.SERVICE, migration.migration_calls(self.gate, edge)),
-            _register(server, repair.SERVICE, repair.repair_calls(self.gate, edge, self._vitals)),
+            _register(server, migration.SERVICE, migration.migration_calls(self.gate, backend)),
+            _register(server, repair.SERVICE, repair.repair_calls(self.gate, backend, self._vitals)),
         ]
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         names.append(health_pb2.DESCRIPTOR.services_by_name["Health"].full_name)
@@ -243,19 +243,26 @@ class ApiServer:
         if not servers:
             return
         self._health.stop()
-        assert self._edge is not None
+        assert self._backend is not None
         stopped = asyncio.gather(*(server.stop(STOP_SECONDS) for server in servers))
-        self._edge.end_all()
-        if self._turn is not None:
-            self._turn.end_all()
+        self._backend.end_all()
+        if self._fast_path is not None:
+            self._fast_path.end_all()
         await stopped
 
 
-def _key_value_calls(gate: Gate, service: KeyValueService, watching: Watching, edge: Edge) -> Mapping[str, Any]:
+def _key_value_calls(
+    gate: Gate, service: KeyValueService, change_feed: ChangeFeedService, backend: Backend
+) -> Mapping[str, Any]:
     """Return a handler factory for each method of KVService."""
-    hashes, lists, sets, sorted_sets = HashCalls(edge), ListCalls(edge), SetCalls(edge), SortedSetCalls(edge)
-    ranges = RangeCalls(edge)
-    leases, locks = LeaseCalls(edge), LockCalls(edge)
+    hashes, lists, sets, sorted_sets = (
+        HashCalls(backend),
+        ListCalls(backend),
+        SetCalls(backend),
+        SortedSetCalls(backend),
+    )
+    ranges = RangeCalls(backend)
+    leases, locks = LeaseCalls(backend), LockCalls(backend)
     calls = {
         "Get": service.get,
         "Set": service.set,
@@ -304,7 +311,7 @@ def _key_value_calls(gate: Gate, service: KeyValueService, watching: Watching, e
         "LockGet": locks.get,
         "Execute": service.execute,
         "Txn": service.txn,
-        "CompareAndSwap": CompareAndSwap(edge),
+        "CompareAndSwap": CompareAndSwap(backend),
         "Range": ranges.range,
         "DeleteRange": ranges.delete_range,
     }
@@ -312,7 +319,7 @@ def _key_value_calls(gate: Gate, service: KeyValueService, watching: Watching, e
         name: lambda method, call=call: unary(gate, method, call) for name, call in calls.items()
     }
     handlers["ScanStream"] = lambda method: server_streaming(gate, method, service.scan_stream)
-    handlers["Watch"] = lambda method: server_streaming(gate, method, watching.watch)
+    handlers["Watch"] = lambda method: server_streaming(gate, method, change_feed.watch)
     handlers["Pipeline"] = lambda method: bidirectional(gate, method, service.pipeline)
     return handlers
 

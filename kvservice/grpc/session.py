@@ -24,9 +24,9 @@ from kvservice.protocol.reply_size import memory_of, size_of
 from kvservice.protocol.table import Args
 from redan.kv.v1 import kv_pb2
 
-WAY_BACK: Final = 0.1
+RESPONSE_SHARE: Final = 0.1
 """The share of a call's timeout that is reserved for the response to reach the client."""
-WAY_BACK_SECONDS_MAX: Final = 0.1
+RESPONSE_SECONDS_MAX: Final = 0.1
 """The upper bound on that reserve."""
 IS_STALE: Final = {
     kv_pb2.READ_MODE_UNSPECIFIED: None,
@@ -36,13 +36,13 @@ IS_STALE: Final = {
 """The value of ``Session.is_stale`` for each read mode."""
 
 
-def patience(seconds: float) -> float:
+def start_timeout(seconds: float) -> float:
     """Return how long a command may wait to be started, given the call's timeout.
 
     It is slightly less than the timeout, so that the client learns that nothing was applied before its own deadline
     ends the call.
     """
-    return seconds - min(seconds * WAY_BACK, WAY_BACK_SECONDS_MAX)
+    return seconds - min(seconds * RESPONSE_SHARE, RESPONSE_SECONDS_MAX)
 
 
 class ApiSession(CollectingSession[Future[list[Reply]]]):
@@ -66,7 +66,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
 
     def end_in(self, seconds: float) -> None:
         """Set the session's deadline from the call's remaining time."""
-        self.due_s = self._connections.replica.timers.now() + patience(seconds)
+        self.due_s = self._connections.replica.timers.now() + start_timeout(seconds)
 
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
         """Set the read mode for later commands. No command may be pending. Raise InvalidField."""

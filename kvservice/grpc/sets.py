@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
-from kvservice.grpc.commands import check_key, check_keys, check_named, check_values, integer_of, known, list_of
-from kvservice.grpc.edge import Edge
+from kvservice.grpc.commands import check_key, check_keys, check_not_empty, check_values, integer_of, known, list_of
 from kvservice.grpc.request_ids import once
 from kvservice.grpc.scan_members import read_members
 from redan.kv.v1 import kv_pb2
@@ -26,50 +26,50 @@ OPERATIONS: Final = {
 class SetCalls:
     """The calls of KVService about sets, whose names begin with Set."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
-        self._config = edge.config
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._config = backend.config
 
     async def add(self, request: kv_pb2.SetAddRequest, context: CallContext) -> kv_pb2.SetAddResponse:
         """SADD."""
         key = check_key(request.key, "key", self._config)
         args = [b"SADD", key, *check_values(request.members[:], "members", self._config)]
-        added = integer_of(await self._edge.once(context, request, args))
-        return kv_pb2.SetAddResponse(header=self._edge.header(), added=added)
+        added = integer_of(await self._backend.once(context, request, args))
+        return kv_pb2.SetAddResponse(header=self._backend.header(), added=added)
 
     async def remove(self, request: kv_pb2.SetRemoveRequest, context: CallContext) -> kv_pb2.SetRemoveResponse:
         """SREM."""
         key = check_key(request.key, "key", self._config)
         args = [b"SREM", key, *check_values(request.members[:], "members", self._config)]
-        removed = integer_of(await self._edge.once(context, request, args))
-        return kv_pb2.SetRemoveResponse(header=self._edge.header(), removed=removed)
+        removed = integer_of(await self._backend.once(context, request, args))
+        return kv_pb2.SetRemoveResponse(header=self._backend.header(), removed=removed)
 
     async def contains(self, request: kv_pb2.SetContainsRequest, context: CallContext) -> kv_pb2.SetContainsResponse:
         """SMISMEMBER."""
         key = check_key(request.key, "key", self._config)
         args = [b"SMISMEMBER", key, *check_values(request.members[:], "members", self._config)]
-        contained = map(bool, list_of(await self._edge.read(context, request, args)))
-        return kv_pb2.SetContainsResponse(header=self._edge.header(), contained=contained)
+        contained = map(bool, list_of(await self._backend.read(context, request, args)))
+        return kv_pb2.SetContainsResponse(header=self._backend.header(), contained=contained)
 
     async def members(self, request: kv_pb2.SetMembersRequest, context: CallContext) -> kv_pb2.SetMembersResponse:
         """SMEMBERS."""
         key = check_key(request.key, "key", self._config)
-        members = list_of(await self._edge.read(context, request, [b"SMEMBERS", key]))
-        self._edge.check_size(members)
-        return kv_pb2.SetMembersResponse(header=self._edge.header(), members=members)
+        members = list_of(await self._backend.read(context, request, [b"SMEMBERS", key]))
+        self._backend.check_size(members)
+        return kv_pb2.SetMembersResponse(header=self._backend.header(), members=members)
 
     async def scan(self, request: kv_pb2.SetScanRequest, context: CallContext) -> kv_pb2.SetScanResponse:
         """SSCAN."""
-        members, token = await read_members(self._edge, context, b"SSCAN", request)
-        return kv_pb2.SetScanResponse(header=self._edge.header(), members=members, next_page_token=token)
+        members, token = await read_members(self._backend, context, b"SSCAN", request)
+        return kv_pb2.SetScanResponse(header=self._backend.header(), members=members, next_page_token=token)
 
     async def pop(self, request: kv_pb2.SetPopRequest, context: CallContext) -> kv_pb2.SetPopResponse:
         """SPOP."""
-        check_named(request, "key")
+        check_not_empty(request, "key")
         args = [b"SPOP", check_key(request.key, "key", self._config), b"%d" % (request.count or 1)]
-        members = list_of(await self._edge.once(context, request, args))
-        self._edge.check_size(members)
-        return kv_pb2.SetPopResponse(header=self._edge.header(), members=members)
+        members = list_of(await self._backend.once(context, request, args))
+        self._backend.check_size(members)
+        return kv_pb2.SetPopResponse(header=self._backend.header(), members=members)
 
     async def combine(self, request: kv_pb2.SetCombineRequest, context: CallContext) -> kv_pb2.SetCombineResponse:
         """SUNION, SINTER, SDIFF, or one of them with STORE."""
@@ -78,9 +78,9 @@ class SetCalls:
         if request.HasField("destination"):
             destination = check_key(request.destination, "destination", self._config)
             args = [command + b"STORE", destination, *keys]
-            count = integer_of(await self._edge.once(context, request, args))
-            return kv_pb2.SetCombineResponse(header=self._edge.header(), count=count)
-        read = once(self._edge.replica.table, [command, *keys], request.request_id)
-        members = list_of(await self._edge.read(context, request, read))
-        self._edge.check_size(members)
-        return kv_pb2.SetCombineResponse(header=self._edge.header(), count=len(members), members=members)
+            count = integer_of(await self._backend.once(context, request, args))
+            return kv_pb2.SetCombineResponse(header=self._backend.header(), count=count)
+        read = once(self._backend.replica.table, [command, *keys], request.request_id)
+        members = list_of(await self._backend.read(context, request, read))
+        self._backend.check_size(members)
+        return kv_pb2.SetCombineResponse(header=self._backend.header(), count=len(members), members=members)

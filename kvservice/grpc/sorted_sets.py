@@ -11,11 +11,12 @@ from collections.abc import Sequence
 from math import isnan
 from typing import Any, Final
 
+from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.commands import (
     check_key,
     check_keys,
-    check_named,
+    check_not_empty,
     check_value,
     check_values,
     integer_of,
@@ -23,7 +24,6 @@ from kvservice.grpc.commands import (
     list_of,
     succeeded,
 )
-from kvservice.grpc.edge import Edge
 from kvservice.grpc.status import InvalidField
 from kvservice.grpc.waits import seconds_of
 from kvservice.settings.config import Config
@@ -43,9 +43,9 @@ COUNTS: Final = {"score": b"ZCOUNT", "text": b"ZLEXCOUNT"}
 class SortedSetCalls:
     """The calls of KVService whose names begin with SortedSet."""
 
-    def __init__(self, edge: Edge) -> None:
-        self._edge = edge
-        self._config = edge.config
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._config = backend.config
 
     async def add(self, request: kv_pb2.SortedSetAddRequest, context: CallContext) -> kv_pb2.SortedSetAddResponse:
         """ZADD."""
@@ -54,19 +54,19 @@ class SortedSetCalls:
         args = [b"ZADD", key, *known(CONDITIONS, request.condition, "condition"), b"CH"]
         for position, entry in enumerate(request.entries):
             args += (_number(entry.score, f"entries[{position}].score"), entry.member)
-        changed = integer_of(await self._edge.once(context, request, args))
-        return kv_pb2.SortedSetAddResponse(header=self._edge.header(), changed=changed)
+        changed = integer_of(await self._backend.once(context, request, args))
+        return kv_pb2.SortedSetAddResponse(header=self._backend.header(), changed=changed)
 
     async def increment(
         self, request: kv_pb2.SortedSetIncrementRequest, context: CallContext
     ) -> kv_pb2.SortedSetIncrementResponse:
         """ZINCRBY."""
-        check_named(request, "key")
+        check_not_empty(request, "key")
         key = check_key(request.key, "key", self._config)
         member = check_value(request.member, "member", self._config)
         delta = _number(request.delta, "delta") if request.HasField("delta") else b"1"
-        score = succeeded(await self._edge.once(context, request, [b"ZINCRBY", key, delta, member]))
-        return kv_pb2.SortedSetIncrementResponse(header=self._edge.header(), score=score)  # type: ignore[arg-type]
+        score = succeeded(await self._backend.once(context, request, [b"ZINCRBY", key, delta, member]))
+        return kv_pb2.SortedSetIncrementResponse(header=self._backend.header(), score=score)  # type: ignore[arg-type]
 
     async def remove(
         self, request: kv_pb2.SortedSetRemoveRequest, context: CallContext
@@ -80,25 +80,25 @@ class SortedSetCalls:
             raise InvalidField("members", "cannot go together with a range")
         else:
             args = [REMOVALS[by], key, *_bounds(request, self._config)]
-        removed = integer_of(await self._edge.once(context, request, args))
-        return kv_pb2.SortedSetRemoveResponse(header=self._edge.header(), removed=removed)
+        removed = integer_of(await self._backend.once(context, request, args))
+        return kv_pb2.SortedSetRemoveResponse(header=self._backend.header(), removed=removed)
 
     async def score(self, request: kv_pb2.SortedSetScoreRequest, context: CallContext) -> kv_pb2.SortedSetScoreResponse:
         """ZMSCORE."""
         key = check_key(request.key, "key", self._config)
         args = [b"ZMSCORE", key, *check_values(request.members[:], "members", self._config)]
-        scores = list_of(await self._edge.read(context, request, args))
+        scores = list_of(await self._backend.read(context, request, args))
         lookups = [kv_pb2.ScoreLookup(score=score) for score in scores]
-        return kv_pb2.SortedSetScoreResponse(header=self._edge.header(), lookups=lookups)
+        return kv_pb2.SortedSetScoreResponse(header=self._backend.header(), lookups=lookups)
 
     async def rank(self, request: kv_pb2.SortedSetRankRequest, context: CallContext) -> kv_pb2.SortedSetRankResponse:
         """ZRANK or ZREVRANK."""
         key = check_key(request.key, "key", self._config)
         member = check_value(request.member, "member", self._config)
         command = b"ZREVRANK" if request.reverse else b"ZRANK"
-        rank = succeeded(await self._edge.read(context, request, [command, key, member]))
+        rank = succeeded(await self._backend.read(context, request, [command, key, member]))
         assert rank is None or isinstance(rank, int)
-        return kv_pb2.SortedSetRankResponse(header=self._edge.header(), rank=rank)
+        return kv_pb2.SortedSetRankResponse(header=self._backend.header(), rank=rank)
 
     async def range(self, request: kv_pb2.SortedSetRangeRequest, context: CallContext) -> kv_pb2.SortedSetRangeResponse:
         """ZRANGE."""
@@ -119,20 +119,20 @@ class SortedSetCalls:
         if request.reverse:
             args.append(b"REV")
         if by == "text":
-            members = list_of(await self._edge.read(context, request, args))
-            self._edge.check_size(members)
+            members = list_of(await self._backend.read(context, request, args))
+            self._backend.check_size(members)
             entries = [kv_pb2.ScoredMember(member=member) for member in members]
         else:
-            entries = self._scored(list_of(await self._edge.read(context, request, [*args, b"WITHSCORES"])))
-        return kv_pb2.SortedSetRangeResponse(header=self._edge.header(), entries=entries)
+            entries = self._scored(list_of(await self._backend.read(context, request, [*args, b"WITHSCORES"])))
+        return kv_pb2.SortedSetRangeResponse(header=self._backend.header(), entries=entries)
 
     async def count(self, request: kv_pb2.SortedSetCountRequest, context: CallContext) -> kv_pb2.SortedSetCountResponse:
         """ZCARD, ZCOUNT or ZLEXCOUNT."""
         key = check_key(request.key, "key", self._config)
         by = request.WhichOneof("range")
         args = [b"ZCARD", key] if by is None else [COUNTS[by], key, *_bounds(request, self._config)]
-        count = integer_of(await self._edge.read(context, request, args))
-        return kv_pb2.SortedSetCountResponse(header=self._edge.header(), count=count)
+        count = integer_of(await self._backend.read(context, request, args))
+        return kv_pb2.SortedSetCountResponse(header=self._backend.header(), count=count)
 
     async def pop(self, request: kv_pb2.SortedSetPopRequest, context: CallContext) -> kv_pb2.SortedSetPopResponse:
         """ZMPOP or BZMPOP."""
@@ -140,12 +140,12 @@ class SortedSetCalls:
         end = b"MAX" if request.highest else b"MIN"
         args = [b"%d" % len(keys), *keys, end, b"COUNT", b"%d" % (request.count or 1)]
         args = [b"BZMPOP", seconds_of(request.wait), *args] if request.HasField("wait") else [b"ZMPOP", *args]
-        key, members = list_of(await self._edge.once(context, request, args)) or (None, [])
-        return kv_pb2.SortedSetPopResponse(header=self._edge.header(), key=key, entries=self._scored(members))
+        key, members = list_of(await self._backend.once(context, request, args)) or (None, [])
+        return kv_pb2.SortedSetPopResponse(header=self._backend.header(), key=key, entries=self._scored(members))
 
     def _scored(self, reply: Sequence[Any]) -> list[kv_pb2.ScoredMember]:
         """Convert a reply of members and scores, given either as a flat list or as pairs."""
-        self._edge.check_size([*reply])
+        self._backend.check_size([*reply])
         pairs = reply if reply and isinstance(reply[0], list) else zip(reply[::2], reply[1::2], strict=True)
         return [kv_pb2.ScoredMember(member=member, score=score) for member, score in pairs]
 

@@ -14,7 +14,7 @@ from kvservice.errors import RequestError
 
 
 class UnknownMethod(RequestError):  # noqa: N818 - named like the other errors
-    """This version of the program has no such call."""
+    """This version of Redan has no such method."""
 
     grpc_status = "UNIMPLEMENTED"
     reason = "UNKNOWN_METHOD"
@@ -22,21 +22,21 @@ class UnknownMethod(RequestError):  # noqa: N818 - named like the other errors
 
 
 class UnknownCompression(RequestError):  # noqa: N818 - named like the other errors
-    """A message is compressed in a way that is not read here."""
+    """A message uses an unsupported compression."""
 
     grpc_status = "UNIMPLEMENTED"
     reason = "UNKNOWN_COMPRESSION"
 
 
 class MessageTooLong(RequestError):  # noqa: N818 - named like the other errors
-    """A request, or its headers, are longer than the node takes."""
+    """A request or its headers exceed the node's size limit."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "MESSAGE_TOO_LONG"
 
 
 class MalformedStream(RequestError):  # noqa: N818 - named like the other errors
-    """The messages of a call are cut, too many, or cannot be expanded."""
+    """A message is truncated or cannot be decompressed, or a unary call has more than one."""
 
     grpc_status = "INTERNAL"
     reason = "MALFORMED_STREAM"

@@ -3,7 +3,7 @@
 The compiled front accounts for its queued responses itself and can drop them (grpc/front.pyx). grpc.aio cannot take a
 message back, so its messages are counted here until they are sent, and a new one is refused if there is no room.
 
-Guarantees: about TURN_BYTES of large responses are encoded per event-loop iteration, so other clients are served in
+Guarantees: about ITERATION_BYTES of large responses is encoded per event-loop iteration, so other clients are served in
 between, and a call that is cancelled meanwhile is never encoded.
 Leaves to the caller: accounting for replies that are not encoded yet (grpc/session).
 """
@@ -24,8 +24,8 @@ from kvservice.settings.config import Config
 
 SHORT_BYTES_MAX: Final = 4096
 """Responses up to this size are not tracked; the limit on calls bounds their memory."""
-TURN_BYTES: Final = 4 * 1024 * 1024
-LOOK_SECONDS: Final = 0.02
+ITERATION_BYTES: Final = 4 * 1024 * 1024
+POLL_SECONDS: Final = 0.02
 """How often a stream checks whether its client is back under the output limit."""
 
 
@@ -35,7 +35,7 @@ class UnsentAnswers:
     def __init__(self, config: Config, buffers: ClientBuffers) -> None:
         self._config = config
         self._buffers = buffers
-        self._turn_bytes = 0
+        self._iteration_bytes = 0
         self._by_peer: dict[str, int] = {}
         """Bytes that grpc.aio has not sent yet, by connection."""
 
@@ -50,16 +50,16 @@ class UnsentAnswers:
             return
         while True:
             if is_stream and self._is_backed_up(context):
-                await sleep(LOOK_SECONDS)
-            elif self._turn_bytes >= TURN_BYTES:
+                await sleep(POLL_SECONDS)
+            elif self._iteration_bytes >= ITERATION_BYTES:
                 await sleep(0)
             else:
                 break
         if self._is_backed_up(context) or not (isinstance(context, FrontContext) or self._buffers.may_pin(size_bytes)):
             raise ReplyDropped
-        if not self._turn_bytes:
-            get_running_loop().call_soon(self._begin_turn)
-        self._turn_bytes += size_bytes
+        if not self._iteration_bytes:
+            get_running_loop().call_soon(self._reset_budget)
+        self._iteration_bytes += size_bytes
 
     def count(self, context: grpc.aio.ServicerContext[bytes, bytes], size_bytes: int) -> Callable[[], None] | None:
         """Account for a message before grpc.aio gets it; return a callback for when it is sent. Raise ReplyDropped."""
@@ -91,5 +91,5 @@ class UnsentAnswers:
         if not self._by_peer[peer]:
             del self._by_peer[peer]
 
-    def _begin_turn(self) -> None:
-        self._turn_bytes = 0
+    def _reset_budget(self) -> None:
+        self._iteration_bytes = 0

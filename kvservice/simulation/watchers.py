@@ -3,7 +3,7 @@
 Checks: on every node, each change is followed by the same next change at the same log position, so none is missing or
 duplicated. A client whose position is older than a node's history starts over.
 
-Leaves to the caller: changing keys. Sending the changes (grpc/watching) has its own tests.
+Leaves to the caller: changing keys. Sending the changes (grpc/change_feed) has its own tests.
 """
 
 from __future__ import annotations

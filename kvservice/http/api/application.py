@@ -21,8 +21,8 @@ from starlette.types import Receive, Scope, Send
 
 from kvservice.dispatch.connections import Connections
 from kvservice.errors import OutcomeUnknownError
+from kvservice.grpc.backend import SessionEnded
 from kvservice.grpc.calls import Gate
-from kvservice.grpc.edge import SessionEnded
 from kvservice.grpc.session import ApiSession
 from kvservice.health.monitor import Vitals
 from kvservice.http.api import guards

@@ -19,8 +19,8 @@ PATIENCE_MS = 60_000
 @pytest.fixture(autouse=True)
 def _long_way_back(monkeypatch: pytest.MonkeyPatch) -> None:
     """Have calls answered after half of their time, so that the answer comes first on a busy machine too."""
-    monkeypatch.setattr(session, "WAY_BACK", 0.5)
-    monkeypatch.setattr(session, "WAY_BACK_SECONDS_MAX", PATIENCE_MS)
+    monkeypatch.setattr(session, "RESPONSE_SHARE", 0.5)
+    monkeypatch.setattr(session, "RESPONSE_SECONDS_MAX", PATIENCE_MS)
 
 
 def lead_again(node: LocalNode) -> None:
@@ -112,7 +112,7 @@ async def test_a_script_that_waits_for_its_turn_does_not_run_for_a_caller_who_ha
         call = client.kv.Execute(kv_pb2.ExecuteRequest(args=[b"EVAL", b"return redis.call('SET','k',1)", b"0"]))
         await until(lambda: len(scripts._waiting) == 1)
         call.cancel()
-        await until(lambda: not node.api._edge._open or len(node.api._edge._open) == 1)  # type: ignore[union-attr]
+        await until(lambda: not node.api._backend._open or len(node.api._backend._open) == 1)  # type: ignore[union-attr]
         node.log.release()
         await write
         await until(lambda: not scripts._waiting)

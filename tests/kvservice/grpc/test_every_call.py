@@ -127,7 +127,7 @@ async def test_a_page_token_is_good_for_its_own_request_in_its_own_cluster(
         if other != name and {name, other} != {"Scan", "ScanStream"}
     ]
     assert await told_otherwise(client, rows) == []
-    assert running.api._edge is not None
-    monkeypatch.setattr(running.api._edge._members, "cluster_id", "another")
+    assert running.api._backend is not None
+    monkeypatch.setattr(running.api._backend._members, "cluster_id", "another")
     rows = [Row(name, altered(name, page_token=tokens[name]), INVALID, ("page_token",)) for name in calls]
     assert await told_otherwise(client, rows) == []

@@ -10,7 +10,7 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from kvservice.grpc import turn
+from kvservice.grpc import fast_path
 from kvservice.grpc.front_server import FrontServer, is_built
 from kvservice.settings.config import MB
 from redan.kv.v1 import kv_pb2
@@ -246,18 +246,18 @@ async def test_a_client_that_does_not_read_is_told_whether_its_call_ran(node: No
 async def test_a_client_gets_a_slice_of_a_turn(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     running, _ = node
     sizes = []
-    take = turn.Turn.take
+    take = fast_path.FastPath.take
     async with Http2Client.connected(running.api.address.port) as client:
 
-        def counted(taker: turn.Turn, calls: list[Any]) -> list[Any]:
+        def counted(taker: fast_path.FastPath, calls: list[Any]) -> list[Any]:
             sizes.append(len(calls))
             return take(taker, calls)
 
-        monkeypatch.setattr(turn.Turn, "take", counted)
+        monkeypatch.setattr(fast_path.FastPath, "take", counted)
         [server] = running.api._servers
         assert isinstance(server, FrontServer)
-        assert running.api._turn is not None
-        server.take_plain = running.api._turn.take
+        assert running.api._fast_path is not None
+        server.take_fast_path = running.api._fast_path.take
         client.send(b"".join(call(2 * number + 1, "Get", GET) for number in range(900)))
         await client.end_of(1799)
         assert sum(sizes) == 900

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from kvservice.grpc import kv
-from kvservice.grpc.scan import PAGE_BYTES, Page, Walk
+from kvservice.grpc.scan import PAGE_BYTES, Page, ScanQuery
 from kvservice.grpc.session import ApiSession
 from redan.kv.v1 import kv_pb2
 from replication.feature_level import NEWEST_LEVEL, OLDEST_LEVEL
@@ -157,7 +157,7 @@ async def test_a_stream_reads_on_only_as_fast_as_its_client(is_front: bool, monk
     begun: list[int] = []
     read_page = kv.read_page
 
-    async def counted(session: ApiSession, walk: Walk) -> Page:
+    async def counted(session: ApiSession, walk: ScanQuery) -> Page:
         begun.append(walk.cursor)
         return await read_page(session, walk)
 

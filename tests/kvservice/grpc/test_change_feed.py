@@ -13,7 +13,7 @@ import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 
 from kvservice.commands.internal.key_ranges import behind_prefix
-from kvservice.grpc import feeds, watching
+from kvservice.grpc import change_feed, feeds
 from kvservice.grpc.changes import CHANGES_TOGETHER, encoded
 from kvservice.grpc.feeds import RESPONSE_BYTES
 from kvservice.settings.config import MB
@@ -283,7 +283,7 @@ async def test_those_who_go_on_at_one_place_together_share_responses_if_they_wat
     first = await watch(client, key=b"none")
     keys = [b"k:%d" % number for number in range(95)]
     await client.execute(b"MSET", *[part for key in keys for part in (key, b"v")])
-    monkeypatch.setattr(watching, "CHANGES_TOGETHER", 10)
+    monkeypatch.setattr(change_feed, "CHANGES_TOGETHER", 10)
     encoding = Mock(wraps=encoded)
     monkeypatch.setattr(feeds, "encoded", encoding)
     watchers = running.machine.notifications.history.on_restart.__self__  # type: ignore[attr-defined]
@@ -299,7 +299,7 @@ async def test_those_who_go_on_at_one_place_together_share_responses_if_they_wat
 
 async def test_changes_that_come_behind_a_round_wait_for_the_next(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     running, client = node
-    monkeypatch.setattr(watching, "SECONDS_A_WATCHER", 3600.0)
+    monkeypatch.setattr(change_feed, "SECONDS_PER_WATCHER", 3600.0)
     stream = await watch(client, key=b"k", progress_interval=Duration(nanos=100_000_000))
     await client.execute(b"SET", b"k", b"1")
     await stream.take(1)

@@ -29,31 +29,31 @@ from kvservice.commands.internal.key_ranges import behind_prefix
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.commands.internal.request_ids import ONCE
 from kvservice.errors import Loading, RedanError, RequestError, ShuttingDown, WrongPassword
+from kvservice.grpc.backend import Backend, SessionEnded
 from kvservice.grpc.calls import CallContext
 from kvservice.grpc.changes import CHANGES_TOGETHER
 from kvservice.grpc.commands import check_database, check_key, check_range, succeeded, ttl_ms
-from kvservice.grpc.edge import Edge, SessionEnded
-from kvservice.grpc.feeds import BYTES_WAITING_MAX, Draft, Feed, Feeds, Packet, Scope, Watcher, add_to
+from kvservice.grpc.feeds import BYTES_WAITING_MAX, Draft, Feed, FeedResponse, Feeds, Scope, Watcher, add_to
 from kvservice.grpc.session import ApiSession
 from kvservice.grpc.status import InvalidField
 from kvservice.node.acl.checks import range_denial
 from kvservice.state_machine.tables.history import Position
 from redan.kv.v1 import kv_pb2
 
-GIVEN_TOGETHER: Final = 32
+SENT_TOGETHER: Final = 32
 """Responses handed to clients per event-loop iteration. Sending them takes 3 ms."""
 ROUND_SECONDS_MIN: Final = 0.001
-SECONDS_A_WATCHER: Final = 0.0001
+SECONDS_PER_WATCHER: Final = 0.0001
 """The minimum time between the starts of two rounds, per client in the first: 0.1 s for a thousand clients."""
 READ_BYTES: Final = BYTES_WAITING_MAX // 2
-READ_TURNS_MAX: Final = 100
+READ_ITERATIONS_MAX: Final = 100
 """A client that is catching up yields to the next after READ_BYTES, or after this many event-loop iterations."""
 SHARED_BYTES_MAX: Final = 32 * 1024 * 1024
 """The size of the cache of responses built from the history, which other clients that catch up can reuse."""
 RENEWED_SECONDS: Final = 600.0
 """How often the node records in the log that the change feed is still in use."""
-LOOK_SECONDS: Final = 0.002
-LOOKS_MAX: Final = 500
+POLL_SECONDS: Final = 0.002
+POLLS_MAX: Final = 500
 """How many times to poll for this node to apply an entry that the leader has already applied."""
 NAME_BYTES: Final = 16
 """The length of the random request id that identifies such an entry."""
@@ -62,7 +62,7 @@ PROGRESS_SECONDS: Final = 10.0
 
 
 class Compacted(RequestError):  # noqa: N818 - named like the other errors
-    """The changes that were asked for are not kept any more."""
+    """The requested changes are no longer in the history."""
 
     grpc_status = "OUT_OF_RANGE"
     reason = "COMPACTED"
@@ -73,25 +73,25 @@ class Compacted(RequestError):  # noqa: N818 - named like the other errors
 
 
 class NotReached(RequestError):  # noqa: N818 - named like the other errors
-    """The log is not as far as the place that was asked for, which is of another cluster or of a lost state."""
+    """The requested position is beyond the end of the log, so it comes from another cluster or a lost state."""
 
     grpc_status = "OUT_OF_RANGE"
     reason = "NOT_REACHED"
 
 
-class Watching:
+class ChangeFeedService:
     """Serves all change-feed clients of one node."""
 
-    def __init__(self, edge: Edge, loop: AbstractEventLoop) -> None:
-        self._edge = edge
+    def __init__(self, backend: Backend, loop: AbstractEventLoop) -> None:
+        self._backend = backend
         self._loop = loop
-        self._machine = edge.replica.machine
+        self._machine = backend.replica.machine
         self._history = self._machine.notifications.history
-        self._history.bytes_max = edge.config.watch_history_bytes
+        self._history.bytes_max = backend.config.watch_history_bytes
         self._history.on_restart = self._changed
         self._feeds = Feeds()
         self._callers: dict[Watcher, ApiSession] = {}
-        self._passed: Position = (0, 0)
+        self._distributed: Position = (0, 0)
         """Changes before this position have been distributed to the feeds."""
         self._drafts: dict[Feed, list[Draft]] = {}
         """The responses of the next round."""
@@ -99,30 +99,30 @@ class Watching:
         """Changes before this position have been queued for all live clients."""
         self._is_busy = False
         """Whether a round, or the pause after it, is in progress."""
-        self._given: Iterator[tuple[Watcher, Packet]] = iter(())
+        self._given: Iterator[tuple[Watcher, FeedResponse]] = iter(())
         """The responses of the current round that have not been queued for their clients yet."""
         self._next_round_s = 0.0
         self._reading = Lock()
         """Held by the client that is reading the history, so that only one does per event-loop iteration."""
         self._readers = 0
         """The number of clients that hold or await ``_reading``."""
-        self._shared: dict[tuple[Feed, Position], Packet] = {}
+        self._shared: dict[tuple[Feed, Position], FeedResponse] = {}
         """Responses from the history, by feed and start: after a failover, many clients resume at one position."""
         self._shared_bytes = 0
         self._renewal: TimerHandle | None = None
-        edge.replica.this_node.rights.on_change.append(self._rights_changed)
-        edge.replica.divergence.on_refusing.append(self._rights_changed)
+        backend.replica.this_node.rights.on_change.append(self._rights_changed)
+        backend.replica.divergence.on_refusing.append(self._rights_changed)
 
-    async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[Packet, None]:
+    async def watch(self, request: kv_pb2.WatchRequest, context: CallContext) -> AsyncGenerator[FeedResponse, None]:
         """Stream changes until the client disconnects."""
         scope, pause_seconds = self._scope_of(request), _pause_of(request)
         try:
-            with self._edge.session(context) as session:
+            with self._backend.session(context) as session:
                 task = current_task()
                 assert task is not None
                 session.on_killed = task.cancel
                 self._check_rights(session, scope)
-                await self._keep(session)
+                await self._enable_history(session)
                 start = (request.start.index, request.start.place) if request.HasField("start") else self._now
                 if start > self._now:
                     # The client may be resuming from a node that was ahead of this one.
@@ -154,7 +154,7 @@ class Watching:
         return self._history.next_in(machine.index) if machine.is_paused else (machine.index + 1, 0)
 
     def _scope_of(self, request: kv_pb2.WatchRequest) -> Scope:
-        config = self._edge.config
+        config = self._backend.config
         database = check_database(request.database, config)
         match request.WhichOneof("keys"):
             case "key":
@@ -169,9 +169,9 @@ class Watching:
 
     def _check_rights(self, session: ApiSession, scope: Scope) -> None:
         """Raise if the caller may not read the whole key range, or if this node has diverged."""
-        if (refusal := self._edge.replica.divergence.refusal) is not None:
+        if (refusal := self._backend.replica.divergence.refusal) is not None:
             raise type(refusal)
-        rights = self._edge.replica.this_node.rights
+        rights = self._backend.replica.this_node.rights
         if rights.are_set:
             user = rights.find(session.user)
             if user is None or rights.came_too_early(session):
@@ -193,16 +193,16 @@ class Watching:
                 watcher.is_forbidden = True
                 watcher.wake()
 
-    async def _keep(self, session: ApiSession) -> None:
+    async def _enable_history(self, session: ApiSession) -> None:
         """Make every node record changes from now on, unless they already do."""
-        if self._is_kept():
+        if self._is_history_enabled():
             return
         [reply] = await session.run([[WATCH]])
         succeeded(reply)
-        for _ in range(LOOKS_MAX):
-            if self._is_kept():
+        for _ in range(POLLS_MAX):
+            if self._is_history_enabled():
                 return
-            await sleep(LOOK_SECONDS)
+            await sleep(POLL_SECONDS)
         raise Loading("this node is far behind the leader")
 
     async def _reach(self, session: ApiSession, start: Position) -> None:
@@ -211,15 +211,15 @@ class Watching:
         # A barrier: once this entry is applied here, so is everything that was committed before it.
         [reply] = await session.run([[ONCE, name, WATCH]])
         succeeded(reply)
-        for _ in range(LOOKS_MAX):
+        for _ in range(POLLS_MAX):
             if start <= self._now:
                 return
             if self._machine.once.knows(name):
                 raise NotReached(f"the log has {self._machine.index} entries, and none of number {start[0]}")
-            await sleep(LOOK_SECONDS)
+            await sleep(POLL_SECONDS)
         raise Loading("this node is far behind the leader")
 
-    def _is_kept(self) -> bool:
+    def _is_history_enabled(self) -> bool:
         """Return whether changes are being recorded, and will be at least until this node's next renewal."""
         watched_ms = self._machine.notifications.table.watched_ms
         return watched_ms > self._machine.clock.stamp_ms - RENEWED_SECONDS * 1000
@@ -229,7 +229,7 @@ class Watching:
         if watcher.next < self._history.first:
             raise Compacted(self._history.first_index)
 
-    async def _next(self, watcher: Watcher, pause_seconds: float) -> Packet:
+    async def _next(self, watcher: Watcher, pause_seconds: float) -> FeedResponse:
         """Return the next response; an empty one after ``pause_seconds`` without changes or on a lost permission."""
         while not watcher.waiting:
             if watcher.is_forbidden:
@@ -256,7 +256,7 @@ class Watching:
         try:
             async with self._reading:
                 self._check(watcher)
-                for _ in range(READ_TURNS_MAX):
+                for _ in range(READ_ITERATIONS_MAX):
                     self._read(watcher)
                     await sleep(0)
                     # If the history has moved past the client, return, so that its queue is sent before COMPACTED.
@@ -274,19 +274,19 @@ class Watching:
             if watcher.bytes_waiting >= READ_BYTES:
                 return
         changes = self._history.since(watcher.next, CHANGES_TOGETHER)
-        if its := watcher.feed.scope.among(changes):
+        if matching := watcher.feed.scope.among(changes):
             draft = Draft(watcher.next)
-            its = draft.fill(its, with_previous=watcher.feed.with_previous)
-            if not its:
+            matching = draft.fill(matching, with_previous=watcher.feed.with_previous)
+            if not matching:
                 # Every matching change fitted, so the response also covers the changes that did not match.
                 draft.end = changes[-1].behind
             packet = self._packet(draft)
             watcher.give(packet)
             # Do not cache a short response from the end of the history: each later client would need an extra one.
-            if (its or len(changes) == CHANGES_TOGETHER) and self._shared_bytes < SHARED_BYTES_MAX:
+            if (matching or len(changes) == CHANGES_TOGETHER) and self._shared_bytes < SHARED_BYTES_MAX:
                 self._shared[watcher.feed, packet.start] = packet
                 self._shared_bytes += len(packet.encoded)
-        if its:
+        if matching:
             # The response was full; the next call continues after it.
             return
         if len(changes) == CHANGES_TOGETHER:
@@ -299,7 +299,7 @@ class Watching:
 
     def _join(self, scope: Scope, start: Position, *, with_previous: bool) -> Watcher:
         if not self._feeds:
-            self._passed = self._now
+            self._distributed = self._now
             self._history.on_change = self._changed
         if self._renewal is None:
             self._renewal = self._loop.call_later(RENEWED_SECONDS, self._renew)
@@ -309,22 +309,22 @@ class Watching:
         """Schedule distribution. Called while an entry is being applied, or when the history has been reset."""
         if not self._is_busy and self._feeds:
             self._is_busy = True
-            self._loop.call_soon(self._pass_on)
+            self._loop.call_soon(self._distribute)
 
-    def _pass_on(self) -> None:
+    def _distribute(self) -> None:
         """Distribute new changes to their feeds, a slice per event-loop iteration, then start a round."""
-        if self._passed < self._history.first:
+        if self._distributed < self._history.first:
             # Changes were lost: an entry was larger than the history, or the state was replaced.
             self._drafts = {}
             for watcher in self._callers:
                 watcher.fall_behind()
-            self._passed = self._now
-        changes, rest = self._history.among(self._passed, CHANGES_TOGETHER, self._feeds.scopes)
-        for feed, its in self._feeds.concerned(changes).items():
-            add_to(self._drafts.setdefault(feed, []), its, with_previous=feed.with_previous)
-        self._passed = self._now if rest is None else rest
+            self._distributed = self._now
+        changes, rest = self._history.among(self._distributed, CHANGES_TOGETHER, self._feeds.scopes)
+        for feed, matching in self._feeds.concerned(changes).items():
+            add_to(self._drafts.setdefault(feed, []), matching, with_previous=feed.with_previous)
+        self._distributed = self._now if rest is None else rest
         if self._feeds and rest is not None:
-            self._loop.call_soon(self._pass_on)
+            self._loop.call_soon(self._distribute)
         elif self._feeds and self._drafts:
             self._begin_round()
         else:
@@ -335,18 +335,18 @@ class Watching:
 
     def _begin_round(self) -> None:
         drafts, self._drafts = self._drafts, {}
-        given: list[tuple[Watcher, Packet]] = []
-        for feed, its in drafts.items():
-            its[-1].end = self._passed
-            given += [(watcher, packet) for packet in map(self._packet, its) for watcher in feed.watchers]
+        given: list[tuple[Watcher, FeedResponse]] = []
+        for feed, matching in drafts.items():
+            matching[-1].end = self._distributed
+            given += [(watcher, packet) for packet in map(self._packet, matching) for watcher in feed.watchers]
         self._given = iter(given)
         watchers = sum([len(feed.watchers) for feed in drafts])
-        self._next_round_s = self._loop.time() + max(ROUND_SECONDS_MIN, watchers * SECONDS_A_WATCHER)
-        self._give(self._passed)
+        self._next_round_s = self._loop.time() + max(ROUND_SECONDS_MIN, watchers * SECONDS_PER_WATCHER)
+        self._give(self._distributed)
 
     def _give(self, end: Position) -> None:
         """Queue the next slice of a round's responses for their clients."""
-        some = list(islice(self._given, GIVEN_TOGETHER))
+        some = list(islice(self._given, SENT_TOGETHER))
         for watcher, packet in some:
             if not watcher.is_live or watcher.next >= packet.end:
                 # The client gets these changes from the history, or already has them.
@@ -358,13 +358,13 @@ class Watching:
                 watcher.give(packet)
             else:
                 self._give_rest(watcher, packet)
-        if len(some) == GIVEN_TOGETHER:
+        if len(some) == SENT_TOGETHER:
             self._loop.call_soon(self._give, end)
         else:
             self._settled = end
-            self._loop.call_later(max(0.0, self._next_round_s - self._loop.time()), self._pass_on)
+            self._loop.call_later(max(0.0, self._next_round_s - self._loop.time()), self._distribute)
 
-    def _give_rest(self, watcher: Watcher, packet: Packet) -> None:
+    def _give_rest(self, watcher: Watcher, packet: FeedResponse) -> None:
         """Queue the remainder of a response for a client whose position is inside it."""
         if watcher.next < self._history.first:
             watcher.fall_behind()
@@ -381,16 +381,16 @@ class Watching:
         """Record in the log that the change feed is still in use, so that nodes keep recording changes."""
         self._renewal = None
         if self._feeds:
-            self._edge.replica.client.ask(0, [[WATCH]], lambda _replies: None)
+            self._backend.replica.client.ask(0, [[WATCH]], lambda _replies: None)
             self._renewal = self._loop.call_later(RENEWED_SECONDS, self._renew)
 
     # -- responses ----------------------------------------------------------------------------------------------------
 
-    def _packet(self, draft: Draft) -> Packet:
+    def _packet(self, draft: Draft) -> FeedResponse:
         """Return a response with the changes of a draft."""
         place = kv_pb2.WatchPosition(index=draft.end[0], place=draft.end[1])
-        head = kv_pb2.WatchResponse(header=self._edge.header(), next=place).SerializeToString()
-        return Packet(b"".join([head, *draft.pieces]), draft.start, draft.end)
+        head = kv_pb2.WatchResponse(header=self._backend.header(), next=place).SerializeToString()
+        return FeedResponse(b"".join([head, *draft.pieces]), draft.start, draft.end)
 
 
 def _pause_of(request: kv_pb2.WatchRequest) -> float:

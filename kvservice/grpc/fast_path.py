@@ -25,12 +25,12 @@ from typing import Any, Final, NamedTuple
 from google.protobuf.descriptor import MethodDescriptor
 
 from kvservice.errors import DeadlinePassed, Overloaded, RedanError
+from kvservice.grpc.backend import Backend, SessionEnded
 from kvservice.grpc.callers import address_in, user_of
 from kvservice.grpc.calls import Gate
 from kvservice.grpc.convert import ReplyTooLarge
-from kvservice.grpc.edge import Edge, SessionEnded
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, ending_of, seconds_of, text_of
-from kvservice.grpc.session import patience
+from kvservice.grpc.session import start_timeout
 from kvservice.observability.logs import Event, Log
 from kvservice.protocol.collecting_session import CollectingSession
 from kvservice.protocol.reply import ErrorReply, Reply
@@ -53,7 +53,7 @@ def path_of(method: MethodDescriptor) -> bytes:
     return f"/{method.containing_service.full_name}/{method.name}".encode()
 
 
-class Others(NamedTuple):
+class ResubmittedCalls(NamedTuple):
     """Resubmitted fast-path calls, with the interface of the compiled FastPathCalls."""
 
     calls: list[Call]
@@ -73,61 +73,61 @@ class Others(NamedTuple):
         return 0, [(call, reply) for call, reply in zip(self.calls, replies, strict=True) if not call.is_over]
 
 
-class Group(CollectingSession[None]):
+class CallBatch(CollectingSession[None]):
     """A batch of fast-path calls to one method, and the session that submits their commands."""
 
-    def __init__(self, turn: Turn, method: MethodDescriptor, plain: Any, started_ns: int) -> None:
-        edge = turn.edge
-        address, now_s = address_in(plain.calls[0].peer), turn.loop.time()
-        super().__init__(edge.connections.next_session_id(), address, str(edge.config.grpc_addr.first), now_s)
+    def __init__(self, fast_path: FastPath, method: MethodDescriptor, batch: Any, started_ns: int) -> None:
+        backend = fast_path.backend
+        address, now_s = address_in(batch.calls[0].peer), fast_path.loop.time()
+        super().__init__(backend.connections.next_session_id(), address, str(backend.config.grpc_addr.first), now_s)
         self.protocol = 3
-        self._turn = turn
+        self._fast_path = fast_path
         self._method = method
         self._is_read = method is GET
-        self._plain = plain
-        self._uncounted = len(plain.calls)
+        self._batch = batch
+        self._uncounted = len(batch.calls)
         """The number of calls not yet counted under a status code."""
-        self._run_again = 0
+        self._resubmitted = 0
         """The number of calls that were resubmitted in another batch."""
         self._timer: TimerHandle | None = None
-        self._stats = turn.gate.stats_of(method)
+        self._stats = fast_path.gate.stats_of(method)
         self._stats.running += self._uncounted
-        turn.gate.running += self._uncounted
+        fast_path.gate.running += self._uncounted
         self._started_ns = started_ns
         self._watches_clients = False
 
     def run(self) -> None:
         """Submit the commands. Hot path."""
-        if self._turn.edge.replica.router.is_forwarding:
+        if self._fast_path.backend.replica.router.is_forwarding:
             self.watch_clients()
-        self.waiting.append((len(self._plain.calls), None))
-        self._turn.edge.connections.submit(self, self._plain.commands, None, alike=True)
+        self.waiting.append((len(self._batch.calls), None))
+        self._fast_path.backend.connections.submit(self, self._batch.commands, None, alike=True)
         if not self.is_closed:
-            self._turn.open.add(self)
-            if self._plain.has_timeouts:
+            self._fast_path.open.add(self)
+            if self._batch.has_timeouts:
                 self._expire()
 
     def complete(self, _submission: None, replies: list[Reply]) -> None:
         """Answer the calls. Hot path."""
         if type(replies[0]) is ErrorReply and type(replies[0].cause) is DeadlinePassed:
             # The batch timed out before any command was started, so calls with time left can be retried.
-            self._run_others()
+            self._resubmit()
         else:
             try:
                 (self._answer_reads if self._is_read else self._answer_writes)(replies)
             except Exception as error:
                 # This may run while a log entry is being applied, which must not fail because of a response.
                 log.error(Event.REPLY_FAILED, address=self.address, error=repr(error), exc_info=error)
-                self._refuse(self._plain.calls, SessionEnded())
+                self._refuse(self._batch.calls, SessionEnded())
         self._end()
 
     def close(self, after_replies: bool = True) -> None:
         """Abort the calls. Their commands may still be applied."""
         if not self.is_closed:
-            self._refuse(self._plain.calls, SessionEnded())
+            self._refuse(self._batch.calls, SessionEnded())
             self.waiting.clear()
             self.backlog.clear()
-            self._turn.edge.connections.disconnected(self)
+            self._fast_path.backend.connections.disconnected(self)
             self._end()
 
     def watch_clients(self) -> None:
@@ -135,38 +135,38 @@ class Group(CollectingSession[None]):
         if self._is_read or self._watches_clients:
             return
         self._watches_clients = True
-        for call in self._plain.calls:
-            call.on_closed = self._part
-        if any(call.is_over for call in self._plain.calls):
-            self._part()
+        for call in self._batch.calls:
+            call.on_closed = self._withdraw
+        if any(call.is_over for call in self._batch.calls):
+            self._withdraw()
 
-    def _part(self) -> None:
+    def _withdraw(self) -> None:
         """Expire the session's deadline, so that dispatch fails the commands that it has not forwarded yet."""
         self.due_s = 0.0
 
-    def _run_others(self) -> None:
+    def _resubmit(self) -> None:
         """Fail the calls that have timed out or been cancelled, and resubmit the others."""
         waited_s = (perf_counter_ns() - self._started_ns) / 1e9
         given_up: list[Call] = []
-        others = Others([], [], 0, self._plain.has_timeouts)
-        for call, command in zip(self._plain.calls, self._plain.commands, strict=True):
+        others = ResubmittedCalls([], [], 0, self._batch.has_timeouts)
+        for call, command in zip(self._batch.calls, self._batch.commands, strict=True):
             seconds = seconds_of(call.timeout)
-            if call.is_over or (seconds is not None and patience(seconds) <= waited_s):
+            if call.is_over or (seconds is not None and start_timeout(seconds) <= waited_s):
                 given_up.append(call)
                 continue
             others.calls.append(call)
             others.commands.append(command)
         self._refuse(given_up, DeadlinePassed())
         if others.calls:
-            self._run_again = len(others.calls)
-            self._uncounted -= self._run_again
+            self._resubmitted = len(others.calls)
+            self._uncounted -= self._resubmitted
             size_bytes = sum(len(call.request) for call in others.calls)
-            self._turn.run_again(self._method, others._replace(size_bytes=size_bytes), self._started_ns)
+            self._fast_path.run_again(self._method, others._replace(size_bytes=size_bytes), self._started_ns)
 
     def _answer_reads(self, replies: list[Reply]) -> None:
-        header, limit_bytes = self._turn.edge.header(), self._turn.gate.message_bytes_max
+        header, limit_bytes = self._fast_path.backend.header(), self._fast_path.gate.message_bytes_max
         head = kv_pb2.GetResponse(header=header).SerializeToString()
-        answered, others = self._plain.answer_each(replies, head, limit_bytes - len(head) - VALUE_HEAD_BYTES)
+        answered, others = self._batch.answer_each(replies, head, limit_bytes - len(head) - VALUE_HEAD_BYTES)
         self._count("OK", answered)
         for call, reply in others:
             if isinstance(reply, ErrorReply):
@@ -179,16 +179,16 @@ class Group(CollectingSession[None]):
                 self._count("OK" if call.answer(message) else ReplyTooLarge.grpc_status, 1)
 
     def _answer_writes(self, replies: list[Reply]) -> None:
-        message = kv_pb2.SetResponse(header=self._turn.edge.header(), applied=True).SerializeToString()
+        message = kv_pb2.SetResponse(header=self._fast_path.backend.header(), applied=True).SerializeToString()
         if ErrorReply in set(map(type, replies)):
             refused: dict[RedanError, list[Call]] = {}
-            for call, reply in zip(self._plain.calls, replies, strict=True):
+            for call, reply in zip(self._batch.calls, replies, strict=True):
                 if isinstance(reply, ErrorReply):
                     refused.setdefault(reply.cause, []).append(call)
             for error, calls in refused.items():
                 self._refuse(calls, error)
         # `answer` skips the calls that were just refused.
-        self._count("OK", self._plain.answer(message))
+        self._count("OK", self._batch.answer(message))
 
     def _refuse(self, calls: list[Call], error: RedanError) -> None:
         """End the calls that are still open with an error."""
@@ -203,18 +203,18 @@ class Group(CollectingSession[None]):
         waited_s = (perf_counter_ns() - self._started_ns) / 1e9
         left_s: list[float] = []
         first_s = inf
-        for call in self._plain.calls:
+        for call in self._batch.calls:
             seconds = seconds_of(call.timeout)
             if seconds is None or call.is_over:
                 continue
             if seconds > waited_s:
                 left_s.append(seconds - waited_s)
-                first_s = min(first_s, patience(seconds) - waited_s)
+                first_s = min(first_s, start_timeout(seconds) - waited_s)
             else:
                 call.finish(*DEADLINE_EXCEEDED)
-                self._turn.flush_soon()
-        self.due_s = min(self.due_s, self._turn.edge.replica.timers.now() + first_s)
-        self._timer = self._turn.loop.call_later(min(left_s), self._expire) if left_s else None
+                self._fast_path.flush_soon()
+        self.due_s = min(self.due_s, self._fast_path.backend.replica.timers.now() + first_s)
+        self._timer = self._fast_path.loop.call_later(min(left_s), self._expire) if left_s else None
 
     def _count(self, code: str, calls: int) -> None:
         if calls:
@@ -229,105 +229,107 @@ class Group(CollectingSession[None]):
         # As with a servicer, the remaining calls were cancelled by their clients or timed out.
         self._count("CANCELLED", self._uncounted)
         if self._watches_clients:
-            for call in self._plain.calls:
-                if call.on_closed == self._part:
+            for call in self._batch.calls:
+                if call.on_closed == self._withdraw:
                     call.on_closed = None
-        turn, calls = self._turn, len(self._plain.calls)
-        turn.open.discard(self)
-        turn.gate.running -= calls
-        turn.gate.give_back(self._plain.size_bytes)
+        fast_path, calls = self._fast_path, len(self._batch.calls)
+        fast_path.open.discard(self)
+        fast_path.gate.running -= calls
+        fast_path.gate.give_back(self._batch.size_bytes)
         self._stats.running -= calls
-        self._stats.lasted(perf_counter_ns() - self._started_ns, calls - self._run_again)
-        if not turn.is_taking:
-            turn.flush_soon()
+        self._stats.lasted(perf_counter_ns() - self._started_ns, calls - self._resubmitted)
+        if not fast_path.is_taking:
+            fast_path.flush_soon()
 
 
-class Turn:
+class FastPath:
     """Picks the fast-path calls out of each poll and runs them in batches."""
 
     def __init__(
         self,
-        edge: Edge,
+        backend: Backend,
         gate: Gate,
         loop: AbstractEventLoop,
         find: Callable[[bytes], object],
         flush_soon: Callable[[], None],
     ) -> None:
         # find(path) returns the same method object that the front puts into `Call.method`.
-        self.edge = edge
+        self.backend = backend
         self.gate = gate
         self.loop = loop
         self.flush_soon = flush_soon
-        self.open: set[Group] = set()
+        self.open: set[CallBatch] = set()
         """Batches that are waiting for their replies."""
         self.is_taking = False
         """Whether ``take`` is running, in which case the front flushes without ``flush_soon``."""
         self._get, self._set = find(path_of(GET)), find(path_of(SET))
         self._rules = ("", False, 0)
-        edge.replica.status.on_leader_change.add(self._leader_changed)
+        backend.replica.status.on_leader_change.add(self._leader_changed)
         self._known = object()
         """A token for the current authentication rules. Replacing it invalidates every connection's cached check."""
 
     def _leader_changed(self) -> None:
-        if self.edge.replica.router.is_forwarding:
-            for group in self.open:
-                group.watch_clients()
+        if self.backend.replica.router.is_forwarding:
+            for call_batch in self.open:
+                call_batch.watch_clients()
 
     def take(self, calls: list[Call]) -> list[Call]:
         """Start the fast-path calls and return all others. Hot path."""
-        config = self.edge.config
-        if self.edge.connections.checks_each_command:
+        config = self.backend.config
+        if self.backend.connections.checks_each_command:
             return calls
-        rules = (config.requirepass, config.protected_mode, self.edge.replica.this_node.rights.version)
+        rules = (config.requirepass, config.protected_mode, self.backend.replica.this_node.rights.version)
         if rules != self._rules:
             self._rules, self._known = rules, object()
         others: list[Call]
-        gets, sets, strangers, others = _front.sort_calls(
+        gets, sets, unverified, others = _front.sort_calls(
             calls, self._get, self._set, self._known, config.key_bytes_max, config.value_bytes_max
         )
         # These calls go to their servicers this time; later calls with the same credentials take the fast path.
-        for call in strangers:
-            if self._lets_in(call):
-                call.let_in(self._known)
-        others += strangers
+        for call in unverified:
+            if self._is_unrestricted(call):
+                call.cache_credentials(self._known)
+        others += unverified
         self.is_taking = True
         try:
             # Reads go first, so that they need not wait for the writes. The calls are concurrent, so any order is
             # valid.
-            for method, plain in ((GET, gets), (SET, sets)):
-                if plain.calls and not self._begin(method, plain):
-                    others += plain.calls
+            for method, batch in ((GET, gets), (SET, sets)):
+                if batch.calls and not self._begin(method, batch):
+                    others += batch.calls
         finally:
             self.is_taking = False
         return others
 
     def end_all(self) -> None:
         """End every call that waits for its reply."""
-        for group in [*self.open]:
-            group.close()
+        for call_batch in [*self.open]:
+            call_batch.close()
 
-    def _begin(self, method: MethodDescriptor, plain: Any) -> bool:
+    def _begin(self, method: MethodDescriptor, batch: Any) -> bool:
         """Run a batch; return False if that would exceed the limit on calls or request bytes."""
-        if self.gate.running + len(plain.calls) > self.edge.config.maxclients:
+        if self.gate.running + len(batch.calls) > self.backend.config.maxclients:
             return False
         try:
-            self.gate.take(plain.size_bytes)
+            self.gate.take(batch.size_bytes)
         except Overloaded:
             return False
-        Group(self, method, plain, perf_counter_ns()).run()
+        CallBatch(self, method, batch, perf_counter_ns()).run()
         return True
 
-    def run_again(self, method: MethodDescriptor, plain: Others, started_ns: int) -> None:
+    def run_again(self, method: MethodDescriptor, batch: ResubmittedCalls, started_ns: int) -> None:
         """Resubmit calls whose commands never started. They were admitted before, so the limits are not checked."""
-        self.gate.request_bytes += plain.size_bytes
-        self.loop.call_soon(Group(self, method, plain, started_ns).run)
+        self.gate.request_bytes += batch.size_bytes
+        self.loop.call_soon(CallBatch(self, method, batch, started_ns).run)
 
-    def _lets_in(self, call: Call) -> bool:
+    def _is_unrestricted(self, call: Call) -> bool:
         """Return whether a call comes from an unrestricted user. Authentication errors are left to the servicer."""
-        rights = self.edge.replica.this_node.rights
+        rights = self.backend.replica.this_node.rights
         authorization = None if call.authorization is None else text_of(call.authorization)
         try:
-            user = rights.find(user_of(rights, self.edge.config, authorization, address_in(call.peer), is_noted=False))
+            user = rights.find(
+                user_of(rights, self.backend.config, authorization, address_in(call.peer), is_noted=False)
+            )
         except RedanError:
             return False
         return user is not None and user.is_unlimited

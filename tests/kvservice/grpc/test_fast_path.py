@@ -11,7 +11,7 @@ import grpc
 import pytest
 import pytest_asyncio
 
-from kvservice.grpc import turn
+from kvservice.grpc import fast_path
 from kvservice.grpc.front_server import is_built
 from kvservice.grpc.session import ApiSession
 from kvservice.settings.redis_names import change_redis_settings
@@ -29,13 +29,13 @@ class Groups:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.sizes: list[int] = []
-        run = turn.Group.run
+        run = fast_path.CallBatch.run
 
-        def counted(group: turn.Group) -> None:
-            self.sizes.append(len(group._plain.calls))
+        def counted(group: fast_path.CallBatch) -> None:
+            self.sizes.append(len(group._batch.calls))
             run(group)
 
-        monkeypatch.setattr(turn.Group, "run", counted)
+        monkeypatch.setattr(fast_path.CallBatch, "run", counted)
 
 
 @pytest.fixture

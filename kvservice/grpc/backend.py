@@ -29,7 +29,7 @@ from redan.kv.v1 import kv_pb2
 
 
 class SessionEnded(OutcomeUnknownError):  # noqa: N818 - named like the other errors
-    """The node stops, or CLIENT KILL ended the stream."""
+    """The node is shutting down, or CLIENT KILL ended the stream."""
 
     reason = "SESSION_ENDED"
     default_text = "outcome: the node ended the call, and what it asked for may still be applied"
@@ -59,7 +59,7 @@ class Read(Protocol):
         """How fresh the answer must be."""
 
 
-class Edge:
+class Backend:
     """The interface through which gRPC servicers run commands."""
 
     def __init__(
