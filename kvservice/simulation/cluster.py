@@ -1,7 +1,7 @@
-"""The machines of a simulated cluster, and what an operator does with them: adding, removing and transferring.
+"""The hosts of a simulated cluster, and the operator actions on them: membership changes and leadership transfer.
 
 Guarantees: ``may_lose_bytes`` and ``may_change_members`` allow only what Raft is meant to survive.
-Leaves to the caller: when anything happens (simulation/faults, simulation/world).
+Leaves to the caller: when to trigger them (simulation/faults, simulation/world).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from replication.errors import ReplicationError
 
 
 class Cluster(Environment[NodeHost]):
-    """The machines of one run, and their membership."""
+    """The hosts of one run, and their membership."""
 
     def __init__(self, seed: int, conditions: Conditions) -> None:
         super().__init__(seed, conditions)
@@ -43,7 +43,7 @@ class Cluster(Environment[NodeHost]):
         return self.hosts[max(leaders)[1]] if leaders else None
 
     def configuration_applied(self, name: str, index: int, configuration: Configuration) -> None:
-        """Learn the members that a node has applied at an index."""
+        """Record a configuration that a node has applied, and schedule the retirement of removed members."""
         if index > self._configuration_index:
             self._configuration_index = index
             self.configuration = configuration
@@ -55,7 +55,7 @@ class Cluster(Environment[NodeHost]):
                     self.clock.after(self.random.randrange(5 * SECOND_US), self._retire, known.name)
 
     def _retire(self, name: str) -> None:
-        """Take a removed member away once a majority of the others knows that it is removed, as an operator has to."""
+        """Retire a removed member once a majority has applied its removal, as an operator must."""
         if name in self.configuration.members or self.hosts[name].is_retired:
             return
         voters = self.configuration.voters
@@ -72,23 +72,24 @@ class Cluster(Environment[NodeHost]):
             return if_down
         return process.node.applied_index >= self._configuration_index
 
-    # ---- what faults need
+    # ---- helpers for faults
 
     def clear_up(self) -> None:
-        """End a storm."""
+        """Restore the run's normal network behaviour."""
         self.network.weather = self.weather
 
     def _doubtful(self) -> int:
-        """Return how many members have lost bytes that they had, and are not whole again."""
+        """Return how many members have lost durable data and have not recovered it yet."""
         return sum(
             host.is_damaged or host.durable.is_doubtful or (host.process is not None and host.process.is_quarantined)
             for host in self.members()
         )
 
     def may_lose_bytes(self) -> NodeHost | None:
-        """Return a voter that may lose durable bytes: fewer than half are in doubt then, and nobody comes or goes.
+        """Return a voter that can lose durable data while a majority stays intact, or None.
 
-        The others have to know who the members are: those that do not would ask it for its vote for ever.
+        No membership change may be in progress, and the other voters must have applied the current configuration; one
+        that had not would keep asking the damaged node for its vote.
         """
         configuration = self.configuration
         if configuration.is_joint or self._is_changing:
@@ -101,7 +102,7 @@ class Cluster(Environment[NodeHost]):
         return host if host.has_log and not host.is_damaged else None
 
     def may_change_members(self) -> bool:
-        """Tell whether members may change: not while another change runs, or one of them is in doubt."""
+        """Return whether a membership change may start: none is in progress, and no member has lost data."""
         return not self._is_changing and not self.configuration.is_joint and not self._doubtful()
 
     def new_member(self) -> str:
@@ -121,7 +122,7 @@ class Cluster(Environment[NodeHost]):
             if change.kind is ChangeKind.ADD_LEARNER:
                 self.hosts[change.name].start()
         leader.enter(process, process.node.change, changes, self._changed)
-        # The leader may fall before it tells how it went.
+        # The leader may crash before it reports the outcome.
         self.clock.after(20 * SECOND_US, self._changed, None)
 
     def _changed(self, error: Exception | None) -> None:
@@ -130,7 +131,7 @@ class Cluster(Environment[NodeHost]):
             self.trace("the change of members failed: %s", error)
 
     def transfer(self, leader: NodeHost, to: str) -> None:
-        """Ask the leader to hand over."""
+        """Ask the leader to transfer leadership."""
         process = leader.process
         assert process is not None
 

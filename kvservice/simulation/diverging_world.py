@@ -1,16 +1,16 @@
-"""A simulated cluster in which the memory of nodes goes wrong, so that they are contained and repaired under faults.
+"""A simulated cluster whose nodes suffer memory corruption, to test containment and repair under faults.
 
-A node is made to differ by a key that no client uses, and by a wrong answer in its digest. So every history still has
-to be linearizable, whichever state is chosen: a repair that loses an entry or applies one twice is found by the usual
-judges. These keys also tell the rules who has whose state, without asking the digests.
+A node is corrupted by adding a key that no client uses, and a wrong reply to its digest. Histories must therefore stay
+linearizable whichever state a repair chooses, and the usual checkers catch a repair that loses an entry or applies one
+twice. The added keys also show which node has whose state, independently of the digests.
 
-Rules, besides those of every run:
+Additional invariants:
 
-- a node that has stopped serving stays so over restarts;
+- a node that has stopped serving stays stopped across restarts;
 - no restart brings back a state that a repair has replaced;
-- no two voters load another state at the same time;
+- no two voters load a replacement state at the same time;
 - in a healed cluster, a node that differs from a majority neither serves nor leads;
-- once an operator has trusted any one member, all have its state and serve.
+- once an operator has trusted any one member, all members have its state and serve.
 """
 
 from __future__ import annotations
@@ -32,24 +32,24 @@ from replication.crash_points import REPAIR_CRASH_POINTS
 
 LOOK_US: Final = 100_000
 CORRUPTION_US: Final = 25 * SECOND_US
-"""The mean time between two; an operator comes a third as often."""
+"""The mean time between corruptions. An operator intervenes after a third of them."""
 NOTICED_SECONDS: Final = 20
 KILLED_SHARE: Final = 0.4
-"""Of the repairs, those that are killed at one of their steps."""
+"""The share of repairs whose process is killed at one of the repair's crash points."""
 
 
 class DivergingWorld(World):
-    """Everything of one such run."""
+    """A run with injected corruption."""
 
     def __init__(self, seed: int, conditions: Conditions) -> None:
         super().__init__(seed, conditions)
         self.rules.compares_states = False
         self._repairs: dict[str, SimulatedRepairs] = {}
         self._holders: dict[bytes, set[str]] = {}
-        """For each wrong key, the machines that have had it."""
+        """For each corrupt key, the hosts that have had it."""
         self._before_repair: dict[str, frozenset[bytes]] = {}
         self._replaced: dict[str, frozenset[bytes]] = {}
-        """The wrong keys that the last repair of each machine has taken from it."""
+        """For each host, the corrupt keys that its last repair removed."""
         self._look()
         self._corrupt()
 
@@ -62,7 +62,7 @@ class DivergingWorld(World):
         found = [host.process for host in self.members()]
         return [each for each in found if each is not None and each.is_up and not each.node.is_restoring]
 
-    # ---- what happens
+    # ---- injected events
 
     def _corrupt(self) -> None:
         self.clock.after(1 + int(self.random.expovariate(1 / CORRUPTION_US)), self._corrupt)
@@ -80,7 +80,7 @@ class DivergingWorld(World):
             self.clock.after(self.random.randrange(10 * SECOND_US), self._trust, process.host.name)
 
     def _trust(self, trusted: str) -> None:
-        """Be an operator, at any node."""
+        """Act as an operator who tells a random node to trust the member ``trusted``."""
         repairs = self._repairs.get(self.random.choice(self.members()).name)
         if repairs is None or repairs.process.host.process is not repairs.process:
             return
@@ -104,7 +104,7 @@ class DivergingWorld(World):
             self.count("repairs finished")
             self._replaced[host.name] = self._before_repair[host.name] - self._wrong_keys(host.process)
 
-    # ---- the rules
+    # ---- invariants
 
     def _look(self) -> None:
         self.clock.after(LOOK_US, self._look)
@@ -128,7 +128,7 @@ class DivergingWorld(World):
             raise RuleBroken("one repair at a time", f"{' and '.join(loading)} load another state")
 
     def _started(self, host: NodeHost, process: Process, before: SimulatedRepairs | None) -> None:
-        # A process that had found itself equal may have ended right after making that durable.
+        # A process that had found its state correct again may have ended just after persisting that.
         was_contained = (
             before is not None
             and before.containment.status.is_contained
@@ -141,7 +141,7 @@ class DivergingWorld(World):
                 raise RuleBroken("a repair lasts", f"{host.name} starts with {key!r}, which a repair had removed")
 
     def _core(self) -> None:
-        """Ask nothing of a bare majority: it may consist of nodes that must not serve."""
+        """Skip the majority-only phase: a bare majority may include nodes that must not serve."""
 
     def _liveness(self) -> None:
         self.trace("-- the network heals, and no operator comes yet")

@@ -33,14 +33,14 @@ TICKS: Final = (
     (10_000, Settings()),
     *[(50_000, Settings(heartbeat_ticks=2, election_ticks_min=8, election_ticks_max=12))] * 4,
 )
-"""Length of a tick in us, and how many make a heartbeat and an election: the times are the same, ticks cost most."""
+"""Tick lengths in us with their Raft settings. The timeouts are similar; longer ticks simulate faster."""
 LARGE_BYTES: Final = (16 << 10, 16 << 10, 200, 0)
-"""From when on a follower acknowledges before it applies: never, as entries are small here; at several; always."""
+"""The size from which a follower acknowledges entries before applying them: in effect never, sometimes or always."""
 DRIFT: Final = 0.01
 LEASE_DRIFT: Final = 0.05
-"""By how much ticks may be fast or slow. With leases, two machines differ by nearly 1/9, and a lease stands 1/7."""
+"""The maximum clock drift. With leases, two hosts can differ by nearly 1/9, and a lease tolerates 1/7."""
 UPGRADES_EVERY: Final = 5
-"""Of so many seeds one begins with an earlier version, each earlier feature level in turn."""
+"""One seed in this many starts with an older version, cycling through the older feature levels."""
 
 
 def _first_level_of(seed: int) -> int:
@@ -65,18 +65,18 @@ class Environment(ABC, Generic[H]):
         """The machine whose process ran last."""
         self.first_level = conditions.first_level or _first_level_of(seed)
         self.founding = self.configuration = Configuration(())
-        """The newest that any node has applied."""
+        """The newest configuration that any node has applied."""
         self._events: deque[tuple[int, str, tuple[object, ...]]] = deque(maxlen=TRACED)
         self.tick_us, ticks = TICKS[0] if conditions.lease else random.choice(TICKS)
         self.outcome_timeout_ms = 50 * ticks.election_ticks_max
-        """In ticks of 10 ms, which the driver counts: five seconds."""
+        """Five seconds of virtual time, expressed for a driver that counts every tick as 10 ms."""
         self.settings = self._settings(ticks, conditions)
         self.patient, self.entry_pause_us = conditions.patient, conditions.entry_pause_us
         self.drift = LEASE_DRIFT if self.settings.read_lease else DRIFT
         self.snapshot_every_entries = random.choice((60, 200, 200, 1_000))
         self.large_bytes = LARGE_BYTES[seed % len(LARGE_BYTES)]
         self.kept_bytes = KEPT_BYTES if seed % 3 == 2 else 0
-        """Logs are short here: with the shipped number, a node that was only away would never need a snapshot."""
+        """Usually 0: logs are short here, so with the real value a lagging node would never need a snapshot."""
         self.maxmemory = MAXMEMORY if evicts(conditions, seed) else 0
         self.weather = random.choice(
             (Weather(), Weather(), Weather(500, 20_000), Weather(300, 3_000, 0.01, 0.01, 0.05))
@@ -85,7 +85,7 @@ class Environment(ABC, Generic[H]):
 
     def _settings(self, ticks: Settings, conditions: Conditions) -> Settings:
         random = self.random
-        # With the shipped ticks only, so that a lease is as long as theirs.
+        # Leases are used only with the real tick length, so that they have their real duration.
         may_lease = self.tick_us == TICKS[0][0] and conditions.check_quorum is not False
         leases = may_lease and (random.random() < 0.4 if conditions.lease is None else conditions.lease)
         return ticks._replace(

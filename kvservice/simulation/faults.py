@@ -1,13 +1,13 @@
-"""What goes wrong in a simulated cluster, as a table: one row a kind of fault, one function each.
+"""The faults that the simulator injects. Each is a function that returns whether it could be injected.
 
-A run enables some of the rows (swarm testing: a run in which everything fails all the time never gets far enough for
-the rare defects), and lets one of them happen at random moments.
+A run enables a random subset of them and injects one at random times. This is swarm testing: a run in which everything
+fails all the time never gets far enough to reach the rare bugs.
 
-The atlas: faults that take bytes which were durable are placed so that fewer than half of the voters have lost
-anything at a time. Then it is decidable that nothing acknowledged may be lost.
+Faults that destroy durable data affect fewer than half of the voters at a time, so that the checkers can still require
+that nothing acknowledged is lost.
 
-Guarantees: each fault ends by itself, or when the world heals.
-Leaves to the caller: when.
+Guarantees: each fault ends after some time, or when the cluster is healed.
+Leaves to the caller: when to inject a fault.
 Reference: TigerBeetle's VOPR and its ClusterFaultAtlas; swarm testing (Groce et al. 2012).
 """
 
@@ -37,7 +37,7 @@ STORM: Final = Weather(latency_us=2_000, spread_us=60_000, loss=0.05, repeat=0.0
 
 
 def _length_us(world: Cluster) -> int:
-    """Return how long a fault lasts: mostly short against an election, sometimes long."""
+    """Return a random fault duration: usually short compared with an election, sometimes long."""
     return world.random.randrange(20_000, world.random.choice((200_000, 2 * SECOND_US, 10 * SECOND_US)))
 
 
@@ -46,12 +46,12 @@ def _running(world: Cluster) -> NodeHost | None:
     if not hosts:
         return None
     leader = world.leader()
-    # The leader is where most can go wrong.
+    # Favour the leader, where faults have the most effect.
     return leader if leader is not None and world.random.random() < 0.4 else world.random.choice(hosts)
 
 
 def kill(world: Cluster) -> bool:
-    """End a process; its machine goes on."""
+    """Kill a process; its host keeps running."""
     host = _running(world)
     if host is not None:
         host.kill()
@@ -74,7 +74,7 @@ def lose_power_everywhere(world: Cluster) -> bool:
 
 
 def kill_at_crash_point(world: Cluster) -> bool:
-    """Have a process killed when it gets to a named point of the driver."""
+    """Arrange for a process to be killed when it reaches a named crash point of the Raft driver."""
     host = _running(world)
     if host is None:
         return False
@@ -93,7 +93,7 @@ def pause(world: Cluster) -> bool:
 
 
 def pause_at_write(world: Cluster) -> bool:
-    """Stop the leader for a while when its next entry is on its way, and its callers are not answered yet."""
+    """Pause the leader after it has sent its next entry and before it has answered the clients."""
     host = world.leader()
     if host is not None:
         host.pause_at_write_us = _length_us(world)
@@ -101,7 +101,7 @@ def pause_at_write(world: Cluster) -> bool:
 
 
 def long_absence(world: Cluster) -> bool:
-    """Cut a node off for so long that the others forget its clients, and the log that it needs. It is deaf first."""
+    """Isolate a node until the others drop its clients and the log it needs. Its inbound links are cut first."""
     names = [host.name for host in world.members()]
     if len(names) < 3 or any(world.network.connection(*pair).cut for pair in permutations(names, 2)):
         return False
@@ -121,7 +121,7 @@ def _cut_link(world: Cluster, sender: str, receiver: str, heals: int) -> None:
 
 
 def partition(world: Cluster) -> bool:
-    """Cut links: one node off, two halves, one direction only, or each link by chance."""
+    """Cut links: around one node, between two halves, or at random in one or both directions."""
     names = [host.name for host in world.members()]
     if len(names) < 2:
         return False
@@ -148,13 +148,13 @@ def partition(world: Cluster) -> bool:
 
 
 def _heal_link(world: Cluster, sender: str, receiver: str, heals: int) -> None:
-    # Not one that was cut anew, around a majority that has healed.
+    # After a global heal, any cut on this link is a new one that isolates the healed majority; leave it.
     if world.network.heals == heals:
         world.network.connection(sender, receiver).cut = False
 
 
 def break_connections(world: Cluster) -> bool:
-    """Reset connections, each by chance."""
+    """Reset a random subset of the connections."""
     for one, other in combinations([host.name for host in world.members()], 2):
         if world.random.random() < 0.4:
             world.network.break_connection(one, other)
@@ -176,7 +176,7 @@ def slow_link(world: Cluster) -> bool:
 
 
 def storm(world: Cluster) -> bool:
-    """Let the network lose, repeat, delay and reorder for a while."""
+    """Make the network drop, duplicate, delay and reorder messages for a while."""
     world.network.weather = STORM
     world.clock.after(_length_us(world), world.clear_up)
     return True
@@ -191,7 +191,7 @@ def slow_disk(world: Cluster) -> bool:
 
 
 def full_disk(world: Cluster) -> bool:
-    """Let a disk be full for a while."""
+    """Make a disk full for a while."""
     host = world.random.choice(world.members())
     host.disk.is_full = True
     world.clock.after(_length_us(world), _mend_disk, host)
@@ -199,7 +199,7 @@ def full_disk(world: Cluster) -> bool:
 
 
 def failing_call(world: Cluster) -> bool:
-    """Let a call of a disk fail."""
+    """Make one of the next disk calls of a host fail with EIO."""
     host = world.random.choice(world.members())
     calls = ("pwrite", "sync", "create", "rename", "fsync_dir", "unlink")
     host.disk.fail(world.random.choice(calls), 1 + world.random.randrange(5), EIO)
@@ -220,7 +220,7 @@ def step_clock(world: Cluster) -> bool:
 
 
 def take_snapshots(world: Cluster) -> bool:
-    """Have a node take a snapshot, after which it drops its log behind the one before."""
+    """Make a node take a snapshot, after which it purges its log up to the previous snapshot."""
     host = _running(world)
     if host is None or host.process is None or not host.process.is_up:
         return False
@@ -229,7 +229,7 @@ def take_snapshots(world: Cluster) -> bool:
 
 
 def transfer(world: Cluster) -> bool:
-    """Have the leader hand over to another voter."""
+    """Transfer leadership to another voter."""
     leader = world.leader()
     if leader is None or leader.process is None:
         return False
@@ -240,7 +240,7 @@ def transfer(world: Cluster) -> bool:
     return True
 
 
-# ---- what takes durable bytes
+# ---- faults that destroy durable data
 
 
 def rot(world: Cluster) -> bool:
@@ -259,7 +259,7 @@ def rot(world: Cluster) -> bool:
 
 
 def lose_write(world: Cluster) -> bool:
-    """Have the disk not have written what it said it had: the sectors of a frame are as they were before."""
+    """Simulate a lost write: the sectors of a log frame that the disk had confirmed are zeroed."""
     host = _spoilt(world)
     written = _written(world, host, _frames(host)) if host is not None else None
     if host is None or written is None:
@@ -269,14 +269,14 @@ def lose_write(world: Cluster) -> bool:
 
 
 def misdirect_write(world: Cluster) -> bool:
-    """Have the disk have written the sectors of a frame to another place, of this or of another file."""
+    """Simulate a misdirected write: a log frame's sectors land elsewhere, in the same file or another."""
     host = _spoilt(world)
     frames = _frames(host) if host is not None else []
     written = _written(world, host, frames) if host is not None else None
     if host is None or written is None:
         return False
     path, start, content = written
-    # The whole of the first sector was written, with the ends of frames before.
+    # The write covered the whole first sector, including the ends of earlier frames.
     first = start - start % SECTOR_BYTES
     sectors = host.disk.content(path)[first : start + len(content)]
     places = [
@@ -293,7 +293,7 @@ def misdirect_write(world: Cluster) -> bool:
 
 
 def _spoilt(world: Cluster) -> NodeHost | None:
-    """Return a voter whose disk may lose bytes, with its process ended."""
+    """Pick a voter whose disk may lose data, and kill its process."""
     host = world.may_lose_bytes()
     if host is not None and host.is_running:
         host.kill()
@@ -301,7 +301,7 @@ def _spoilt(world: Cluster) -> NodeHost | None:
 
 
 def _put(world: Cluster, host: NodeHost, what: str, path: Path, start: int, content: bytes) -> bool:
-    """Have other bytes on the platter; False if they are the same."""
+    """Overwrite durable bytes; return False if that would change nothing."""
     if content == host.disk.content(path)[start : start + len(content)]:
         return False
     host.disk.rot(path, start, content)
@@ -319,9 +319,9 @@ def _frames(host: NodeHost) -> list[tuple[Path, int]]:
 
 
 def _written(world: Cluster, host: NodeHost, frames: list[tuple[Path, int]]) -> tuple[Path, int, bytes] | None:
-    """Return what one write of the log put down that no later write has put down again: file, offset, bytes.
+    """Return (file, offset, bytes) of a random log write that no later write has overlapped.
 
-    Not the last: what no later frame tells of cannot be told from what was never written.
+    The last write is excluded: unless a later frame vouches for it, losing it looks the same as never writing it.
     """
     spans = [
         (path, offset, following - following % SECTOR_BYTES)
@@ -335,9 +335,9 @@ def _written(world: Cluster, host: NodeHost, frames: list[tuple[Path, int]]) -> 
 
 
 def _rotten_places(host: NodeHost, frames: list[tuple[Path, int]]) -> list[tuple[Path, int]]:
-    """Return files with how much of each may rot; nothing if the log has no frame.
+    """Return each file that may be corrupted, with the length of its eligible prefix; none if the log is empty.
 
-    Damage to the very last frame cannot be told from a tear as long as no later frame says that it was durable.
+    The last frame is excluded: unless a later frame vouches for it, damage to it looks the same as a torn write.
     """
     snapshots = [path for path in host.disk.paths() if path.suffix == ".snap" and path.parent.name != DAMAGED]
     places = {path: len(host.disk.content(path)) for path in snapshots}
@@ -347,7 +347,7 @@ def _rotten_places(host: NodeHost, frames: list[tuple[Path, int]]) -> list[tuple
 
 
 def wipe(world: Cluster) -> bool:
-    """Put an empty disk in the place of the old one."""
+    """Replace a host's disk with an empty one."""
     host = world.may_lose_bytes()
     if host is None:
         return False

@@ -1,11 +1,11 @@
 """One simulated machine: a disk that outlives its processes, a clock that may be wrong, and at most one process.
 
-States: off → running ⇄ paused; running → off by a kill (the disk keeps what was written), a power cut (the disk keeps
-what was synced, and some of the rest), or an end of its own (a failed disk).
+States: off → running ⇄ paused. A process ends by a kill (the disk keeps all writes), a power cut (the disk keeps what
+was synced and part of the rest), or by stopping itself after a disk failure.
 
-Guarantees: what a process does happens inside `enter`: so a crash point, a power cut or a failed disk ends it there and
-then, and nothing of it runs afterwards. Anything else that it raises is a defect and ends the run.
-Leaves to the caller: when what happens (`kvservice.simulation.faults`), and the process itself.
+Guarantees: all of a process's code runs inside `enter`, so a crash point, power cut or disk failure ends it immediately
+and nothing of it runs afterwards. Any other exception is a bug and ends the run.
+Leaves to the caller: scheduling faults (simulation/faults), and the process itself (simulation/process).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Killed(BaseException):
 
 
 def _nothing() -> None:
-    """Let a process only catch up."""
+    """An empty event, which only lets a process catch up on its ticks."""
 
 
 class HostedProcess(Protocol):
@@ -75,7 +75,7 @@ P = TypeVar("P", bound=HostedProcess)
 
 
 class Host(Generic[P]):
-    """A machine. has_log: a log was made here. is_damaged: the disk has lost something."""
+    """A simulated machine. ``has_log``: a log was created on its disk. ``is_damaged``: the disk has lost data."""
 
     def __init__(
         self, name: str, world: Environment[Host[P]], random: Random, new_process: Callable[[Host[P]], P]
@@ -90,13 +90,13 @@ class Host(Generic[P]):
         self.process: P | None = None
         self.incarnation = 0
         self.restores = 0
-        """How many snapshots its processes have loaded."""
+        """How many snapshots the host's processes have loaded."""
         self.feature_level = 0
-        """What its program can read; 0 before it was started."""
+        """The highest feature level that the installed version supports; 0 before the first start."""
         self.has_log = False
         self.is_damaged = False
         self.has_rotted = False
-        """Some of its bytes were changed, and may be found at any later time."""
+        """Whether bytes on its disk were corrupted, which a process may detect at any later time."""
         self.was_member = False
         self.is_wiped = False
         """Its disk was replaced by an empty one."""
@@ -104,22 +104,22 @@ class Host(Generic[P]):
         """Removed from the cluster: it is not started again."""
         self.is_paused = False
         self._is_waiting = False
-        """Whether the process waits for its disk: what arrives waits for the process."""
+        """Whether the process is blocked on its disk, so that incoming events are queued."""
         self.offset_ms = 0
-        """What its clock is wrong by."""
+        """The error of the wall clock."""
         self.drift = 1.0 + (2 * random.random() - 1) * world.drift
         self.disk_factor = 1
         self.crash_point: tuple[str, int] | None = None
-        """Where the process is killed: at the nth time it gets to a point."""
+        """(name, n): kill the process the nth time it reaches that crash point."""
         self.pause_at_write_us = 0
-        """For how long the process is paused when it has sent off its next write; 0: it is not."""
+        """How long to pause the process after it has issued its next log write; 0 for no pause."""
         self._inbox: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._starts = 0
-        """Counts wishes to start, so that an old one is not granted after another crash."""
+        """A generation counter, so that a scheduled start is ignored if the host has started or crashed since."""
 
     @property
     def settings(self) -> Settings:
-        """The numbers that its processes go by."""
+        """The Raft settings of this host's processes."""
         settings = self.world.settings
         if self.name not in self.world.patient:
             return settings
@@ -129,20 +129,20 @@ class Host(Generic[P]):
 
     @property
     def is_sound(self) -> bool:
-        """Whether it counts in every majority: its disk has lost nothing, or has it back."""
+        """Whether the host can be relied on in a majority: its disk has lost nothing, or has recovered it."""
         return not self.is_damaged and not self.durable.is_doubtful
 
     # ---- time
 
     def wall_clock_ms(self) -> int:
-        """Return what this machine takes for the time."""
+        """Return the host's wall-clock time, which may be wrong."""
         return EPOCH_MS + self.world.clock.now_us // 1000 + self.offset_ms
 
     def monotonic_clock_ms(self) -> int:
-        """Return the time since the run began: the wall clock runs by the same quartz, and is set besides."""
+        """Return the host's monotonic time. The wall clock runs at the same rate, plus its offset."""
         return self.world.clock.now_us // 1000
 
-    # ---- life
+    # ---- process lifecycle
 
     @property
     def is_running(self) -> bool:
@@ -155,7 +155,7 @@ class Host(Generic[P]):
             return
         self._starts += 1
         self.incarnation += 1
-        # In some runs all begin with an earlier version, and have today's from their next start on.
+        # In upgrade runs, the initial members start with an older version and get the current one on restart.
         is_first = self.name in self.world.founders and self.incarnation == 1
         self.feature_level = self.world.first_level if is_first else NEWEST_LEVEL
         self.is_paused = False
@@ -173,7 +173,8 @@ class Host(Generic[P]):
             self.start()
 
     def enter(self, process: P, act: Callable[..., object], *arguments: object) -> None:
-        """Let a process do something; hot."""
+        """Run one event in a process, turning crashes and disk failures into its end. Hot path."""
+        # The event was scheduled for a process that has ended since.
         if self.process is not process:
             return
         if self.is_paused or self._is_waiting:
@@ -197,7 +198,7 @@ class Host(Generic[P]):
             self.kill()
 
     def finds_damage(self, error: str) -> None:
-        """Note that its process cannot read a file. Raises RuleBroken unless a fault has changed bytes here."""
+        """Record that the process found a damaged file. Raises RuleBroken unless corruption was injected here."""
         if not self.has_rotted:
             raise RuleBroken("no damage by itself", f"{self.name}: {error}")
         self.world.count("damage found")
@@ -222,7 +223,7 @@ class Host(Generic[P]):
         self.start_later(self._pause_us())
 
     def _tear(self, process: P) -> None:
-        """Let the log begin to write what is queued, and the power fail at one of its calls."""
+        """Start writing the queued log records, and cut the power during one of the disk calls."""
         self.disk.cut_power_at(1 + self.random.randrange(3), after=self.random.random() < 0.5)
         try:
             process.write_queued()
@@ -243,7 +244,7 @@ class Host(Generic[P]):
         return 20_000 + self.random.randrange(self.random.choice((300_000, 3_000_000, 20_000_000)))
 
     def wipe(self) -> None:
-        """Put an empty disk in the place of the old one. Nobody runs."""
+        """Replace the disk with an empty one. No process may be running."""
         assert self.process is None
         self.disk.wipe()
         self.has_log = self.has_rotted = False
@@ -268,13 +269,13 @@ class Host(Generic[P]):
             if self.process is not None:
                 self.process.skip_ticks()
                 if self.random.random() < 0.5:
-                    # An event loop takes sockets that are ready in any order: here those of clients first.
+                    # An event loop handles ready sockets in any order; here, clients go before peers.
                     read_from = self.process.read_from
                     self._inbox = deque(sorted(self._inbox, key=lambda waiting: waiting[0] != read_from))
             self._take_inbox()
 
     def wait_for_disk(self, process: P, delay_us: int, act: Callable[[], object]) -> None:
-        """Have a process wait, and then write before it does anything else."""
+        """Block a process for ``delay_us``, then run ``act`` before any queued event."""
         self.world.count("waits for a disk")
         self._is_waiting = True
         self.world.clock.after(delay_us, self._go_on, process, act)
@@ -287,7 +288,7 @@ class Host(Generic[P]):
                 self._take_inbox()
 
     def _take_inbox(self) -> None:
-        """Do what has arrived meanwhile."""
+        """Run the events that were queued while the process was paused or blocked."""
         inbox, self._inbox = self._inbox, deque()
         process = self.process
         for act, arguments in inbox:
@@ -295,9 +296,9 @@ class Host(Generic[P]):
                 self.enter(process, act, *arguments)
 
     def reach(self, point: str) -> None:
-        """Be at a crash point: the process is killed there if that was asked for."""
+        """Called at each crash point: pause or kill the process if that was scheduled."""
         if self.pause_at_write_us and point == "persisting":
-            # The event that is under way runs to its end.
+            # The current event still runs to its end.
             self.is_paused = True
             self.world.clock.after(self.pause_at_write_us, self.resume)
             self.pause_at_write_us = 0
@@ -317,28 +318,28 @@ class Host(Generic[P]):
 
     @property
     def cluster_level(self) -> int:
-        """The feature level that its process has applied; 0 if there is none."""
+        """The cluster feature level that the process has applied; 0 if the host is down."""
         return self.process.machine.tables.level if self.process is not None else 0
 
     def number_at(self, key: bytes) -> int:
-        """Return the number that its process has at a key now; 0 if there is none."""
+        """Return the integer stored at a key on this host, or 0."""
         value = self.process.machine.databases[0].get(key) if self.process is not None else None
         return value if isinstance(value, int) else 0
 
     def changes_since(self, position: Position, count: int) -> tuple[Position, list[Change]]:
-        """Return from where on its process has all changes of keys, and up to ``count`` from a position on."""
+        """Return the oldest position in the host's change history, and up to ``count`` changes from ``position``."""
         if self.process is None:
             return position, []
         history = self.process.machine.notifications.history
         return history.first, history.since(position, count) if history.is_on and position >= history.first else []
 
     def connect(self, client: Client) -> ClientSession:
-        """Open a session of the process that runs."""
+        """Open a session on the running process."""
         assert self.process is not None
         return self.process.open_session(client)
 
     def receive(self, session: ClientSession, data: bytes) -> None:
-        """Give bytes to the process of a session, at once or when it runs again."""
+        """Deliver bytes to a session's process, now or when it resumes."""
         process = self.process
         if process is not None and process.incarnation == session.incarnation:
             self.enter(process, process.read_from, session, data)

@@ -1,8 +1,7 @@
-"""Whether a relative time to live passes in its own time, whatever the clocks of the machines say.
+"""Checks that a relative TTL expires on time, however wrong the hosts' wall clocks are.
 
-Nothing sets the clocks right when everything heals: they are as wrong as the faults have left them. A key that is to
-live for LIFE_MS must be gone after that all the same. It may go earlier: a clock that was set ahead just now may come
-to be believed meanwhile (replication/log_time).
+Healing does not correct the clocks. A key with a TTL of LIFE_MS must expire after that time all the same. It may expire
+earlier, because the log's time may meanwhile follow a clock that was just set forward (replication/log_time).
 """
 
 from __future__ import annotations
@@ -18,13 +17,13 @@ if TYPE_CHECKING:
 
 LIFE_MS: Final = 3_000
 SLOWEST: Final = 1.2
-"""By how much longer: a hundredth by the log's time, and the way of the question."""
+"""The allowed factor on the TTL: the log's time may be 1 % slow, and the query takes time too."""
 ANSWER_US: Final = 1_000_000
 KEY: Final = b"lifetime"
 
 
 def check_lifetime(world: Cluster) -> None:
-    """Store a key that is to live for a while in a healed cluster, and see that it goes. Raises RuleBroken."""
+    """Set a key with a TTL in a healed cluster and check that it expires. Raises RuleBroken."""
     if _ask(world, b"SET", KEY, b"", b"PX", b"%d" % LIFE_MS) == [OK]:
         world.clock.run_until(world.clock.now_us + int(LIFE_MS * SLOWEST * 1000))
         if _ask(world, b"EXISTS", KEY) == [1]:

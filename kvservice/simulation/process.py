@@ -1,10 +1,10 @@
-"""One life of a simulated node: the shipped core, driver, log and keyspace, with simulated time, disk and network.
+"""One run of a simulated node's process: the real Raft core, driver, log and keyspace on a simulated host.
 
-It starts as a real node does, through `cluster/state_loader`: data directory → charter → log → snapshot → core →
-driver → replay. Only the charter of an empty directory comes from the world, and not from asking the other nodes.
+It starts as a real node does (cluster/state_loader): data directory → cluster metadata → log → snapshot → Raft core →
+driver → replay. Only the cluster metadata of an empty directory comes from the simulator instead of from the peers.
 
-Guarantees: nothing here waits; the disk works in turns, each writes what was queued and then reports it.
-Leaves to the caller: being called through `Host.enter` only.
+Guarantees: nothing here blocks. The disk works in steps, each of which writes the queued records and then reports them.
+Leaves to the caller: calling into the process only through `Host.enter`.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ NEVER_US: Final = 1 << 62
 
 
 class WatchedStorage(Storage):
-    """The shipped log; what is queued for the disk is also noted for the rules."""
+    """The real log storage, which also records its queued writes for the invariant checks."""
 
     def __init__(self, wal: Wal) -> None:
         super().__init__(wal)
         self.queued: list[list[Entry] | int] = []
-        """Entries of each append, or the index of a restart, not known to be durable."""
+        """The writes not known to be durable: the entries of an append, or the snapshot index of a restart."""
         self.is_waiting = False
         """Whether something was queued since the last write."""
         self.queued_state: HardState | None = None
@@ -73,7 +73,7 @@ class WatchedStorage(Storage):
             self.queued.append(entries)
 
     def restart(self, snapshot_index: int, snapshot_term: int) -> None:
-        """Let the log go on behind a snapshot."""
+        """Restart the log after a snapshot."""
         super().restart(snapshot_index, snapshot_term)
         self.queued.append(snapshot_index)
 
@@ -89,21 +89,21 @@ class Process:
         self.scheduler = SimulatedScheduler(self._clock, host.random, self.later)
         self.snapshots = host.directory / "snapshots"
         self.streams: list[SimulatedStream] = []
-        """Those that other nodes have opened to this one, and this one to others."""
+        """The forwarding streams to and from this process."""
         self.state = SimulatedState(self)
         self.state.replica.forwarder.dial = lambda leader: SimulatedStream(self, leader)
         self.machine = self.state.machine
         self.snapshot_files = SimulatedSnapshots(self)
         self._tick_us = int(host.world.tick_us * host.drift)
         self.is_up = False
-        """Whether it is past its start: it ticks, listens, and is on the network."""
+        """Whether startup is complete, so that the node ticks and is on the network."""
         self._sessions: list[ClientSession] = []
         self._is_writing = False
         self._pace = DiskPace()
         self._ticked_us = 0
         """The moment of the last tick that was counted."""
         self._wakes_us = NEVER_US
-        """When the event is due that the next tick which is not idle will be called by."""
+        """The time of the scheduled wakeup for the next tick that has work to do."""
         self._configurations: list[Configuration] = []
         self._committed_at_election = 0
         self._has_log = False
@@ -115,12 +115,12 @@ class Process:
     # ---- starting
 
     def boot(self) -> None:
-        """Begin to recover from the disk. What that raises, now or later, ends the process."""
+        """Start recovering from the disk. A storage error, now or later, ends the process."""
         self.scheduler.start(self._start())
 
     async def _start(self) -> None:
         host, state = self.host, self.state
-        # What an earlier start has set aside was taken away by an operator.
+        # Act as an operator who has removed the damaged files that an earlier start set aside.
         host.disk.remove_tree(host.directory / DAMAGED)
         identity = host.name.encode()
         directory = DataDir.open(host.directory, host.disk, identity=identity, make_salt=lambda: SALT, lock=False)
@@ -150,7 +150,7 @@ class Process:
         self._housekeep()
 
     def _enter_cluster(self, directory: DataDir) -> ClusterMeta:
-        """Give an empty directory the charter that `kvservice.cluster.bootstrap` would conclude."""
+        """Write the cluster metadata that cluster/bootstrap would arrive at into an empty directory."""
         world = self.world
         is_founder = self.host.name in world.founders and not self.host.is_wiped
         members = world.founding if is_founder else world.configuration
@@ -159,7 +159,7 @@ class Process:
         return cluster_meta
 
     def _log_opened(self, opened: Opened) -> None:
-        """Show the rules what the start has found."""
+        """Check the recovered log and hard state against the invariants."""
         host, end = self.host, opened.end
         assert isinstance(opened.storage, WatchedStorage)
         self.wal, self.storage, self._has_log = opened.wal, opened.storage, True
@@ -200,12 +200,12 @@ class Process:
             on_failed=_stop,
         )
         if isinstance(node, LeasedNode):
-            # In ms of which a tick has ten, whatever it lasts: one quartz drives both.
+            # Derive the lease clock from the tick length, so that both drift alike, as on a real machine.
             node.lease_clock_ms = lambda: self._clock.now_us * TICK_MS // self._tick_us
         return node
 
     def _check_damage_was_harmless(self, end: LogEnd) -> None:
-        """Damage that was not found must not have taken anything that was durable."""
+        """Check that undetected damage has not destroyed a durable entry."""
         durable = self.host.durable
         if end.last_index < durable.last or dict(_terms(end)).get(durable.last, 0) not in (
             0,
@@ -215,7 +215,7 @@ class Process:
         self.host.is_damaged = False
 
     def _note_durable(self, end: LogEnd) -> None:
-        """Hold what was recovered against what is known to have been durable, and go on from there."""
+        """Check the recovered log against what was known to be durable, and make it the new baseline."""
         durable = self.host.durable
         terms = dict(_terms(end))
         base = end.term_runs[0][0]
@@ -229,15 +229,15 @@ class Process:
                 )
         durable.recovered(base, terms, end.last_index)
 
-    # ---- being called
+    # ---- event handling
 
     @property
     def is_quarantined(self) -> bool:
-        """Whether it may not vote yet."""
+        """Whether the node is barred from voting because it may have lost data."""
         return self.is_up and self.node.raft.is_quarantined
 
     def catch_up(self) -> None:
-        """Let the ticks happen that are due; hot. All but the last are idle, or `settle` had asked to be woken."""
+        """Run the ticks that are due. Only the last can have work, because `settle` schedules a wakeup for that."""
         if not self.is_up:
             return
         passed_us = self._clock.now_us - self._ticked_us
@@ -248,11 +248,11 @@ class Process:
         self.node.pass_ticks(due)
 
     def skip_ticks(self) -> None:
-        """Have stood still: one tick is due then and no more, see `kvservice.cluster.ticks`."""
+        """After a pause, leave only one tick due, as cluster/ticks does."""
         self._ticked_us = max(self._ticked_us, self.world.clock.now_us - self._tick_us)
 
     def _wake(self, due_us: int) -> None:
-        """Be there when a tick is due that is not idle."""
+        """The wakeup event. `Host.enter` has already run the due ticks."""
         if due_us == self._wakes_us:
             self._wakes_us = NEVER_US
 
@@ -262,7 +262,7 @@ class Process:
         self.snapshot_files.take_if_due()
 
     def soon(self, act: Callable[[], None]) -> None:
-        """Call something in the next turn of the event loop."""
+        """Schedule a call for the next event-loop iteration."""
         self.world.clock.after(1, self.host.enter, self, act)
 
     def later(self, seconds: float, act: Callable[[], None]) -> None:
@@ -270,7 +270,7 @@ class Process:
         self.world.clock.after(int(seconds * 1_000_000), self.host.enter, self, act)
 
     def settle(self) -> None:
-        """Let the disk begin a turn if something waits for it, and sleep until the next tick that is not idle; hot."""
+        """After each event: schedule the next tick that has work, and start any queued disk write. Hot path."""
         if not self.is_up:
             return
         ticks = self.node.ticks_until_due()
@@ -282,6 +282,7 @@ class Process:
             self._is_writing = True
             waits = self.node.is_alone and self._pace.is_quick
             self._pace.note((disk_us := self._disk_us()) / 1_000_000)
+            # A single node with a fast disk writes on the event loop, which blocks the process.
             if waits:
                 self.host.wait_for_disk(self, disk_us, lambda: self._report(self.write_queued() or 0))
             else:
@@ -293,6 +294,7 @@ class Process:
 
     def _write(self) -> None:
         token = self.write_queued() or 0
+        # Sometimes delay the report, so that other events see a write that is durable but not yet reported.
         if token and self.host.random.random() < 0.2:
             self._clock.after(self._disk_us(), self.host.enter, self, self._report, token)
         else:
@@ -303,7 +305,7 @@ class Process:
         self.node.durable(token)
 
     def write_queued(self) -> int | None:
-        """Write what is queued, durably, and note that it is. Raises PowerCut, DiskFailed."""
+        """Write the queued records durably and record that for the invariant checks. Raises PowerCut, DiskFailed."""
         if not self._has_log:
             return None
         storage, durable = self.storage, self.host.durable
@@ -322,12 +324,12 @@ class Process:
         return token
 
     def _is_whole(self) -> None:
-        """Note that the disk says that nothing is missing here."""
+        """Trust the disk again, now that its hard state is no longer quarantined."""
         if not self.host.is_damaged:
             self.host.durable.is_doubtful = False
 
     def end(self, *, resets: bool) -> None:
-        """End all sessions; without a reset their clients have to find out by themselves."""
+        """End the process. Without ``resets``, clients and peers notice only through their timeouts."""
         self.scheduler.end()
         if self._has_log:
             self.host.durable.begins(self.storage.queued)
@@ -367,7 +369,7 @@ class Process:
         session.backlog.clear()
 
     def unanswered(self) -> list[str]:
-        """Return the clients that have calls under way here, also on connections that they have given up."""
+        """Return the clients with pending commands here, including on connections that they have abandoned."""
         return [session.client.name for session in self._sessions if session.pending]
 
     # ---- the network
@@ -378,16 +380,16 @@ class Process:
 
     def _receive(self, sender: str, incarnation: int, messages: list[Any]) -> None:
         if isinstance(self.node, LeasedNode):
-            # The greeting of the connection.
+            # Stands in for the connection handshake, in which a peer states its election timeout.
             self.node.promised(sender, self.world.hosts[sender].settings.election_ticks_min * TICK_MS)
         self.node.receive(sender, incarnation, messages)
 
     def connection_lost(self, peer: str) -> None:
-        """Learn from the network that a connection ended."""
+        """Handle the loss of a peer connection."""
         self.host.enter(self, self.node.peer_lost, peer)
 
     def send(self, peer: str, messages: list[Message]) -> None:
-        """Send messages to a peer; what they promise is shown to the rules."""
+        """Send messages to a peer, checking their acknowledgments and votes against the invariants."""
         host = self.host
         for message in messages:
             if type(message) is AppendReply:
@@ -405,7 +407,7 @@ class Process:
         self.snapshot_files.send(peer, snapshot)
 
     def peers_changed(self, configuration: Configuration) -> None:
-        """Note who the members are."""
+        """Remember the two newest configurations, for the quorum check."""
         self._configurations = [*self._configurations[-1:], configuration]
 
     # ---- old entries
@@ -421,7 +423,7 @@ class Process:
     # ---- entries
 
     def applies(self, entry: Entry) -> None:
-        """Show the rules an entry that this node, if it leads, has committed by counting."""
+        """Track an entry that is being applied and, on the leader, check that it was correctly committed."""
         if entry.kind == EntryKind.CONFIGURATION:
             self.world.configuration_applied(self.host.name, entry.index, membership.decode(entry.payload))
         raft = self.node.raft
@@ -434,7 +436,7 @@ class Process:
                 rules.commits(self.host.name, entry, self._configurations)
 
     def leads(self, term: int) -> None:
-        """Show the rules that this node was elected."""
+        """Check this node's election against the invariants."""
         raft = self.node.raft
         self._committed_at_election = raft.log.committed
         self.world.rules.leads(self.host.name, term, raft.configuration)
@@ -449,7 +451,7 @@ def _stop(error: StorageError) -> None:
 
 
 def _terms(end: LogEnd) -> Sequence[tuple[int, int]]:
-    """Return (index, term) of every entry behind the snapshot."""
+    """Return (index, term) of every entry after the snapshot."""
     runs = end.term_runs
     ends = [start for start, _ in runs[1:]] + [end.last_index + 1]
     return [(index, term) for (start, term), stop in zip(runs, ends, strict=True) for index in range(start, stop)]

@@ -1,7 +1,7 @@
-"""Digests and repairs between simulated processes: the `RepairTransport` of kvservice.cluster.repair.
+"""Carries digests and repair snapshots between simulated processes: the `RepairTransport` of kvservice.cluster.repair.
 
-Guarantees: the decisions and the exchange of files are the shipped ones; only the way between the nodes is simulated.
-Leaves to the caller: making one for each process that has started (kvservice.simulation.diverging_world).
+Guarantees: the repair decisions and file handling are the real code; only the transport is simulated.
+Leaves to the caller: creating one for each started process (simulation/diverging_world).
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ POLL_SECONDS: Final = 0.01
 
 
 class SimulatedRepairs:
-    """Those of one process."""
+    """The repair transport of one process."""
 
     def __init__(self, process: Process, others: Mapping[str, SimulatedRepairs]) -> None:
-        # others: those of the newest process of each machine.
+        # others: the repair transport of each host's newest process.
         self.process = process
         self.containment = process.loader.containment
         self._host = process.host
@@ -52,7 +52,7 @@ class SimulatedRepairs:
         self.broadcast()
 
     def broadcast(self) -> None:
-        """Tell the others this node's digest and status."""
+        """Send this node's digest and status to its peers."""
         name, digest = self._host.name, self.containment.digest()
         for peer in self.process.node.raft.peers:
             other, delay_us = self._others.get(peer), self._world.network.stream_us(name, peer)
@@ -60,13 +60,13 @@ class SimulatedRepairs:
                 self._world.clock.after(delay_us, other.process.host.enter, other.process, other.heard, name, digest)
 
     def heard(self, peer: str, digest: StateDigest) -> None:
-        """Take what another node tells."""
+        """Handle a peer's digest."""
         if peer in self.process.node.configuration.members:
             self.containment.digest_received(peer, digest)
             self.repair.check()
 
     async def take_snapshot(self) -> bool:
-        """Take a snapshot of the state as it is now; tell whether there is one then."""
+        """Take a snapshot of the current state; return whether one exists afterwards."""
         snapshots, machine = self.process.snapshot_files, self.process.state.machine
         await self._until(lambda: not snapshots.in_progress and not machine.is_paused)
         index = machine.index
@@ -79,7 +79,7 @@ class SimulatedRepairs:
             await self.process.scheduler.sleep(POLL_SECONDS)
 
     async def send_snapshot(self, peer: str) -> None:
-        """Let the newest snapshot arrive at a peer after the time that the network takes, or not at all."""
+        """Send the newest snapshot to a peer over the simulated network, which may lose it."""
         newest = list_snapshots(self.process.snapshots, self._host.disk)[0]
         content, other = self._host.disk.content(newest.path), self._others.get(peer)
         duration_us = self._world.network.transfer_us(self._host.name, peer, len(content))
@@ -91,7 +91,7 @@ class SimulatedRepairs:
             await self.process.scheduler.sleep(duration_us / 1_000_000)
 
     def arrives(self, sender: str, snapshot: InstallSnapshot, content: bytes) -> None:
-        """Write a snapshot that was asked for durably; a disk that fails makes only the transfer fail."""
+        """Durably store a requested snapshot. A disk error fails only the transfer."""
         if self.repair.wants(sender):
             path = snapshot_path(self.process.loader.repair_files.received, snapshot.last_index, snapshot.last_term)
             try:

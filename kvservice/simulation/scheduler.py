@@ -28,7 +28,7 @@ def _wait(seconds: float) -> Generator[float, None, None]:
 
 
 class SimulatedScheduler:
-    """The scheduler of one process; ``later`` calls back after so many seconds, if the process still lives."""
+    """The scheduler of one process; ``later`` schedules a callback, which runs only if the process is still alive."""
 
     def __init__(self, clock: VirtualClock, random: Random, later: Callable[[float, Callable[[], None]], None]) -> None:
         self._clock = clock
@@ -44,7 +44,7 @@ class SimulatedScheduler:
         return self._clock.now_us / 1_000_000 + self._worked_seconds
 
     async def sleep(self, seconds: float) -> None:
-        """Let other events happen for so long, and a little longer."""
+        """Sleep in virtual time, plus a small random delay."""
         if self._has_ended:
             return
         try:
@@ -57,7 +57,7 @@ class SimulatedScheduler:
     async def in_thread(
         self, work: Callable[Parameters, Result], /, *args: Parameters.args, **kwargs: Parameters.kwargs
     ) -> Result:
-        """Call a function after other events have had their turn."""
+        """Stand in for a worker thread: yield to other events, then call the function."""
         await self.sleep(0)
         return work(*args, **kwargs)
 

@@ -1,8 +1,8 @@
-"""The snapshots of a simulated process: taken in slices, sent to peers, received, and the log purged behind them.
+"""The snapshots of a simulated process: taking them in slices, sending and receiving them, and purging the log.
 
-Guarantees: files are written and read by the shipped code (`persistence.snapshot`, `kvservice.state_machine.snapshot`);
-a received one is durable before the node hears of it.
-Leaves to the caller: when to take one.
+Guarantees: the real code writes and reads the files (persistence/snapshot, state_machine/snapshot). A received snapshot
+is durable before the Raft node is notified.
+Leaves to the caller: when to take a snapshot.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from replication.node import Node
 from replication.snapshot_receiver import INCOMING, remove_partial_snapshots
 
 SLICE_KEYS: Final = 6000
-"""Slots without keys count as well: a snapshot takes three slices or more."""
+"""Empty slots count too, so every snapshot takes at least three slices."""
 SLICE_US: Final = 2_000
 SENT_AGAIN_SHARE: Final = 0.2
 SENT_AGAIN_US_MAX: Final = 3_000_000
-"""Of the snapshots, those that arrive once more when the node has gone on: the word that they had come was lost."""
+"""SENT_AGAIN_SHARE of the snapshots arrive again up to this much later, as if their acknowledgment was lost."""
 
 
 class SnapshotOwner(Protocol):
@@ -56,12 +56,12 @@ class SimulatedSnapshots:
         self._directory = process.snapshots
         self._walk: SnapshotWalk | None = None
         self.is_suspended = False
-        """Whether none may begin: the keys are about to be replaced."""
+        """Whether new snapshots are blocked because the keys are about to be replaced."""
         self.last_index = 0
-        """Up to here the state is in the newest one that this process has begun or found."""
+        """The last index of the newest snapshot that this process has started or found."""
 
     def let_go(self) -> None:
-        """Free what a snapshot that is being written has kept."""
+        """Free the memory of a snapshot in progress."""
         self._walk = None
 
     def send(self, peer: str, snapshot: InstallSnapshot) -> None:
@@ -91,7 +91,7 @@ class SimulatedSnapshots:
         self._world.clock.after(delay_us, self._host.enter, self._process, node.snapshot_sent, peer, False)
 
     def arrives(self, sender: SnapshotOwner, snapshot: InstallSnapshot, name: str, content: bytes) -> None:
-        """Write a received snapshot durably, then step it in."""
+        """Durably store and verify a received snapshot, then pass it to the Raft node."""
         disk = self._host.disk
         partial = self._directory / INCOMING / name
         ok = False
@@ -119,7 +119,7 @@ class SimulatedSnapshots:
             self._process.node.snapshot_received(host.name, snapshot._replace(configuration=configuration))
 
     def replace_damaged(self, name: str) -> None:
-        """Read a snapshot again that a peer found damaged; if it is this node's copy, take another in its place."""
+        """Verify a snapshot that a peer found damaged, and replace it if the local copy is damaged too."""
         disk, path = self._host.disk, self._directory / name
         try:
             with SnapshotReader.open(path, disk) as reader:
@@ -139,11 +139,11 @@ class SimulatedSnapshots:
 
     @property
     def in_progress(self) -> bool:
-        """Whether one is being written."""
+        """Whether a snapshot is being written."""
         return self._walk is not None
 
     def take(self, *, again: bool = False) -> None:
-        """Begin a snapshot of the state, unless one is being written; ``again``: even if this entry has one."""
+        """Start a snapshot unless one is in progress; with ``again``, even if one exists for this index."""
         machine = self._process.machine
         if self._walk is not None or not machine.index or machine.is_paused or self.is_suspended:
             return

@@ -1,11 +1,11 @@
-"""The stream between a node that does not lead and the one that does, over the simulated network.
+"""The forwarding stream from a follower to the leader, over the simulated network.
 
-Model: what is sent arrives once and in order, later where a link is cut meanwhile (TCP sends again); where that takes
-longer than PATIENCE_US the stream breaks. It breaks as well when either process ends; the other side learns of it if
-the end of a connection can be told (see `Network.detach`), else when its patience is over.
+Like TCP, it delivers messages once and in order, and delays them while a link is cut. It breaks if that lasts longer
+than PATIENCE_US, or when either process ends. The other side is notified promptly if the connection is reset (see
+`Network.detach`), and otherwise after PATIENCE_US.
 
-Guarantees: nothing arrives on a stream after it has ended on that side.
-Leaves to the caller: what is said on it (`kvservice.dispatch.forwarding`).
+Guarantees: nothing is delivered to a side after the stream has ended there.
+Leaves to the caller: the content of the messages (dispatch/forwarding).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class StreamEnd(Protocol):
     streams: list[SimulatedStream]
 
     def soon(self, act: Callable[[], None]) -> None:
-        """Call something in the next turn of the event loop."""
+        """Schedule a call for the next event-loop iteration."""
 
 
 class SimulatedStream:
@@ -53,14 +53,14 @@ class SimulatedStream:
         self._epoch = self._network.connection(*self._ends).epoch
         self._arrivals_us = [0, 0]
         self._stalled: tuple[deque[Stalled], deque[Stalled]] = (deque(), deque())
-        """Since when, what is called where it arrives, and with what: in order, each way."""
+        """For each direction, the queue of (time sent, receiving function, message)."""
         dialer.streams.append(self)
         self._carry(0, self._open, None)
 
     # ---- the dialing side
 
     def wake(self) -> None:
-        """Take requests soon, until there is none."""
+        """Schedule sending the forwarder's pending requests."""
         if not self._is_pumping_out:
             self._is_pumping_out = True
             self._dialer.soon(self._pump_out)
@@ -124,7 +124,7 @@ class SimulatedStream:
     # ---- the wire
 
     def party_ended(self, process: StreamEnd, *, resets: bool) -> None:
-        """Learn that the process at one end has ended, and tell the other end in time."""
+        """Handle the end of the process on one side, and schedule the notification of the other."""
         patience_us = 300 if resets else PATIENCE_US
         if process is self._dialer:
             self._is_closed = True
@@ -136,7 +136,7 @@ class SimulatedStream:
             self._clock.after(patience_us, self._dialer.host.enter, self._dialer, self._broken)
 
     def _carry(self, direction: int, arrive: Callable[[Any], None], message: Any) -> None:
-        """Carry a message to the server (0) or back (1), behind those before it."""
+        """Queue a message to the leader (direction 0) or back (1)."""
         self._stalled[direction].append((self._clock.now_us, arrive, message))
         if len(self._stalled[direction]) == 1:
             self._flush(direction)
@@ -164,7 +164,7 @@ class SimulatedStream:
             clock.after(arrives_us - clock.now_us, self._arrive, direction, arrive, message)
 
     def _break(self) -> None:
-        """Let both sides learn that the stream is gone."""
+        """Notify both sides that the stream has broken."""
         for stalled in self._stalled:
             stalled.clear()
         self._clock.after(300, self._dialer.host.enter, self._dialer, self._broken)

@@ -1,13 +1,14 @@
-"""One simulated cluster and its run: cycles of a time in which anything fails, and a time in which it must recover.
+"""A simulated cluster and its main loop, which alternates between injecting faults and requiring recovery.
 
-Order of a cycle:
-1. *safety*: clients ask, faults happen. Nothing may be wrong (`kvservice.simulation.rules`, `.ledger`).
-2. *core*: a majority heals, the others stay as they are, cut off. A write must be acknowledged within CORE_SECONDS.
-3. *liveness*: everything heals. Within HEAL_SECONDS there must be one leader, every member must have applied
-   everything, states must be equal, and every history must be settled.
+The phases of a cycle:
+1. *safety*: clients run while faults are injected. No invariant may break (simulation/rules, simulation/ledger).
+2. *core*, half of the time: a bare majority is healed and cut off from the rest, and must acknowledge a write within
+   CORE_SECONDS.
+3. *liveness*: everything is healed. Within HEAL_SECONDS there must be one leader, every member must have applied the
+   whole log, all states must be equal, and every history must have been checked.
 
-Guarantees: a run is a function of its seed, of nothing else. A defect raises, with the trace of what led to it.
-Leaves to the caller: printing (`kvservice.simulation.report`).
+Guarantees: a run depends only on its seed. A bug raises an exception, and ``events`` has the trace that led to it.
+Leaves to the caller: printing (simulation/report).
 """
 
 from __future__ import annotations
@@ -38,23 +39,23 @@ CORE_SECONDS: Final = 30
 HEAL_SECONDS: Final = 60
 WATCH_SECONDS: Final = 5
 MESSAGES_MAX: Final = 5_000
-"""A second between all nodes: some hundreds are the rule, and clients in a burst bring some thousand."""
+"""Messages per second that count as a livelock. Hundreds are normal, and a client burst causes a few thousand."""
 BURST_US: Final = 1_000_000
 BURST_PAUSE_US: Final = 20_000
 HEALED_PAUSE_US: Final = 300_000
-"""Mean time between a client's questions in a burst, and while liveness is asked for."""
+"""The mean pause between a client's requests during a burst, and during the recovery phases."""
 NEVER_STARTED_US: Final = 50_000
 
 
 class World(Cluster):
-    """Everything of one run."""
+    """The hosts, network, clients and checkers of one run."""
 
     def __init__(self, seed: int, conditions: Conditions = ANY) -> None:
         super().__init__(seed, conditions)
         random = self.random
         self._has_faults = False
         self._healed: list[NodeHost] = []
-        """Where clients go while liveness is asked for: they have found out who is well, and hurry."""
+        """The healed hosts. During the recovery phases, clients connect only to these."""
         self._sent_before = 0
         some_kinds = random.sample(list(FAULTS), random.randrange(3, len(FAULTS)))
         self.fault_kinds = list(conditions.faults) or some_kinds
@@ -62,7 +63,7 @@ class World(Cluster):
         count = conditions.nodes or random.choice((1, 2, 3, 3, 3, 3, 4, 5, 5))
         self.configuration = self.founding = Configuration(tuple(self.add_host().name for _ in range(count)))
         self._burst_share = random.choice((0.0, 0.0, 0.02, 0.1))
-        """Of the faults, those around which clients ask as often as they can: it is then that answers may be wrong."""
+        """The share of faults that trigger a burst of requests, since wrong replies are most likely around faults."""
         self.clients: list[Client] = []
         self._usual_pause_us = conditions.pause_us or random.choice((500_000, 2_000_000, 5_000_000, 10_000_000))
         for number in range(1, random.randrange(3, 6)):
@@ -88,7 +89,7 @@ class World(Cluster):
     # ---- running
 
     def run(self, virtual_seconds: float) -> None:
-        """Run cycles until so much virtual time has gone by. Raises what broke."""
+        """Run whole cycles until ``virtual_seconds`` have passed. Raises on the first violation or bug."""
         end_us = self.clock.now_us + int(virtual_seconds * SECOND_US)
         garbage = Garbage()
         with diverted(self._logged), self._closing_at_failure():
@@ -101,7 +102,7 @@ class World(Cluster):
 
     @contextmanager
     def _closing_at_failure(self) -> Iterator[None]:
-        """Close the coroutines of a run that has failed: Python warns of those that never began."""
+        """Close the coroutines of a failed run, because Python warns about those that never started."""
         try:
             yield
         except Exception:
@@ -111,8 +112,8 @@ class World(Cluster):
             raise
 
     def _logged(self, event: str, fields: dict[str, object]) -> None:
-        """Judge what a node logs."""
-        # Not all fields: some have the real time in them.
+        """Trace a node's log event, and fail on internal errors and on damage that was not injected."""
+        # Some fields contain real time, which would make the trace nondeterministic.
         self.trace("%s logs %s %s", self.acting.name, event, fields.get("error", ""))
         if event in (Event.DAMAGE_FOUND, Event.DAMAGE_SET_ASIDE):
             self.acting.finds_damage(str(fields["error"]))
@@ -148,12 +149,12 @@ class World(Cluster):
             client.hurry(pause_us)
 
     def _calm(self) -> None:
-        """End a burst, unless liveness is asked for meanwhile."""
+        """End a burst, unless a recovery phase has begun and set its own pace."""
         if self._has_faults:
             self._hurry(0)
 
     def _watch(self) -> None:
-        """See that nodes do not talk without end."""
+        """Check periodically for a livelock, which shows as an endless exchange of messages."""
         sent, self._sent_before = self.network.sent - self._sent_before, self.network.sent
         if sent > MESSAGES_MAX * WATCH_SECONDS:
             raise RuleBroken("livelock", f"{sent} messages in {WATCH_SECONDS} s; {self._standing()}")
@@ -174,8 +175,9 @@ class World(Cluster):
                 host.start_later(self.random.randrange(NEVER_STARTED_US))
 
     def _core(self) -> None:
-        """Let a majority heal that nobody in it is in doubt of, and the others be cut off."""
+        """Heal a bare majority of undamaged voters, isolate it from the rest, and require it to acknowledge a write."""
         configuration = self.configuration
+        # Skip the phase if no single majority would be sufficient, or too few voters have intact disks.
         if configuration.is_joint:
             return
         sound = [name for name in configuration.voters if self.hosts[name].is_sound]
@@ -195,9 +197,10 @@ class World(Cluster):
         self._until(CORE_SECONDS, done, "a core of a majority takes no write")
 
     def _is_enough(self, core: Sequence[str]) -> bool:
-        """Tell whether a core is a majority of every configuration it has to do with.
+        """Return whether ``core`` is a majority of the newest configuration and of each one that its nodes use.
 
-        A change of members that ended meanwhile, or whose end nobody in the core knows, may ask for more.
+        A membership change that has completed meanwhile, or whose completion the core has not seen, may need more
+        nodes.
         """
         found = [self.hosts[name].process for name in core]
         known = [process.node.raft.configuration for process in found if process is not None and process.is_up]
@@ -208,6 +211,7 @@ class World(Cluster):
         self._heal(self.members())
         written = self.ledger.answered_writes
         self._until(CORE_SECONDS, lambda: self.ledger.answered_writes > written, "the healed cluster takes no write")
+        # Stop new operations, so that the histories can be completed and the nodes reach the same index.
         for client in self.clients:
             client.is_closing = True
         self.ledger.close_all()
@@ -257,7 +261,7 @@ class World(Cluster):
         return True
 
     def _unanswered(self, _machine: Machine) -> str:
-        """Return which calls a member still has, when nobody has asked for anything for a while."""
+        """Return which clients a member has not answered although they have been idle for a while, or ""."""
         for host in self.members():
             if host.process is not None and (clients := host.process.unanswered()):
                 return f"{host.name} has not answered {', '.join(clients)}"
@@ -268,9 +272,10 @@ class World(Cluster):
         return None if leader is None or leader.process is None else leader.process.state.machine
 
     def _compare(self) -> None:
-        """Compare the whole states of all members, which are at one index."""
+        """Compare the full states of all members, which have applied the same index."""
         for host in self.members():
             assert host.process is not None
             machine = host.process.state.machine
+            # A negative index keeps full-state digests apart from the per-entry ones.
             self.rules.state(host.name, -machine.index, digest_of(machine.databases, machine.clock.stamp_ms))
         self.count("convergences")
