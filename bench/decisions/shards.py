@@ -15,7 +15,7 @@ from typing import Final
 
 from bench.lib.experiment import Table, apart, run
 from bench.lib.resp_client import key_of, value_of
-from kvservice.keyspace.slots import SLOTS, SLOTS_PER_SHARD, slot_of
+from kvservice.keyspace.slots import SLOTS, SLOTS_PER_RANGE, slot_of
 
 Dicts = list[dict[bytes, bytes]]
 PROBES: Final = 200_000
@@ -28,7 +28,7 @@ def place_of(dicts: int) -> Callable[[bytes], int]:
         return lambda _key: 0
     if dicts == SLOTS:
         return slot_of
-    return lambda key: slot_of(key) // SLOTS_PER_SHARD
+    return lambda key: slot_of(key) // SLOTS_PER_RANGE
 
 
 def layout_row(name: str, keys: int) -> list[str | float]:

@@ -147,7 +147,7 @@ def dict_bytes(index: Index) -> int:
         size(rim.buckets)
         + size(rim.numbers)
         + sum(map(size, rim.buckets.values()))
-        + sum(size(c) for pieces in rim.crowded.values() for c in pieces.values())
+        + sum(size(c) for pieces in rim.overflow.values() for c in pieces.values())
         for rim in (index.near, index.far)
     )
 

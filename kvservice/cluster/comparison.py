@@ -26,7 +26,7 @@ from kvservice.cluster.peer_plane import PeerPlane
 from kvservice.dispatch.replica import Replica
 from kvservice.state_machine.key_digests import BUCKETS, KeyDigest, KeyDigests
 from kvservice.state_machine.snapshot import SnapshotWalk
-from kvservice.state_machine.tables.registry import FORMS, StateTable
+from kvservice.state_machine.tables.registry import TABLE_FORMATS, StateTable
 from replication.core.messages import Entry
 from replication.node import Node
 
@@ -202,7 +202,8 @@ class _Walk:
             machine.add_reader(self._walk)
             self._stamp_ms = machine.clock.stamp_ms
             tables = {
-                form.name: cast("StateTable", machine.tables.of(its_class)).digest for its_class, form in FORMS.items()
+                form.name: cast("StateTable", machine.tables.of(its_class)).digest
+                for its_class, form in TABLE_FORMATS.items()
             }
             tables["answers to request ids"] = machine.once.digest
             self._found = Answer(machine.index, {name: digest % (1 << 64) for name, digest in tables.items()})

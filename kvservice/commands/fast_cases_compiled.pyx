@@ -171,7 +171,7 @@ def _hset(twin):
     def run(ctx, args):
         db = ctx.db
         fields = changeable(db, args[1], Hash) if len(args) <= ARGUMENTS_MAX else None
-        if fields is None or len(args) % 2 or (<int>fields.form == SMALL_HASH and not _stays_small(ctx, fields, args)):
+        if fields is None or len(args) % 2 or (<int>fields.encoding == SMALL_HASH and not _stays_small(ctx, fields, args)):
             return twin(ctx, args)
         cost = fields.cost
         added = fields.put_all(args, 2)
@@ -188,7 +188,7 @@ def _push(bint left, twin):
         if items is None:
             return twin(ctx, args)
         cost = items.cost
-        if <int>items.form == SMALL_LIST:
+        if <int>items.encoding == SMALL_LIST:
             before_growth(ctx, items, args[2:])
         items.push(args, 2, left)
         changed_in_place(db, args[1], items.cost - cost, len(args) - 2)
@@ -206,7 +206,7 @@ def _pop(bint left, twin):
             return twin(ctx, args)
         cost = items.cost
         text = items.remove(0 if left else length - 1)
-        if length <= SMALL_LIST_MAX and <int>items.form == LARGE_LIST:
+        if length <= SMALL_LIST_MAX and <int>items.encoding == LARGE_LIST:
             after_shrinking(ctx, items)
         changed_in_place(db, args[1], items.cost - cost, 1)
         return text
@@ -218,7 +218,7 @@ def _sadd(twin):
     def run(ctx, args):
         db = ctx.db
         members = changeable(db, args[1], Set) if len(args) <= ARGUMENTS_MAX else None
-        if members is None or <int>members.form != LARGE_SET:
+        if members is None or <int>members.encoding != LARGE_SET:
             return twin(ctx, args)
         cost = members.cost
         added = members.put_all(args, 2)
@@ -252,7 +252,7 @@ def _zadd(twin):
             return twin(ctx, args)
         db = ctx.db
         members = changeable(db, args[1], SortedSet)
-        if members is None or <int>members.form != LARGE_SORTED_SET:
+        if members is None or <int>members.encoding != LARGE_SORTED_SET:
             return twin(ctx, args)
         if _is_integer(args[2], &whole):
             score = <object><double>whole

@@ -133,9 +133,9 @@ def shard_numsub(ctx: Context, args: Args) -> Reply:
 
 
 @command.internal(HEAR, -3, "write", level=2)
-def hear(ctx: Context, args: Args) -> Reply:
+def apply_report(ctx: Context, args: Args) -> Reply:
     """Take over how many clients of a node subscribe to some names now."""
-    ctx.tables.of(Subscriptions).hear(args[1], int(args[2]), args[3::2], list(map(int, args[4::2])))
+    ctx.tables.of(Subscriptions).apply_report(args[1], int(args[2]), args[3::2], list(map(int, args[4::2])))
     return OK
 
 

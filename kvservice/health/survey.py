@@ -100,7 +100,7 @@ class KeyWalk:
 def _batches(database: Database) -> Iterator[tuple[int, list[bytes]]]:
     """Yield (slot, keys) in bounded batches. The database may change between batches."""
     for slot in range(SLOTS):
-        if (crowded := database.crowded.get(slot)) is not None:
+        if (crowded := database.large_slots.get(slot)) is not None:
             # A slot may have a million keys, too many to copy at once.
             for number in range(LISTS):
                 yield slot, crowded.lists.get(number, [])

@@ -93,7 +93,7 @@ cdef inline int store(object db, object saver, Pending* pending, Found* found, o
             # The old value is a collection, which may need lazy free, or a sparse string.
             db.store(found.slot, key, value)
             return 0
-    elif not is_unindexed(db, pending, found) or (not dict_size(found.keys) and db.waits is not None):
+    elif not is_unindexed(db, pending, found) or (not dict_size(found.keys) and db.blocked_clients is not None):
         # Python maintains the indexes, and reports the first key of a slot to blocked clients.
         db.store(found.slot, key, value)
         return 0

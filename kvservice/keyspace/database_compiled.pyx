@@ -129,7 +129,7 @@ cdef bint is_unobserved(object db, bytes key) except -1:
 
 cdef Py_ssize_t unindexed_keys_max(object db) except -1:
     """Return the number of keys below which a slot is in no index; 0 while the sorted index covers all keys."""
-    return database.SPARSE_MAX if db.order is None else 0
+    return database.SMALL_SLOT_KEYS if db.order is None else 0
 
 
 cdef PyObject* allocate_slot(object db, unsigned slot) except NULL:
@@ -209,8 +209,8 @@ cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t 
     """Finish the change of a stored, unobserved collection that is not empty, as ``Database.closed`` does."""
     db.changes += changes
     db.bytes_used += growth_bytes
-    if db.waits is not None:
-        db.waits.filled(db.index, key)
+    if db.blocked_clients is not None:
+        db.blocked_clients.filled(db.index, key)
     return 0
 
 
@@ -234,5 +234,5 @@ cdef dict _bucket_of(object index, bytes key, long long expiry_ms, bint is_new):
     cdef dict bucket = (<dict>wheel.buckets).get(number)
     if bucket is None or (len(bucket) < CHUNK_KEYS_MAX if is_new else key in bucket):
         return bucket
-    cdef dict pieces = (<dict>wheel.crowded).get(number)
+    cdef dict pieces = (<dict>wheel.overflow).get(number)
     return None if pieces is None else pieces.get(crc32_at(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key)) % PIECES)

@@ -2,7 +2,7 @@
 
 Guarantees: the limits are the same on every node, because CONFIG SET changes them for the whole cluster
 (state_machine/tables/cluster_settings).
-Leaves to the caller: validating the values. A collection remembers in ``form`` that it once exceeded a limit.
+Leaves to the caller: validating the values. A collection remembers in ``encoding`` that it once exceeded a limit.
 """
 
 from __future__ import annotations

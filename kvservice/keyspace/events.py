@@ -28,7 +28,7 @@ NEW: Final = b"n"
 MISSED: Final = b"m"
 WHOLE: Final = b""
 """The class of FLUSHDB and SWAPDB. Redis publishes no event for them, so the class has no letter."""
-UNTOLD: Final = b"-"
+FEED_ONLY: Final = b"-"
 """The class of changes for which Redis publishes no event. Only the change feed (gRPC Watch) reports them."""
 
 NOTIFY: Final = "notify-keyspace-events"

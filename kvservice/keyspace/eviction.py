@@ -1,9 +1,9 @@
 """Chooses the keys to evict when the keyspace exceeds ``maxmemory``.
 
 As in Redis, a few keys are sampled at random, a pool keeps the 16 best candidates of this and earlier samples, and the
-best of the pool is evicted. Hit rates (bench/eviction.py: Zipf reads, room for a tenth of the keys): exact LRU 73.2 %,
-5 samples 72.8 %, 10 samples 72.9 %, random 69.7 %, the theoretical optimum 83.3 %. Exact LRU needs 88 bytes per key and
-work on every read; sampling needs 26 bytes, and does its work when keys are evicted.
+best of the pool is evicted. Hit rates (bench/decisions/eviction.py: Zipf reads, room for a tenth of the keys): exact
+LRU 73.2 %, 5 samples 72.8 %, 10 samples 72.9 %, random 69.7 %, the theoretical optimum 83.3 %. Exact LRU needs 88 bytes
+per key and work on every read; sampling needs 26 bytes, and does its work when keys are evicted.
 
 To evict many keys at once, whole slots are sampled, since hashing makes a slot a random sample of all keys. The best
 one in ``samples`` of their keys is evicted, which takes 12 microseconds per victim instead of 36.
@@ -41,9 +41,6 @@ FRUITLESS_MAX: Final = 32
 """A call gives up after this many consecutive samples without a new key."""
 
 UNASKED_MS: Final = 3_600_000
-
-NOT_USE: Final = frozenset({"exists", "type", "ttl", "pttl", "expiretime", "pexpiretime", "object", "restore"})
-"""Commands that do not count as an access, as in Redis. RESTORE sets the idle time itself."""
 
 
 Victim = tuple[int, bytes]
@@ -170,9 +167,9 @@ class Evictor:
         while len(candidates) < count * self._samples and fruitless < FRUITLESS_MAX:
             db = databases[bisect_right(sums, int(self._fraction() * sums[-1]))]
             slot = self._samplers[db.index].draw_slot(self._slots(db))
-            crowded = slot is not None and slot in db.crowded
+            large_slot = slot is not None and slot in db.large_slots
             # A large slot yields different keys each time, so it may be sampled again.
-            if slot is None or ((db.index, slot) in seen and not crowded):
+            if slot is None or ((db.index, slot) in seen and not large_slot):
                 fruitless += 1
                 continue
             fruitless = 0
@@ -189,11 +186,11 @@ class Evictor:
     def _keys_in(self, db: Database, slot: int) -> Sequence[bytes]:
         """Return the eligible keys of a slot, or some of them if there are very many."""
         keys = self._slots(db)[slot] or {}
-        crowded = db.crowded.get(slot)
-        if crowded is None:
+        large_slot = db.large_slots.get(slot)
+        if large_slot is None:
             return list(keys)
         start = int(self._fraction() * (1 << 32))
-        return [key for key in crowded.some_from(start, LARGE_SLOT_SAMPLE) if key in keys]
+        return [key for key in large_slot.some_from(start, LARGE_SLOT_SAMPLE) if key in keys]
 
     def _slots(self, db: Database) -> Sequence[dict[bytes, object] | None]:
         slots: Sequence[object] = db.expires if self._policy.startswith("volatile") else db.values

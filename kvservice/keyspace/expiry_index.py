@@ -5,7 +5,7 @@ from key to expiry time. When the clock approaches a far bucket, each call moves
 bucket's keys beyond the first 8,192 go into overflow dicts, chosen by checksum, because resizing a dict takes 35 ms at
 1 million keys and 0.25 ms at 8,192.
 
-Measured (bench/ttl_index.py, 1 million keys expiring over a day; ns per key, slowest call in ms, bytes per key):
+Measured (bench/decisions/ttl_index.py, 1 million keys over a day; ns per key, slowest call in ms, bytes per key):
     ============  ===========  ===========  ============  =====
     index         new key      renewal      due           bytes
     ============  ===========  ===========  ============  =====
@@ -43,15 +43,15 @@ STALE_NUMBERS_MAX: Final = 1024
 Bucket = dict[bytes, int]
 
 
-class Rim:
-    """One timing wheel: buckets of equal width. ``crowded`` holds the keys that do not fit into ``buckets``."""
+class Wheel:
+    """One timing wheel: buckets of equal width. ``overflow`` holds the keys that do not fit into ``buckets``."""
 
-    __slots__ = ("bits", "buckets", "crowded", "numbers")
+    __slots__ = ("bits", "buckets", "numbers", "overflow")
 
     def __init__(self, bits: int) -> None:
         self.bits = bits
         self.buckets: dict[int, Bucket] = {}
-        self.crowded: dict[int, dict[int, Bucket]] = {}
+        self.overflow: dict[int, dict[int, Bucket]] = {}
         """Non-empty overflow dicts, by bucket number and checksum. Invariant: each number is also in ``buckets``."""
         self.numbers: list[int] = []
         """A heap of the numbers in ``buckets``, plus some numbers of removed buckets."""
@@ -68,7 +68,7 @@ class Rim:
                 heapify(self.numbers)
             return
         if len(bucket) >= CHUNK_KEYS_MAX:
-            bucket = self.crowded.setdefault(number, {}).setdefault(crc32(key) % PIECES, {})
+            bucket = self.overflow.setdefault(number, {}).setdefault(crc32(key) % PIECES, {})
         bucket[key] = expiry_ms
 
     def discard(self, key: bytes, expiry_ms: int) -> bool:
@@ -79,10 +79,10 @@ class Rim:
             return False
         if bucket.pop(key, None) is not None:
             # An empty bucket must stay as long as it has overflow dicts.
-            if not bucket and number not in self.crowded:
+            if not bucket and number not in self.overflow:
                 self.remove(number)
             return True
-        pieces = self.crowded.get(number)
+        pieces = self.overflow.get(number)
         if pieces is None:
             return False
         checksum = crc32(key) % PIECES
@@ -94,17 +94,17 @@ class Rim:
         return True
 
     def _drop_piece(self, number: int, checksum: int) -> None:
-        pieces = self.crowded[number]
+        pieces = self.overflow[number]
         del pieces[checksum]
         if not pieces:
-            del self.crowded[number]
+            del self.overflow[number]
             if not self.buckets[number]:
                 self.remove(number)
 
     def remove(self, number: int) -> None:
         """Remove a bucket."""
         del self.buckets[number]
-        self.crowded.pop(number, None)
+        self.overflow.pop(number, None)
 
     def first_number(self) -> int | None:
         """Return the lowest number of a bucket, or None if there is none."""
@@ -116,12 +116,12 @@ class Rim:
     def count_before(self, time_ms: int) -> int:
         """Return how many keys are in buckets that end before a time."""
         past = [number for number in self.buckets if (number + 1) << self.bits <= time_ms]
-        return sum(len(self.buckets[number]) + sum(map(len, self.crowded.get(number, {}).values())) for number in past)
+        return sum(len(self.buckets[number]) + sum(map(len, self.overflow.get(number, {}).values())) for number in past)
 
     def take(self, number: int, limit: int, taken: list[tuple[int, bytes]]) -> None:
         """Move keys of a bucket to ``taken`` until that has ``limit`` entries or the bucket is gone."""
         while len(taken) < limit:
-            pieces = self.crowded.get(number)
+            pieces = self.overflow.get(number)
             checksum = next(reversed(pieces)) if pieces else 0
             bucket = pieces[checksum] if pieces else self.buckets[number]
             for _ in range(min(limit - len(taken), len(bucket))):
@@ -143,8 +143,8 @@ class ExpiryIndex:
     __slots__ = ("far", "near", "turned")
 
     def __init__(self) -> None:
-        self.near = Rim(NEAR_BITS)
-        self.far = Rim(FAR_BITS)
+        self.near = Wheel(NEAR_BITS)
+        self.far = Wheel(FAR_BITS)
         self.turned = -1
         """The highest far bucket whose keys have moved, or are moving, to the near wheel."""
 
@@ -208,7 +208,7 @@ class ExpiryIndex:
         buckets = [near.buckets[number]]
         if (number + 1) << NEAR_BITS <= now_ms:
             # Search the overflow only when the bucket has ended. Before, it may hold a million keys that are not due.
-            buckets += near.crowded.get(number, {}).values()
+            buckets += near.overflow.get(number, {}).values()
         due = (key for bucket in buckets for key, expiry_ms in bucket.items() if expiry_ms <= now_ms)
         return list(islice(due, limit))
 

@@ -1,7 +1,8 @@
 """An index of a large slot's keys by SCAN position, so that SCAN does not sort the whole slot on each call.
 
 All keys with the same hash tag share a slot. The jobs of a queue, for example, can be a million keys, which take 0.4 s
-to sort. A slot with ``CROWDED_MIN`` keys gets an index: lists of keys by the upper 16 bits of their position (CRC-32).
+to sort. A slot with ``LARGE_SLOT_KEYS`` keys gets an index: lists of keys by the upper 16 bits of their position,
+which is their CRC-32.
 
 Guarantees: adding or removing a key takes under a microsecond for up to a million keys. A scan visits only the keys
 that it returns and the empty lists between them.
@@ -14,9 +15,9 @@ from binascii import crc32
 from collections.abc import Iterable
 from typing import Final
 
-CROWDED_MIN: Final = 4096
+LARGE_SLOT_KEYS: Final = 4096
 """At this size building the index takes a millisecond, and sorting on each call would take longer."""
-SPARSE_MAX: Final = 1024
+SMALL_SLOT_KEYS: Final = 1024
 """The index is dropped below this size. The gap between the two bounds avoids rebuilding it repeatedly."""
 LIST_BITS: Final = 16
 LISTS: Final = 1 << 16

@@ -18,7 +18,7 @@ from sys import getrefcount
 from typing import Final, cast
 
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.expiry_index import ExpiryIndex, Rim
+from kvservice.keyspace.expiry_index import ExpiryIndex, Wheel
 from kvservice.keyspace.values import Value
 from kvservice.structures import COLLECTIONS, LARGE_BYTES, Collection
 
@@ -144,17 +144,17 @@ def _free_flushed(db: Database, budget: int, kept: LongValues | None) -> int:
 
 
 def _free_index(expiry: ExpiryIndex, budget: int) -> int:
-    for rim in (expiry.near, expiry.far):
-        while budget > 0 and rim.buckets:
-            budget -= _free_bucket(rim)
+    for wheel in (expiry.near, expiry.far):
+        while budget > 0 and wheel.buckets:
+            budget -= _free_bucket(wheel)
     return budget
 
 
-def _free_bucket(rim: Rim) -> int:
-    number = next(iter(rim.crowded), None)
+def _free_bucket(wheel: Wheel) -> int:
+    number = next(iter(wheel.overflow), None)
     if number is None:
-        return 1 + len(rim.buckets.popitem()[1])
-    _checksum, piece = rim.crowded[number].popitem()
-    if not rim.crowded[number]:
-        del rim.crowded[number]
+        return 1 + len(wheel.buckets.popitem()[1])
+    _checksum, piece = wheel.overflow[number].popitem()
+    if not wheel.overflow[number]:
+        del wheel.overflow[number]
     return 1 + len(piece)

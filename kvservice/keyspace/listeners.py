@@ -114,7 +114,7 @@ class KeyEventListener(Protocol[Db]):
     def changing(self, db: Db, key: bytes) -> None:
         """Handle a key that is about to change, or has changed in place."""
 
-    def came(self, db: Db, key: bytes) -> None:
+    def created(self, db: Db, key: bytes) -> None:
         """Handle a new key."""
 
     def remove_expired(self, db: Db, slot: int, key: bytes) -> None:

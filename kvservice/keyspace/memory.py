@@ -7,7 +7,7 @@ number of keys has not changed.
 
 Guarantees: ``used_bytes`` costs one addition per database. It is within 15 % of the growth of the process for keys and
 values of all sizes (tests/kvservice/keyspace/test_memory.py measures it).
-Leaves to the caller: calling ``refresh_shard`` ten times a second while keys change. Connection buffers and the log are
+Leaves to the caller: calling ``refresh_range`` ten times a second while keys change. Connection buffers and the log are
 not counted.
 """
 
@@ -19,7 +19,7 @@ from typing import Final
 
 from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, Database
 from kvservice.keyspace.large_slots import BYTES_PER_KEY
-from kvservice.keyspace.slots import SHARDS, SLOTS_PER_SHARD
+from kvservice.keyspace.slots import SLOT_RANGES, SLOTS_PER_RANGE
 from kvservice.structures.sorted_keys import BYTES_PER_KEY as BYTES_IN_ORDER
 
 LIST_BYTES: Final = getsizeof(NO_VALUES)
@@ -28,7 +28,7 @@ SHRINK_BYTES_MIN: Final = 1024
 """Dicts below this size are left alone."""
 EMPTY_ENTRY_BYTES: Final = 256
 """A dict that has just grown uses up to 110 bytes per key. One that uses this many is mostly empty."""
-SLACK_BYTES: Final = 2 * SLOTS_PER_SHARD * SHRINK_BYTES_MIN // 8
+SLACK_BYTES: Final = 2 * SLOTS_PER_RANGE * SHRINK_BYTES_MIN // 8
 USUAL_ENTRY_BYTES: Final = 2 * EMPTY_ENTRY_BYTES // 3
 """A slot range above ``SLACK_BYTES`` plus this per key has mostly empty dicts. Finding them takes 0.3 ms."""
 ROUNDS_UNSEEN: Final = 8
@@ -40,8 +40,8 @@ class MemoryMeter:
 
     def __init__(self, databases: Sequence[Database]) -> None:
         self._databases = databases
-        self._dict_bytes = [[0] * SHARDS for _ in databases]
-        self._counts = [[(0, 0)] * SHARDS for _ in databases]
+        self._dict_bytes = [[0] * SLOT_RANGES for _ in databases]
+        self._counts = [[(0, 0)] * SLOT_RANGES for _ in databases]
         """The key and expiry counts of each database when each slot range was last measured."""
         self._next_range = 0
         self._round = 0
@@ -58,16 +58,16 @@ class MemoryMeter:
         tables += sum([BYTES_IN_ORDER * db.key_count for db in self._databases if db.order is not None])
         return tables + sum(map(sum, self._dict_bytes)) + sum(map(large_slot_bytes, self._databases))
 
-    def refresh_shard(self) -> None:
+    def refresh_range(self) -> None:
         """Measure the next slot range: 0.1 to 1.3 ms for each database whose counts have changed."""
         slot_range = self._next_range
         self._measure(slot_range, is_due=(self._round + slot_range) % ROUNDS_UNSEEN == 0)
-        self._next_range = (slot_range + 1) % SHARDS
+        self._next_range = (slot_range + 1) % SLOT_RANGES
         self._round += self._next_range == 0
 
     def refresh(self) -> None:
         """Measure all slot dicts: some milliseconds."""
-        for slot_range in range(SHARDS):
+        for slot_range in range(SLOT_RANGES):
             self._measure(slot_range, is_due=True)
 
     def _measure(self, slot_range: int, is_due: bool) -> None:
@@ -86,19 +86,19 @@ class MemoryMeter:
 
 def large_slot_bytes(db: Database) -> int:
     """Return the bytes of the indexes of large slots."""
-    return sum([BYTES_PER_KEY * len(db.values[slot]) for slot in db.crowded])
+    return sum([BYTES_PER_KEY * len(db.values[slot]) for slot in db.large_slots])
 
 
 def range_keys(db: Database, slot_range: int) -> int:
     """Return the number of keys in one slot range."""
-    first = slot_range * SLOTS_PER_SHARD
-    return sum(map(len, db.values[first : first + SLOTS_PER_SHARD]))
+    first = slot_range * SLOTS_PER_RANGE
+    return sum(map(len, db.values[first : first + SLOTS_PER_RANGE]))
 
 
 def shrink(db: Database, slot_range: int) -> None:
     """Replace the mostly empty dicts of a slot range with compact copies."""
-    first = slot_range * SLOTS_PER_SHARD
-    for slot in range(first, first + SLOTS_PER_SHARD):
+    first = slot_range * SLOTS_PER_RANGE
+    for slot in range(first, first + SLOTS_PER_RANGE):
         db.shrink_slot(slot, _is_oversized)
 
 
@@ -110,10 +110,10 @@ def range_bytes(db: Database, slot_range: int) -> int:
     """Return the bytes of the slot dicts of one slot range."""
     if db.values is NO_VALUES:
         return 0
-    first = slot_range * SLOTS_PER_SHARD
-    own = [keys for keys in db.values[first : first + SLOTS_PER_SHARD] if keys is not EMPTY_SLOT]
-    size = LIST_BYTES // SHARDS + sum(map(getsizeof, own))
+    first = slot_range * SLOTS_PER_RANGE
+    own = [keys for keys in db.values[first : first + SLOTS_PER_RANGE] if keys is not EMPTY_SLOT]
+    size = LIST_BYTES // SLOT_RANGES + sum(map(getsizeof, own))
     if db.expires is not NO_EXPIRY_TIMES:
-        expires = [slot for slot in db.expires[first : first + SLOTS_PER_SHARD] if slot is not None]
-        size += LIST_BYTES // SHARDS + sum(map(getsizeof, expires))
+        expires = [slot for slot in db.expires[first : first + SLOTS_PER_RANGE] if slot is not None]
+        size += LIST_BYTES // SLOT_RANGES + sum(map(getsizeof, expires))
     return size

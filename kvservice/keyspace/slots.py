@@ -9,8 +9,8 @@ from binascii import crc_hqx
 from typing import Final
 
 SLOTS: Final = 16384
-SHARDS: Final = 16
-SLOTS_PER_SHARD: Final = SLOTS // SHARDS
+SLOT_RANGES: Final = 16
+SLOTS_PER_RANGE: Final = SLOTS // SLOT_RANGES
 OPENING: Final = ord("{")
 """An integer, because searching for it is one memchr of 15 ns. Searching for ``b"{"`` takes 100 ns or more."""
 

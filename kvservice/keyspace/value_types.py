@@ -65,20 +65,20 @@ def _text_encoding(value: bytes) -> bytes:
 
 def _frozen(value: Collection) -> list[Any]:
     items: list[Any] = value.items()
-    return [value.form, [list(item) if type(item) is tuple else item for item in items]]
+    return [value.encoding, [list(item) if type(item) is tuple else item for item in items]]
 
 
 def content_of(value: Value) -> Value | tuple[int, int, int]:
     """Return something that compares equal for equal values: for a collection, its encoding, length and digest."""
     if type(value) in COLLECTIONS:
-        return value.form, len(value), value.digest()  # type: ignore[union-attr,arg-type]
+        return value.encoding, len(value), value.digest()  # type: ignore[union-attr,arg-type]
     return bytes(value) if type(value) is SparseString else value
 
 
 def _thawing(value_class: type[Collection]) -> Callable[[Any], Collection]:
     def thawed(frozen: Any) -> Collection:
         value = value_class()
-        value.form, items = frozen
+        value.encoding, items = frozen
         value.extend(items)
         return value
 
@@ -86,8 +86,8 @@ def _thawing(value_class: type[Collection]) -> Callable[[Any], Collection]:
 
 
 def register_collection(value_class: type[Collection], type_name: bytes, code: int, encodings: Sequence[bytes]) -> None:
-    """Register a class of collections; ``encodings`` names each value of its ``form``."""
-    encoding = lambda value: encodings[value.form]  # noqa: E731
+    """Register a class of collections; ``encodings`` names each value of its ``encoding``."""
+    encoding = lambda value: encodings[value.encoding]  # noqa: E731
     register(value_class, ValueType(type_name, code, encoding, value_class.copy, _frozen, _thawing(value_class)))
 
 

@@ -139,7 +139,7 @@ class RdbReader:
     def _records(self) -> Iterator[Part]:
         buffer = self._buffer
         while True:
-            count, size, end = rdb.skip_usual_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
+            count, size, end = rdb.skip_common_keys(buffer.content, buffer.at, BATCH_BYTES, BATCH_KEYS)
             if count:
                 yield Keys(self._database, self._take(fixed(end - buffer.at)), count, size)
                 continue

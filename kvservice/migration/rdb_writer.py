@@ -20,7 +20,7 @@ from kvservice.rdb.values import STRING
 from kvservice.state_machine.snapshot import parts_and_records_of
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.libraries import Libraries
-from kvservice.state_machine.tables.registry import FORMS
+from kvservice.state_machine.tables.registry import TABLE_FORMATS
 
 _LIMITS: Final = ClusterSettings().thresholds
 
@@ -56,7 +56,7 @@ class RdbWriter:
                     self._write_key(*self._last)
                 self._last = database, key, deadline_ms, value
         for code, record in records:
-            if code == FORMS[Libraries].code:
+            if code == TABLE_FORMATS[Libraries].code:
                 self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
                 self.libraries += 1
         return self._take()
@@ -74,7 +74,7 @@ class RdbWriter:
             deadline_ms = released(deadline_ms)
             if deadline_ms <= self.stamp_ms:
                 return
-            head += b"%c%b" % (rdb.DEADLINE_MS, deadline_ms.to_bytes(8, "little"))
+            head += b"%c%b" % (rdb.EXPIRY_MS, deadline_ms.to_bytes(8, "little"))
         self._database = database
         self.keys += 1
         if type(value) in STRING_TYPES:

@@ -21,7 +21,7 @@ from kvservice.dispatch.connections import Connections
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
-from kvservice.keyspace.slots import SHARDS
+from kvservice.keyspace.slots import SLOT_RANGES
 from kvservice.observability.logs import Event, Log
 from kvservice.observability.stats import RATE_SAMPLES
 from kvservice.process import gc_policy
@@ -31,7 +31,7 @@ log = Log("housekeeping")
 TICK_SECONDS: Final = 0.1
 REST_TICKS: Final = 10
 REST_SECONDS: Final = REST_TICKS * TICK_SECONDS
-SETTLED_TICKS: Final = max(RATE_SAMPLES, SHARDS)
+SETTLED_TICKS: Final = max(RATE_SAMPLES, SLOT_RANGES)
 """After this many ticks without work, all rates have settled and every changed slot range has been measured."""
 RESTS_A_SAMPLE: Final = 5
 """An idle node samples only on every fifth tick: its rates hardly change, and sampling is a quarter of a tick's cost.
@@ -66,7 +66,7 @@ class Housekeeping:
         """Commands, entries and expired keys at the last tick."""
         self._idle_ticks = 0
         """Ticks since there was work."""
-        self._shards_due = SHARDS * ROUNDS_UNSEEN
+        self._ranges_due = SLOT_RANGES * ROUNDS_UNSEEN
         self._measured_s = 0.0
         self._clock_offset_s = 0.0
         """Wall clock minus the event loop's monotonic clock, at the last tick."""
@@ -119,7 +119,7 @@ class Housekeeping:
         if work != self._work_seen or replica.stats.over_limit_now_ms or replica.stats.is_cron_paused:
             self._work_seen = work
             self._idle_ticks = 0
-            self._shards_due = SHARDS * ROUNDS_UNSEEN
+            self._ranges_due = SLOT_RANGES * ROUNDS_UNSEEN
         self._idle_ticks += 1
         if self._idle_ticks <= SETTLED_TICKS:
             return TICK_SECONDS
@@ -154,9 +154,9 @@ class Housekeeping:
         """Measure one slot range per elapsed tick, until all have been measured since the last work."""
         ticks = max(1, min(REST_TICKS, round((now_s - self._measured_s) / TICK_SECONDS)))
         self._measured_s = now_s
-        for _ in range(min(ticks, self._shards_due)):
-            self._shards_due -= 1
-            self._replica.machine.memory.refresh_shard()
+        for _ in range(min(ticks, self._ranges_due)):
+            self._ranges_due -= 1
+            self._replica.machine.memory.refresh_range()
 
     def _watch_clock(self, now_s: float) -> None:
         """Log a step of the wall clock, which makes keys expire that much earlier or later."""

@@ -57,7 +57,7 @@ cdef object _finished(object value, Py_ssize_t count, int encoding):
     if not count or len(value) != count:
         raise ValueError("nothing, or a member twice")
     if encoding:
-        value.form = encoding
+        value.encoding = encoding
     return value
 
 

@@ -75,18 +75,18 @@ def body_pieces(value: Collection, limits: EncodingLimits) -> Iterator[bytes]:
     if isinstance(value, List):
         return _list(value, limits.list_max_listpack_size)
     if isinstance(value, Set):
-        if value.form == INTSET:
+        if value.encoding == INTSET:
             return _packed(SET_INTSET, intset_of(sorted(map(int, value.items()))))
         return _unpacked(SET, len(value), lambda first, count: encoded_strings(value.items(first, count)))
     if isinstance(value, Hash):
-        if value.form == SMALL:
+        if value.encoding == SMALL:
             return _packed(HASH_LISTPACK, listpack_of(list(chain.from_iterable(value.items()))))
         return _unpacked(
             HASH,
             len(value),
             lambda first, count: encoded_strings(list(chain.from_iterable(value.items(first, count)))),
         )
-    if value.form == SMALL:
+    if value.encoding == SMALL:
         texts = [text for member, score in value.range(0, len(value)) for text in (member, score_text(score))]
         return _packed(SORTED_SET_LISTPACK, listpack_of(texts))
     size = len(value)
@@ -168,17 +168,17 @@ def _collection_in_python(body: bytes, limits: EncodingLimits) -> Collection:
     if not count or len(value) != count:
         raise BadPayload  # empty, or a duplicate member
     if isinstance(value, List):
-        value.form = _list_encoding(body, value, limits.list_max_listpack_size)
+        value.encoding = _list_encoding(body, value, limits.list_max_listpack_size)
     elif isinstance(value, Set):
-        value.form = _set_encoding(body[0], value, limits)
+        value.encoding = _set_encoding(body[0], value, limits)
     elif isinstance(value, Hash):
         # Redis does not check the element lengths of a value that arrives packed.
         longest = limits.hash_max_listpack_value if body[0] == HASH else NO_LIMIT
-        value.form = _encoding(value, limits.hash_max_listpack_entries, longest)
+        value.encoding = _encoding(value, limits.hash_max_listpack_entries, longest)
     elif isinstance(value, SortedSet):
         longest = limits.zset_max_listpack_value if body[0] in (SORTED_SET, TEXT_SORTED_SET) else NO_LIMIT
-        value.form = _encoding(value, limits.zset_max_listpack_entries, longest)
-        if value.form == SMALL:
+        value.encoding = _encoding(value, limits.zset_max_listpack_entries, longest)
+        if value.encoding == SMALL:
             value = _without_negative_zero(value)
     return value
 

@@ -20,7 +20,7 @@ from kvservice.structures.streams import ID_BYTES
 from persistence.compiled import load
 
 SLOT_SIZES, FUNCTIONS, MODULE_STATE, IDLE, FREQUENCY, AUXILIARY, SIZES = 0xF4, 0xF5, 0xF7, 0xF8, 0xF9, 0xFA, 0xFB
-DEADLINE_MS, DEADLINE_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
+EXPIRY_MS, EXPIRY_S, DATABASE, END = 0xFC, 0xFD, 0xFE, 0xFF
 
 Key = tuple[int | None, bytes, bytes]
 """Expiry time in ms, name and value."""
@@ -33,14 +33,14 @@ _compiled: Final[Any] = load("kvservice.rdb.compiled")
 def head_at(content: bytes, at: int) -> tuple[tuple[int | None, int, bytes], int]:
     """Return the expiry time, type and name of the key at a position, and where its value starts."""
     expiry_ms = None
-    while (opcode := byte_at(content, at)) in (DEADLINE_MS, DEADLINE_S, IDLE, FREQUENCY):
+    while (opcode := byte_at(content, at)) in (EXPIRY_MS, EXPIRY_S, IDLE, FREQUENCY):
         at += 1
         if opcode == IDLE:
             at = skip_length(content, at)
         elif opcode == FREQUENCY:
             at += 1
         else:
-            width, unit_ms = (8, 1) if opcode == DEADLINE_MS else (4, 1000)
+            width, unit_ms = (8, 1) if opcode == EXPIRY_MS else (4, 1000)
             expiry_ms = int.from_bytes(bytes_at(content, at, width), "little", signed=True) * unit_ms
             at += width
     name, at = string_at(content, at + 1)
@@ -68,7 +68,7 @@ def keys_in(records: bytes, count_max: int, key_bytes_max: int, value_bytes_max:
     return strings, others
 
 
-def skip_usual_keys(content: bytes, at: int, bytes_max: int, count_max: int) -> tuple[int, int, int]:
+def skip_common_keys(content: bytes, at: int, bytes_max: int, count_max: int) -> tuple[int, int, int]:
     """Return how many whole keys the compiled loop skips (maybe none), their expanded size, and where they end."""
     if _compiled is None:
         return 0, 0, at

@@ -57,7 +57,7 @@ class NearDatabase(Database):
             return None
         return self.values[slot].get(key)
 
-    def crowd(self, slot: int, key: bytes) -> None:
+    def index_large_slot(self, slot: int, key: bytes) -> None:
         """Do without an index: SCAN runs on the node."""
 
 

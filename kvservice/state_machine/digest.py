@@ -254,7 +254,7 @@ class Reading:
         for first, end in ((first_slot, min(end_slot, SLOTS)), (0, end_slot - SLOTS)):
             for slot in _filled_slots(used, first, end):
                 filled = [db for db in used if db.values[slot]]
-                is_crowded = any(slot in db.crowded for db in filled)
+                is_crowded = any(slot in db.large_slots for db in filled)
                 read = self._read_lists if is_crowded else self._read_slot
                 left, end_list = read(filled, slot, first_list if slot == first_slot else 0, left)
                 if left <= 0:
@@ -294,7 +294,9 @@ class Reading:
 
     def _read_lists(self, filled: list[Database], slot: int, first_list: int, left: int) -> tuple[int, int]:
         """Do what ``_read_slot`` does where a database has an index of the slot; nothing is sorted."""
-        indexes = [(db, db.crowded[slot] if slot in db.crowded else LargeSlot(db.values[slot])) for db in filled]
+        indexes = [
+            (db, db.large_slots[slot] if slot in db.large_slots else LargeSlot(db.values[slot])) for db in filled
+        ]
         for number in range(first_list, LISTS):
             for db, index in indexes:
                 keys = index.lists.get(number)

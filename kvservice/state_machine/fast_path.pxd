@@ -14,7 +14,7 @@ cdef class FastPath:
     cdef object _interest
     cdef object _notifications
     cdef object _add_set
-    cdef tuple _told  # with ``_add_set`` and ``_news_ms``, what ``News.of_sets`` says; None before the first SET
+    cdef tuple _told  # with ``_add_set`` and ``_news_ms``, what ``Notifications.for_fast_sets`` says; None before the first SET
     cdef long long _news_ms
     cdef long long _now_ms
     cdef long long _stamp_ms

@@ -326,7 +326,7 @@ cdef class FastPath:
     cdef bint _is_news(self, object key, PyObject* deadline) except -1:
         """Tell whether a subscriber may hear of a SET, or the key has expired, which is an event of its own."""
         if self._told is None:
-            self._add_set, self._told = self._notifications.of_sets(self._db)
+            self._add_set, self._told = self._notifications.for_fast_sets(self._db)
             self._news_ms = self._db.clock.stamp_ms
         if deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._news_ms:
             return True

@@ -87,12 +87,12 @@ class ForkedDatabase(Database):
         self.retired = []
         self.dropped = []
         self.retired_key_bytes = 0
-        self.crowded = dict(base.crowded)
+        self.large_slots = dict(base.large_slots)
         self.changes = 0
         self.key_count, self.expiry_count = base.key_count, base.expiry_count
         self.bytes_used, self.flushed_keys = base.bytes_used, base.flushed_keys
         self.saver = self
-        self.watches = self.waits = self.notifications = None
+        self.watches = self.blocked_clients = self.notifications = None
         self._own: set[int] = set()
         """Slots whose dicts are the fork's."""
         self._copies: dict[int, Value] = {}
@@ -108,9 +108,9 @@ class ForkedDatabase(Database):
         if (deadlines := self.expires[slot]) is not None:
             self.expires[slot] = dict(deadlines)
         # The index of a crowded slot stays with the database; SCAN sorts the slot instead.
-        self.crowded.pop(slot, None)
+        self.large_slots.pop(slot, None)
 
-    def crowd(self, slot: int, key: bytes) -> None:
+    def index_large_slot(self, slot: int, key: bytes) -> None:
         """Do without an index."""
 
     def swap(self, other: Database) -> None:

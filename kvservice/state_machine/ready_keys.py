@@ -34,7 +34,7 @@ class ReadyKeys:
     def _tell_of_filled(self) -> None:
         waits = self.waits if len(self.waits) else None
         for database in self._context.databases:
-            database.waits = waits
+            database.blocked_clients = waits
 
     def begin_entry(self, stamp_ms: int) -> None:
         """End the waits whose time is over."""

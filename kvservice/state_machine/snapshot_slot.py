@@ -110,7 +110,7 @@ class SnapshotSlot:
         else:
             self._open = None
             self.done.append(copy)
-        return Part({key: None}, [(key, type_of(copy).code, [copy.form, items])], first > 0, len(items))
+        return Part({key: None}, [(key, type_of(copy).code, [copy.encoding, items])], first > 0, len(items))
 
 
 def _bytes_of(items: list[Any]) -> int:

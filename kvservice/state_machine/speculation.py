@@ -117,7 +117,7 @@ class _NotingContext(_StandIn):
 
 def _form_of(value: Value | None) -> int:
     """Return the encoding of a collection. A command that adds nothing may change it, and tell nobody."""
-    return cast("Collection", value).form if type(value) in COLLECTIONS else 0
+    return cast("Collection", value).encoding if type(value) in COLLECTIONS else 0
 
 
 class Speculation:

@@ -116,7 +116,7 @@ class Table(Packed):
         """Return an independent copy."""
         new = type(self)()
         new.rows, new.places, new.n, new.total = self.rows.copy(), self.places.copy(), self.n, self.total
-        new.heap, new.form = self.heap, self.form
+        new.heap, new.encoding = self.heap, self.encoding
         self.shared, new.shared = set(range(len(self.places))), set(range(len(self.places)))
         return new
 

@@ -137,7 +137,7 @@ class List(Packed):
     def copy(self) -> List:
         """Return an independent copy."""
         new = List()
-        new.texts, new.n, new.heap, new.form = self.texts.copy(), self.n, self.heap, self.form
+        new.texts, new.n, new.heap, new.encoding = self.texts.copy(), self.n, self.heap, self.encoding
         new.listpack = self.listpack
         return new
 

@@ -161,7 +161,7 @@ cdef class Packed:
     cdef uint32_t n, first, count, room
     cdef uint16_t parts  # of a table's index
     cdef uint8_t pairs  # whether a row has two texts
-    cdef public uint8_t form  # the encoding that Redis would use; 0 is the most compact one
+    cdef public uint8_t encoding  # the encoding that Redis would use; 0 is the most compact one
     cdef uint32_t total  # digest of a table with more than ROWS members, kept as it changes
 
     def __dealloc__(self):
@@ -203,7 +203,7 @@ cdef inline uint32_t size_for(uint32_t used) noexcept:
 
 cdef void share(Packed t, Packed new) noexcept:
     """Give a new collection the blocks of this one."""
-    new.blocks, new.heap, new.pairs, new.total, new.form = t.blocks, t.heap, t.pairs, t.total, t.form
+    new.blocks, new.heap, new.pairs, new.total, new.encoding = t.blocks, t.heap, t.pairs, t.total, t.encoding
     new.n, new.first, new.count, new.room = t.n, t.first, t.count, t.room
     if t.room:
         new.blocks.many = <Block **>checked(PyMem_Malloc(t.room * 8))

@@ -110,11 +110,11 @@ class Runs(Generic[Item]):
 class Packed:
     """The fields that all collections have."""
 
-    __slots__ = ("form", "heap")
+    __slots__ = ("encoding", "heap")
 
     def __init__(self) -> None:
         self.heap = EMPTY_BYTES
-        self.form = 0
+        self.encoding = 0
         """The encoding that Redis would use; 0 is the most compact one. The commands maintain it."""
 
     @property

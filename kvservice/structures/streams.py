@@ -106,7 +106,7 @@ class Group:
 class Stream:
     """One stream."""
 
-    __slots__ = ("added", "deleted_id", "entries", "form", "groups", "heap", "last_id")
+    __slots__ = ("added", "deleted_id", "encoding", "entries", "groups", "heap", "last_id")
 
     def __init__(self) -> None:
         self.entries = Entries()
@@ -119,7 +119,7 @@ class Stream:
         """How many entries were ever added."""
         self.groups: dict[bytes, Group] = {}
         self.heap = EMPTY_BYTES
-        self.form = 0
+        self.encoding = 0
 
     def __len__(self) -> int:
         """Return how many pieces ``items`` has; ``len(stream.entries)`` is what XLEN answers."""
@@ -259,7 +259,7 @@ class Stream:
         new = Stream()
         new.entries, new.groups = self.entries.copy(), {name: group.copy() for name, group in self.groups.items()}
         new.last_id, new.deleted_id, new.added = self.last_id, self.deleted_id, self.added
-        new.heap, new.form = self.heap, self.form
+        new.heap, new.encoding = self.heap, self.encoding
         return new
 
     def items(self, first: int = 0, count: int = ALL) -> list[bytes]:

@@ -1,3 +1,3 @@
-"""What compiled commands share with the way to a collection."""
+"""The part of collections_compiled.pyx that other compiled commands use."""
 
 cdef object changeable(object db, bytes key, object wanted)

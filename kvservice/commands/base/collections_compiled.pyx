@@ -1,9 +1,9 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""The usual way to a collection and back, without Python's calls in between: half of what a short command takes.
+"""The fast path for opening and closing a collection. The Python calls that it saves are half of a short command's time.
 
-keyspace/database_compiled says which cases are usual. All else is left to the twin, collections.py.
+It handles the keys that keyspace/database_compiled can change, and calls the Python fallback, collections.py, otherwise.
 
-Guarantees: the same collections, errors and accounts as the twin.
+Guarantees: the same collections, errors and counters as the fallback.
 """
 
 from cpython.object cimport PyObject
@@ -14,30 +14,30 @@ from kvservice.errors import WrongType
 cdef enum State:
     MISSING
     FOUND
-    UNUSUAL
+    NEEDS_PYTHON
 
 cdef object _read, _found, _opened, _closed
 
 
 def take_fallbacks(read, found, opened, closed):
-    """Learn which functions do what is unusual."""
+    """Receive the Python fallbacks."""
     global _read, _found, _opened, _closed
     _read, _found, _opened, _closed = read, found, opened, closed
 
 
-cdef int look(object db, bytes key, PyObject **value) except -1:
-    """Look for what is stored at a key; UNUSUAL leaves that to the twin."""
+cdef int lookup(object db, bytes key, PyObject **value) except -1:
+    """Look a key up; return NEEDS_PYTHON for a fork or an expired key."""
     cdef Found found
     if not find(db, key, &found):
-        return UNUSUAL
+        return NEEDS_PYTHON
     value[0] = found.value
     return MISSING if found.value == NULL else FOUND
 
 
 cdef object changeable(object db, bytes key, object wanted):
-    """Return the collection at a key if it is of the wanted type and its change is a usual case; else None."""
+    """Return the collection at a key if it has the wanted type and can change without Python; otherwise None."""
     cdef PyObject *value = NULL
-    if look(db, key, &value) == FOUND and type(<object>value) is wanted and is_unobserved(db, key):
+    if lookup(db, key, &value) == FOUND and type(<object>value) is wanted and is_unobserved(db, key):
         return <object>value
     return None
 
@@ -45,8 +45,8 @@ cdef object changeable(object db, bytes key, object wanted):
 def read(ctx, bytes key, wanted):
     """Return the collection at a key or None for a command that reads, and count the hit or miss. Raise WrongType."""
     cdef PyObject *value = NULL
-    cdef int state = look(ctx.db, key, &value)
-    if state == UNUSUAL:
+    cdef int state = lookup(ctx.db, key, &value)
+    if state == NEEDS_PYTHON:
         return _read(ctx, key, wanted)
     if state == MISSING:
         ctx.missed(key)
@@ -60,8 +60,8 @@ def read(ctx, bytes key, wanted):
 def found(ctx, bytes key, wanted):
     """Return the collection at a key or None, for a command that may write; not to be changed. Raise WrongType."""
     cdef PyObject *value = NULL
-    cdef int state = look(ctx.db, key, &value)
-    if state == UNUSUAL:
+    cdef int state = lookup(ctx.db, key, &value)
+    if state == NEEDS_PYTHON:
         return _found(ctx, key, wanted)
     if state == MISSING:
         return None
@@ -74,8 +74,8 @@ def opened(ctx, bytes key, wanted):
     """Return the collection at a key to be changed, or a new one that is not stored yet. Raise WrongType."""
     cdef PyObject *value = NULL
     cdef object db = ctx.db
-    cdef int state = look(db, key, &value)
-    if state == UNUSUAL or not is_unobserved(db, key):
+    cdef int state = lookup(db, key, &value)
+    if state == NEEDS_PYTHON or not is_unobserved(db, key):
         return _opened(ctx, key, wanted)
     if state == MISSING:
         return wanted()
@@ -85,7 +85,7 @@ def opened(ctx, bytes key, wanted):
 
 
 def closed(ctx, bytes key, value, cost_before, changes=1):
-    """Account for a collection of ``opened`` that has changed."""
+    """Finish the change of a collection from ``opened``."""
     cdef object db = ctx.db
     if len(value) and changeable(db, key, type(value)) is value:
         changed_in_place(db, key, value.cost - cost_before, changes)

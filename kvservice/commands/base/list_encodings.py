@@ -38,21 +38,21 @@ def limits_of(size: int) -> tuple[int, int]:
 
 def before_growth(ctx: Context, items: List, texts: Sequence[bytes]) -> None:
     """Convert a list to a quicklist if adding ``texts`` makes it too large for a listpack."""
-    if items.form == LISTPACK:
+    if items.encoding == LISTPACK:
         bytes_max, count_max = limits_of(ctx.thresholds.list_max_listpack_size)
         if len(items) + len(texts) > count_max or items.listpack_bytes() + sum(map(len, texts)) > bytes_max:
-            items.form = QUICKLIST
+            items.encoding = QUICKLIST
 
 
 def after_shrinking(ctx: Context, items: List) -> None:
     """Convert a list back to a listpack if it has shrunk enough."""
-    if items.form == QUICKLIST and len(items) <= SMALL_MAX and is_small(ctx, items, 2):
-        items.form = LISTPACK
+    if items.encoding == QUICKLIST and len(items) <= SMALL_MAX and is_small(ctx, items, 2):
+        items.encoding = LISTPACK
 
 
 def settle(ctx: Context, items: List) -> None:
     """Choose the encoding of a list that was built in one step."""
-    items.form = LISTPACK if is_small(ctx, items) else QUICKLIST
+    items.encoding = LISTPACK if is_small(ctx, items) else QUICKLIST
 
 
 def is_small(ctx: Context, items: List, part: int = 1) -> bool:

@@ -1,6 +1,6 @@
-"""String values as commands look them up and change them in place.
+"""Looks up string values for commands, and changes them in place.
 
-Guarantees: a key that holds another type raises WrongType before anything changed; every change of size is accounted.
+Guarantees: a key of another type raises WrongType before anything changes. Every change of size is accounted for.
 Leaves to the caller: overwriting, but never resizing, the buffer that ``writable`` returns.
 """
 
@@ -46,13 +46,13 @@ def raw_of(value: Value | None) -> bytes | bytearray:
 
 
 class SharedTexts:
-    """The strings that one command answers. A key that it names many times is copied once."""
+    """Builds the string replies of one command, copying a key only once even if the command names it many times."""
 
     def __init__(self) -> None:
         self._copies: dict[bytes, bytes] = {}
 
     def of(self, key: bytes, value: Value | None) -> bytes | None:
-        """Return the value at a key as GET answers it; None if it is no string."""
+        """Return a key's value as GET replies with it; None if it is not a string."""
         if type(value) is bytearray or type(value) is SparseString:
             if key not in self._copies:
                 self._copies[key] = bytes(value)
@@ -63,7 +63,7 @@ class SharedTexts:
 def writable(db: Database, key: bytes, value: StringValue | None, bytes_min: int, changes: int = 1) -> bytearray:
     """Return the string at ``key`` as a stored buffer of at least ``bytes_min`` bytes, padded with zero bytes.
 
-    ``value`` is what the key holds now. The key keeps its deadline. From here on the string is Redis's raw encoding.
+    ``value`` is what the key holds now. The key keeps its expiry time, and the string's encoding becomes raw.
     """
     if type(value) is bytearray:
         value = cast(bytearray, db.changing(key, changes))

@@ -238,8 +238,8 @@ def _move(source: Database, key: bytes, target: Database, new_key: bytes, value:
     deadline_ms = source.expiry_of(key)
     source.signal_modified(key)
     source.remove(slot_of(key), key)
-    if source.waits is not None:
-        source.waits.lost(source.index, key)
+    if source.blocked_clients is not None:
+        source.blocked_clients.lost(source.index, key)
     target.replace(new_key, value, deadline_ms)
 
 
@@ -316,8 +316,8 @@ def swap_db(ctx: Context, args: Args) -> Reply:
         if left.watches is not None:
             left.watches.swapped(left, right)
         left.swap(right)
-        if left.waits is not None:
-            left.waits.swapped(left, right)
+        if left.blocked_clients is not None:
+            left.blocked_clients.swapped(left, right)
         if left.notifications is not None:
             for db in (left, right):
                 left.notifications.happened(db, WHOLE, b"swapdb", b"")

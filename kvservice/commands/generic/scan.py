@@ -101,7 +101,7 @@ def walk(db: Database, cursor: int, count: int) -> tuple[int, list[bytes]]:
 
 def _page(db: Database, slot: int, position: int, wanted: int) -> tuple[list[bytes], int | None]:
     """Return unexpired keys of a slot from a position on, and the last position read if the slot has more."""
-    crowded = db.crowded.get(slot)
+    crowded = db.large_slots.get(slot)
     if crowded is not None:
         ordered = crowded.from_position(position, wanted)
     else:

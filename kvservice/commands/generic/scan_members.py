@@ -83,7 +83,7 @@ def in_their_places(before: Placed, after: Placed) -> Placed:
     """
     placed = type(after)()
     items: list[Any]
-    placed.form = after.form
+    placed.encoding = after.encoding
     for items in paced(items_of(before)):
         if isinstance(after, Set):
             placed.extend([*filter(after.get, items)])

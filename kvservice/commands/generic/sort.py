@@ -160,7 +160,11 @@ def _up_to_zero(text: bytes) -> bytes:
 
 def _is_long(value: Sortable, options: SortOptions) -> bool:
     """Return whether to use a long reply. A sort that reads other keys cannot: those keys are not copied."""
-    if options.gets or (options.is_sorted and options.by is not None) or (type(value) is Set and value.form == INTSET):
+    if (
+        options.gets
+        or (options.is_sorted and options.by is not None)
+        or (type(value) is Set and value.encoding == INTSET)
+    ):
         return False
     return len(value) >= LONG_FROM if options.is_sorted else is_long_part(options.part_of(len(value))[1], len(value))
 
@@ -220,7 +224,7 @@ def _members(value: Set, options: SortOptions) -> list[bytes]:
     if options.target is not None:
         # What is stored must not depend on the order of a set.
         return sorted(value.items(), reverse=options.descending)
-    return sorted(value.items(), key=int) if value.form == INTSET else value.items()
+    return sorted(value.items(), key=int) if value.encoding == INTSET else value.items()
 
 
 def _in_stored_order(value: List | SortedSet, first: int, count: int, descending: bool) -> list[bytes]:
@@ -247,7 +251,7 @@ def _sorted(ctx: Context, args: Args, may_store: bool) -> Reply:
         return _sorted_later(ctx, value, options)
     read_count = options.part_of(len(value))[1] if not options.is_sorted and type(value) is not Set else len(value)
     ctx.expect(read_count)
-    if not is_long_part(read_count, len(value)) or (type(value) is Set and value.form == INTSET):
+    if not is_long_part(read_count, len(value)) or (type(value) is Set and value.encoding == INTSET):
         return _reply_or_store(ctx, [sorted_texts(ctx, value, options)], options)
     merger, copy = Merger(), value.copy()
     reply = _reply_or_store(ctx, paced(_sorted_in_pieces(ctx, copy, options, merger)), options)

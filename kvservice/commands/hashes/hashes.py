@@ -39,10 +39,10 @@ def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int
     """Store the pairs of ``HSET key field value …`` in a hash from ``opened``; return how many are new. Hot."""
     cost = fields.cost
     added = summed(fields.put_all, args, 2, together=2)
-    if fields.form == LISTPACK:
+    if fields.encoding == LISTPACK:
         limits = ctx.thresholds
         if len(fields) > limits.hash_max_listpack_entries or max(map(len, args[2:])) > limits.hash_max_listpack_value:
-            fields.form = HASHTABLE
+            fields.encoding = HASHTABLE
     closed(ctx, args[1], fields, cost, len(args) // 2 - 1)
     if ctx.on_event is not None:
         ctx.on_event(HASH, event, args[1])
@@ -261,4 +261,4 @@ def hrandfield(ctx: Context, args: Args) -> Reply:
 )  # fmt: skip
 def hscan(ctx: Context, args: Args) -> Reply:
     """Walks the fields of a hash, some a call."""
-    return scan_members(ctx, args, Hash, lambda fields: fields.items() if fields.form == LISTPACK else None, _flat)
+    return scan_members(ctx, args, Hash, lambda fields: fields.items() if fields.encoding == LISTPACK else None, _flat)

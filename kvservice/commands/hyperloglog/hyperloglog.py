@@ -37,7 +37,7 @@ from kvservice.commands.hyperloglog.registers import (
     with_registers,
 )
 from kvservice.errors import DamagedValue, RequestError, WrongType
-from kvservice.keyspace.events import STRING, UNTOLD
+from kvservice.keyspace.events import FEED_ONLY, STRING
 from kvservice.keyspace.values import StringValue
 from kvservice.protocol.reply import OK, Reply, Status
 from kvservice.protocol.table import Args
@@ -165,7 +165,7 @@ def pfdebug(ctx: Context, args: Args) -> Reply:
     if is_sparse:
         ctx.db.put(args[2], dense(text, registers))
         if ctx.on_event is not None:
-            ctx.on_event(UNTOLD, b"pfdebug", args[2])
+            ctx.on_event(FEED_ONLY, b"pfdebug", args[2])
     return list(registers) if word == b"GETREG" else int(is_sparse)
 
 

@@ -154,7 +154,7 @@ def import_keys(ctx: Context, args: Args) -> Reply:
 def _storing(ctx: Context, run: _Import) -> Any | None:
     """Return the compiled loop over the keys; None if it is not built, or if a listener needs an event per key."""
     db, limits = ctx.db, ctx.thresholds
-    listeners = (ctx.on_event, db.watches, db.waits, db.notifications, db.order)
+    listeners = (ctx.on_event, db.watches, db.blocked_clients, db.notifications, db.order)
     if _compiled is None or type(db) is not Database or any(listener is not None for listener in listeners):
         return None
     return _compiled.Storing(
@@ -200,7 +200,7 @@ def _extend(value: Collection, body: bytes, *, is_last: bool) -> bool:
         if isinstance(value, Stream):
             extend_stream(value, body, is_last=is_last)
             return True
-        value.form = HASHTABLE if isinstance(value, Set) else LARGE
+        value.encoding = HASHTABLE if isinstance(value, Set) else LARGE
         for items in READERS[body[0]].read(body, 1):
             count += len(items)
             value.extend(items)

@@ -27,7 +27,7 @@ from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import ALL_KEYS, ONE_KEY, Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
-from kvservice.state_machine.tables.notifications import ListenTable
+from kvservice.state_machine.tables.notifications import NotificationTable
 
 EXPIRE: Final = b"REDAN.EXPIRED"
 EVICT: Final = b"REDAN.EVICTED"
@@ -72,18 +72,18 @@ def _evicted_if(context: Context, args: Args) -> Reply:
 @command.internal(WATCH, 1, "write", level=2)
 def _watched(context: Context, _args: Args) -> Reply:
     stamp_ms = context.clock.stamp_ms
-    context.tables.of(ListenTable).watch(stamp_ms, stamp_ms)
+    context.tables.of(NotificationTable).watch(stamp_ms, stamp_ms)
     return OK
 
 
 @command.internal(UNWATCH, 1, "write", level=2)
 def _unwatched(context: Context, _args: Args) -> Reply:
-    table, stamp_ms = context.tables.of(ListenTable), context.clock.stamp_ms
+    table, stamp_ms = context.tables.of(NotificationTable), context.clock.stamp_ms
     if is_unwatched(table, stamp_ms):
         table.watch(0, stamp_ms)
     return OK
 
 
-def is_unwatched(table: ListenTable, now_ms: int) -> bool:
+def is_unwatched(table: NotificationTable, now_ms: int) -> bool:
     """Return whether the history of changes is kept although no client has used it for ``KEPT_MS``."""
     return 0 < table.watched_ms <= now_ms - KEPT_MS

@@ -22,7 +22,13 @@ from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.digest import Uncounted
-from kvservice.state_machine.tables.request_ids import HAS_READS, MEASURED_BYTES_MAX, Answer, digest_of, kept_form
+from kvservice.state_machine.tables.request_ids import (
+    HAS_READS,
+    MEASURED_BYTES_MAX,
+    Answer,
+    digest_of,
+    encode_kept_reply,
+)
 
 _NAMES: Final = Variants(b"REDAN.ONCE")
 ONCE: Final = _NAMES.writing
@@ -82,7 +88,7 @@ def _specs(table: CommandTable) -> list[CommandSpec]:
             if isinstance(reply, ErrorReply) and isinstance(reply.cause, (NotAppliedError, ScriptStopped)):
                 # The script had no effect, so a retry may run it.
                 return reply, []
-            return reply, [[ANSWER, request_id, arguments, kept_form(reply)]]
+            return reply, [[ANSWER, request_id, arguments, encode_kept_reply(reply)]]
 
         return Several([command], replies, None, [], settle)
 

@@ -15,7 +15,7 @@ from kvservice.protocol.reply import OK, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
-from kvservice.state_machine.tables.notifications import ListenTable
+from kvservice.state_machine.tables.notifications import NotificationTable
 
 CHANGE: Final = b"REDAN.SETTINGS"
 
@@ -24,7 +24,7 @@ command = CommandGroup()
 
 @command.internal(CHANGE, -3, "write", level=2)
 def _change(context: Context, args: Args) -> Reply:
-    settings, listening = context.tables.of(ClusterSettings), context.tables.of(ListenTable)
+    settings, listening = context.tables.of(ClusterSettings), context.tables.of(NotificationTable)
     settings.change(args[1:])
     letters = settings.values.get(NOTIFY, "")
     if letters != listening.letters:

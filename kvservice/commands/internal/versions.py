@@ -22,7 +22,7 @@ from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import AS_CALL, ONE_KEY, Args, CheckedAs
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.noting_fork import NotingDatabase
-from kvservice.state_machine.tables.versions import RENEWED_MS, Noted, VersionTable
+from kvservice.state_machine.tables.versions import RENEWED_MS, KeyVersion, VersionTable
 
 LOOK: Final = b"REDAN.VERSION"
 GIVE: Final = b"REDAN.VERSION.GIVE"
@@ -33,7 +33,7 @@ NO_TYPE: Final = b"none"
 command = CommandGroup()
 
 
-def _noted(context: Context, key: bytes) -> Noted | None:
+def _noted(context: Context, key: bytes) -> KeyVersion | None:
     db = context.db
     if isinstance(db, NotingDatabase) and db.has_changed(key):
         return None

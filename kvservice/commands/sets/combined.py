@@ -123,7 +123,7 @@ def storing(combine: Combine, begin: Begin, event: bytes) -> Handler:
             dropped(ctx, key)
             return 0
         before = ctx.db.get(key)
-        if type(before) is Set and before.form == members.form == HASHTABLE:
+        if type(before) is Set and before.encoding == members.encoding == HASHTABLE:
             members = in_their_places(before, members)
         ctx.db.set(key, members)
         if ctx.on_event is not None:
@@ -136,7 +136,7 @@ def storing(combine: Combine, begin: Begin, event: bytes) -> Handler:
 def _set_of(form: int, names: list[bytes]) -> Set:
     members = Set()
     members.extend(names)
-    members.form = form
+    members.encoding = form
     return members
 
 

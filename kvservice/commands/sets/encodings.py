@@ -46,27 +46,27 @@ def arranged(limits: EncodingLimits, names: list[bytes]) -> tuple[int, list[byte
 
 def add(limits: EncodingLimits, members: Set, args: Sequence[bytes], first: int) -> int:
     """Add the arguments from position ``first`` on as members; return how many are new."""
-    if members.form == HASHTABLE:
+    if members.encoding == HASHTABLE:
         return summed(members.put_all, args, first)
     size, count = len(members), len(args) - first
     if size == 0 and type(compact(args[first])) is int and count <= limits.set_max_intset_entries:
-        members.form = INTSET
-    elif size == 0 or members.form == LISTPACK:
-        members.form = LISTPACK if count <= limits.set_max_listpack_entries else HASHTABLE
+        members.encoding = INTSET
+    elif size == 0 or members.encoding == LISTPACK:
+        members.encoding = LISTPACK if count <= limits.set_max_listpack_entries else HASHTABLE
     elif count > limits.set_max_intset_entries:
-        members.form = HASHTABLE
-    if members.form == INTSET and not are_numbers(args[first:]):
+        members.encoding = HASHTABLE
+    if members.encoding == INTSET and not are_numbers(args[first:]):
         form, names = arranged(limits, list(dict.fromkeys([*members.items(), *args[first:]])))
         members.remove_all(members.items(), 0)
         members.extend(names)
-        members.form = form
+        members.encoding = form
         return len(names) - size
     added = summed(members.put_all, args, first)
-    if members.form == INTSET:
+    if members.encoding == INTSET:
         if len(members) > limits.set_max_intset_entries:
-            members.form = HASHTABLE
-    elif members.form == LISTPACK and added and not _stays_short(limits, members, args[first:]):
-        members.form = HASHTABLE
+            members.encoding = HASHTABLE
+    elif members.encoding == LISTPACK and added and not _stays_short(limits, members, args[first:]):
+        members.encoding = HASHTABLE
     return added
 
 
@@ -76,12 +76,12 @@ def _stays_short(limits: EncodingLimits, members: Set, names: Sequence[bytes]) -
 
 def shown(members: Set) -> list[bytes]:
     """Return all members, in the order in which Redis returns them."""
-    return sorted(members.items(), key=int) if members.form == INTSET else members.items()
+    return sorted(members.items(), key=int) if members.encoding == INTSET else members.items()
 
 
 def shown_in_pieces(members: Set) -> Iterator[list[bytes]]:
     """Yield what ``shown`` returns, in pieces. An intset comes in one piece, because a setting limits its size."""
-    if members.form == INTSET:
+    if members.encoding == INTSET:
         yield shown(members)
     else:
         yield from items_of(members)

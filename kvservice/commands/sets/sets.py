@@ -208,4 +208,4 @@ def smembers(ctx: Context, args: Args) -> Reply:
 )  # fmt: skip
 def sscan(ctx: Context, args: Args) -> Reply:
     """Walks the members of a set, some a call."""
-    return scan_members(ctx, args, Set, lambda members: None if members.form == HASHTABLE else shown(members), list)
+    return scan_members(ctx, args, Set, lambda members: None if members.encoding == HASHTABLE else shown(members), list)

@@ -54,20 +54,20 @@ def told_later(members: SortedSet, first: int, count: int, from_highest: bool, w
 
 def as_stored(members: SortedSet, scores: list[float]) -> list[float]:
     """Return scores as this sorted set would store them."""
-    return scores if members.form == SKIPLIST else [score + 0.0 for score in scores]
+    return scores if members.encoding == SKIPLIST else [score + 0.0 for score in scores]
 
 
 def may_grow_large(ctx: Context, members: SortedSet, texts: Sequence[bytes]) -> bool:
     """Tell whether adding these members may convert a listpack to a skiplist, so that each must be checked."""
     size = len(members) + len(texts)
-    return members.form == LISTPACK and (_is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, texts))))
+    return members.encoding == LISTPACK and (_is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, texts))))
 
 
 def put(ctx: Context, members: SortedSet, member: bytes, score: float, is_new: bool) -> None:
     """Set the score of a member; hot."""
-    if members.form == LISTPACK:
+    if members.encoding == LISTPACK:
         if is_new and _is_large(ctx, len(members) + 1, len(member)):
-            members.form = SKIPLIST
+            members.encoding = SKIPLIST
         else:
             score += 0.0
     members.put(member, score)
@@ -96,11 +96,11 @@ def store(ctx: Context, key: bytes, members: SortedSet, event: bytes) -> int:
         dropped(ctx, key)
         return 0
     if _is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, members.names(0, size)))):
-        members.form = SKIPLIST
+        members.encoding = SKIPLIST
     else:
         members = gathered([[(member, score + 0.0) for member, score in members.range(0, size)]])
     old = ctx.db.get(key)
-    if type(old) is SortedSet and old.form == SKIPLIST:
+    if type(old) is SortedSet and old.encoding == SKIPLIST:
         members = in_their_places(old, members)
     ctx.db.set(key, members)
     if ctx.on_event is not None:

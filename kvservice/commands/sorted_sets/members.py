@@ -125,7 +125,7 @@ def _put_growing(ctx: Context, members: SortedSet, args: Args, first: int, score
     pairs = zip(args[first::2], scores, strict=True)
     one_by_one = changed = 0
     size = len(members)
-    while one_by_one < len(scores) and members.form == LISTPACK:
+    while one_by_one < len(scores) and members.encoding == LISTPACK:
         changed += _put_each(ctx, members, [next(pairs)], NO_WORDS)[1]
         one_by_one += 1
     changed += members.put_all(args, first + 2 * one_by_one, scores[one_by_one:])[1]

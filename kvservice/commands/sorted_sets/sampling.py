@@ -69,7 +69,7 @@ def zscan(ctx: Context, args: Args) -> Reply:
 
     def whole(members: SortedSet) -> list[Scored] | None:
         nonlocal is_large
-        is_large = members.form != LISTPACK
+        is_large = members.encoding != LISTPACK
         return None if is_large else members.range(0, len(members))
 
     def texts(items: Sequence[Any]) -> list[Reply]:

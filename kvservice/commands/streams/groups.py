@@ -150,9 +150,9 @@ def destroy(ctx: Context, args: Args) -> Reply:
         return 0
     noted(ctx, stream, cost)
     _tell(ctx, b"xgroup-destroy", key)
-    if ctx.db.waits is not None:
+    if ctx.db.blocked_clients is not None:
         # Wake the clients that are blocked on this group, so that they get an error.
-        ctx.db.waits.filled(ctx.db.index, key)
+        ctx.db.blocked_clients.filled(ctx.db.index, key)
     return 1
 
 

@@ -14,7 +14,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.growth import extending
 from kvservice.commands.base.lookup import current_string, raw_of, read_string, writable_bits
 from kvservice.errors import RequestError
-from kvservice.keyspace.events import STRING, UNTOLD
+from kvservice.keyspace.events import FEED_ONLY, STRING
 from kvservice.keyspace.values import INT64_MAX, compact
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.table import Args
@@ -211,7 +211,7 @@ def _changed(ctx: Context, key: bytes, changes: int, is_longer: bool) -> None:
         ctx.db.count_changes(changes)
         ctx.db.signal_modified(key)
     if ctx.on_event is not None and (changes or is_longer):
-        ctx.on_event(STRING if changes else UNTOLD, b"setbit", key)
+        ctx.on_event(STRING if changes else FEED_ONLY, b"setbit", key)
 
 
 def compiled_of(args: Args) -> Any:

@@ -16,7 +16,6 @@ from typing import Final
 
 from kvservice.commands.internal.blocked_clients import EXPIRED
 from kvservice.dispatch.internal_client import InternalClient
-from kvservice.keyspace.slots import slot_of
 from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
 from kvservice.state_machine.machine import Machine
@@ -67,9 +66,8 @@ class NeededKeys:
         self._internal.ask(db, [[EXPIRED, *keys[:KEYS_MAX]]], self._answered)
 
     def _is_gone(self, db: int, key: bytes) -> bool:
-        database, slot = self._machine.databases[db], slot_of(key)
-        expiry_ms = (database.expires[slot] or {}).get(key)
-        return key not in database.values[slot] or (expiry_ms is not None and expiry_ms <= database.clock.stamp_ms)
+        database = self._machine.databases[db]
+        return database.peek(key, database.clock.stamp_ms) is None
 
     def _answered(self, _replies: list[Reply]) -> None:
         """Allow the next check, whether the command succeeded or not."""

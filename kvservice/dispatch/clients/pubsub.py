@@ -86,11 +86,11 @@ class PubSub:
         """Messages that wait for the end of their entry."""
         self._dead_nodes = DeadNodes(status, ids, timers)
         self._table = table = machine.context.tables.of(Subscriptions)
-        table.on_heard = self._report_applied
+        table.on_report = self._report_applied
         table.on_forgotten = self._forgotten
         table.on_taken = self._snapshot_installed
         machine.context.publish = self.publish
-        machine.notifications.heard_keys = self._subscribed_prefixes
+        machine.notifications.subscribed_prefixes = self._subscribed_prefixes
 
     # -- subscribing --------------------------------------------------------------------------------------------------
 

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 BACKUPS_MAX: Final = 20
 """As many as fit on one screen of the console."""
@@ -64,4 +64,4 @@ class BackupTable:
         self.backups = other.backups
 
 
-register(BackupTable, Form("last backups", 12, level=2))
+register(BackupTable, TableFormat("last backups", 12, level=2))

@@ -20,7 +20,7 @@ A wait with a request id is recorded when it is served or times out (commands/in
 it that are also blocked then end with the same reply.
 
 Guarantees: the client that has waited longest for a key is served first, on every node. While no client is blocked,
-the databases report nothing (``Database.waits``).
+the databases report nothing (``Database.blocked_clients``).
 Leaves to the caller: signalling the end of each command, EXEC or script (state_machine/machine); proposing an entry
 when a deadline is due.
 Reference: Redis ``blocked.c``, ``handleClientsBlockedOnKeys``.
@@ -39,7 +39,7 @@ from kvservice.errors import Overloaded
 from kvservice.keyspace.value_types import type_of
 from kvservice.protocol.reply import NULL_ARRAY, Reply, Status
 from kvservice.protocol.reply_codec import decode_replies, encode_replies
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.request_ids import RequestIdTable, digest_of
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
 
@@ -439,4 +439,4 @@ def _are_texts(words: Iterable[object]) -> bool:
     return set(map(type, words)) == {bytes}
 
 
-register(BlockedClientTable, Form("waiting clients", 6, level=2))
+register(BlockedClientTable, TableFormat("waiting clients", 6, level=2))

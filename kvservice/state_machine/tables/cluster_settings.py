@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 import google_crc32c
 
 from kvservice.keyspace.encoding_limits import EncodingLimits
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 
 class ClusterSettings:
@@ -56,4 +56,4 @@ class ClusterSettings:
         self._changed()
 
 
-register(ClusterSettings, Form("settings of the cluster", 4, level=2))
+register(ClusterSettings, TableFormat("settings of the cluster", 4, level=2))

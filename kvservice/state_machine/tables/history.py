@@ -1,8 +1,8 @@
 """Recent key changes for the change feed (gRPC Watch), each with its entry's index and its position in that entry.
 
 The history starts with the entry that starts the cluster's first Watch, and is kept until there has been no watcher for
-an hour (``ListenTable.watched_ms``). Every node derives it from the log, so a change has the same position everywhere,
-and a watcher can resume on any node.
+an hour (``NotificationTable.watched_ms``). Every node derives it from the log, so a change has the same position
+everywhere, and a watcher can resume on any node.
 
 A change carries the key's string value before and after. For other types, and for strings above ``TEXT_BYTES_MAX``, it
 carries only the type name.
@@ -123,7 +123,7 @@ class RecorderInPython:
             self._before = {}
         return self._before.setdefault(db.index, {})
 
-    def look(self, db: Database, key: bytes) -> None:
+    def capture(self, db: Database, key: bytes) -> None:
         """Capture a key's value before it changes. Only collections have changed already, and no content is kept of
         them."""
         previous = self._previous_values(db)
@@ -143,7 +143,7 @@ class RecorderInPython:
         self._append(Change((self._index, self._place), db.index, kind, name, key, now, before))
 
     def add_set(self, db_index: int, key: bytes, value: Value, old: Value | None) -> None:
-        """Do what ``look`` and ``add`` do for a SET, whose caller has both values at hand."""
+        """Do what ``capture`` and ``add`` do for a SET, whose caller has both values at hand."""
         previous = self._previous_values(self._context.databases[db_index])
         before, previous[key] = previous.get(key, seen(old)), seen(value)
         self._append(Change((self._index, self._place), db_index, STRING, b"set", key, previous[key], before))

@@ -127,7 +127,7 @@ cdef class Recorder:
             previous = self._before[db.index] = {}
         return <dict>previous
 
-    def look(self, db, bytes key):
+    def capture(self, db, bytes key):
         """Capture a key's value before it changes. Only collections have changed already, and no content is kept of
         them."""
         cdef dict previous = self._previous_values(db)
@@ -147,7 +147,7 @@ cdef class Recorder:
         self._append(db.index, kind, name, key, now, before)
 
     def add_set(self, db_index, bytes key, value, old):
-        """Do what ``look`` and ``add`` do for a SET, whose caller has both values at hand."""
+        """Do what ``capture`` and ``add`` do for a SET, whose caller has both values at hand."""
         self._follow_entry()
         now, before = _kept(value), _kept(old)
         previous = self._before.get(db_index) if self._before else None

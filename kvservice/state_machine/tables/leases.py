@@ -32,7 +32,7 @@ import google_crc32c
 from kvservice.errors import LeaseFull, LeaseNotFound, Overloaded
 from kvservice.state_machine.tables.blocked_clients import NEVER_MS
 from kvservice.state_machine.tables.locks import Lock, Locks
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -349,4 +349,4 @@ def _digest_of(number: int, place: Place) -> int:
     return int(google_crc32c.value(b"%d %d %b" % (number, *place)))
 
 
-register(LeaseTable, Form("leases", 9, level=2))
+register(LeaseTable, TableFormat("leases", 9, level=2))

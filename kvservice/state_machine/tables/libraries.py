@@ -16,7 +16,7 @@ from typing import NamedTuple
 import google_crc32c
 
 from kvservice.state_machine.tables.functions import FunctionDetails, Library
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 
 class KeptLibrary(NamedTuple):
@@ -126,4 +126,4 @@ class Libraries:
         self._libraries, self._functions, self.digest = other._libraries, other._functions, other.digest
 
 
-register(Libraries, Form("libraries", 5, level=2))
+register(Libraries, TableFormat("libraries", 5, level=2))

@@ -22,7 +22,7 @@ import google_crc32c
 
 from kvservice.keyspace.events import BY_EVENT, BY_KEY, EXPIRED, MISSED, NEW, STRING, WHOLE, classes_of
 from kvservice.state_machine.tables.history import History
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.subscriptions import CHANNEL
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ EVERY_KEY: Final = (b"",)
 """The prefix list that matches every key."""
 
 
-class ListenTable:
+class NotificationTable:
     """The replicated switches for keyspace notifications and the change feed."""
 
     def __init__(self) -> None:
@@ -90,13 +90,13 @@ class ListenTable:
                 raise ValueError("nobody who listens")
         self.on_use()
 
-    def take(self, other: ListenTable) -> None:
+    def take(self, other: NotificationTable) -> None:
         """Replace the content with that of another table."""
         self.letters, self.watched_ms, self.since_ms = other.letters, other.watched_ms, other.since_ms
         self.on_use()
 
 
-register(ListenTable, Form("who listens to keys", 8, level=2))
+register(NotificationTable, TableFormat("who listens to keys", 8, level=2))
 
 
 def _ignore(_db: Database, _key: bytes) -> None:
@@ -108,11 +108,11 @@ class Notifications:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self.table = context.tables.of(ListenTable)
+        self.table = context.tables.of(NotificationTable)
         self.history = History(context)
         self.changing: Callable[[Database, bytes], None] = _ignore
         """Handles a key that is about to change, or has changed in place."""
-        self.came: Callable[[Database, bytes], None] = _ignore
+        self.created: Callable[[Database, bytes], None] = _ignore
         """Handles a new key."""
         self.happened: Callable[[Database, bytes, bytes, bytes], None] = self._happened
         """Handles an event of a class (keyspace/events)."""
@@ -123,7 +123,9 @@ class Notifications:
         self._expired_keys = 0
         self.on_miss: Callable[[int, bytes], None] = lambda _db, _key: None
         """Called with the database and key when a command of this node's clients misses a key."""
-        self.heard_keys: Callable[[bytes | None, list[bytes]], tuple[bytes, ...]] = lambda _head, _channels: EVERY_KEY
+        self.subscribed_prefixes: Callable[[bytes | None, list[bytes]], tuple[bytes, ...]] = lambda _head, _channels: (
+            EVERY_KEY
+        )
         """Returns the key prefixes whose events a local subscriber may receive. Its arguments are the common start of
         the keyspace channels, or None, and the keyevent channels."""
 
@@ -134,21 +136,23 @@ class Notifications:
         self._published = classes_of(letters) if self._by_key or self._by_event else frozenset()
         self.history.keep(self._context.index, is_on=self.table.watched_ms > 0)
         # Every write calls these three, so each is bound directly to its current consumer.
-        self.changing = self.history.look if self.history.is_on else _ignore
-        self.came = self._came if NEW in self._published else _ignore
+        self.changing = self.history.capture if self.history.is_on else _ignore
+        self.created = self._created if NEW in self._published else _ignore
         self.happened = self.history.add if self.history.is_on and not self._published else self._happened
         context = self._context
-        context.on_event = self.tell if self.table.is_needed else None
+        context.on_event = self.notify if self.table.is_needed else None
         context.on_miss = self._missed if MISSED in self._published else None
 
-    def of_sets(self, db: Database) -> tuple[Callable[..., None] | None, tuple[bytes, ...]]:
+    def for_fast_sets(self, db: Database) -> tuple[Callable[..., None] | None, tuple[bytes, ...]]:
         """For the fast path of SET: return the history's recorder, and the key prefixes that need a notification."""
         names = [name for kind, name in ((STRING, b"set"), (NEW, b"new")) if kind in self._published]
         channels = [OF_EVENT % (db.index, name) for name in names if self._by_event]
-        prefixes = self.heard_keys(OF_KEY % (db.index, b"") if self._by_key else None, channels) if names else ()
+        prefixes = (
+            self.subscribed_prefixes(OF_KEY % (db.index, b"") if self._by_key else None, channels) if names else ()
+        )
         return self.history.add_set if self.history.is_on else None, prefixes
 
-    def tell(self, kind: bytes, name: bytes, key: bytes) -> None:
+    def notify(self, kind: bytes, name: bytes, key: bytes) -> None:
         """Handle an event in the current database; this is ``Context.on_event``."""
         self.happened(self._context.db, kind, name, key)
 
@@ -158,7 +162,7 @@ class Notifications:
         if kind in self._published:
             self._publish(db.index, name, key)
 
-    def _came(self, db: Database, key: bytes) -> None:
+    def _created(self, db: Database, key: bytes) -> None:
         self._publish(db.index, b"new", key)
 
     def _publish(self, db: int, name: bytes, key: bytes) -> None:

@@ -49,7 +49,7 @@ class StateTable(Protocol):
         """
 
 
-class Form(NamedTuple):
+class TableFormat(NamedTuple):
     """How a table is identified in snapshots."""
 
     name: str
@@ -59,26 +59,26 @@ class Form(NamedTuple):
     """The lowest feature level at which the table can have content: that of the commands which change it."""
 
 
-FORMS: Final[dict[type, Form]] = {}
+TABLE_FORMATS: Final[dict[type, TableFormat]] = {}
 CLASSES_BY_CODE: Final[dict[int, type]] = {}
 
 Table = TypeVar("Table")
 
 
-def register(table_class: type, form: Form) -> None:
+def register(table_class: type, table_format: TableFormat) -> None:
     """Register a table class. Each machine instantiates it once, without arguments."""
-    assert table_class not in FORMS, f"{table_class.__name__} is registered already"
-    assert form.code not in CLASSES_BY_CODE, f"two tables have the code {form.code}"
-    assert OLDEST_LEVEL < form.level <= NEWEST_LEVEL, f"members of level {OLDEST_LEVEL} know no tables"
-    FORMS[table_class] = form
-    CLASSES_BY_CODE[form.code] = table_class
+    assert table_class not in TABLE_FORMATS, f"{table_class.__name__} is registered already"
+    assert table_format.code not in CLASSES_BY_CODE, f"two tables have the code {table_format.code}"
+    assert OLDEST_LEVEL < table_format.level <= NEWEST_LEVEL, f"members of level {OLDEST_LEVEL} know no tables"
+    TABLE_FORMATS[table_class] = table_format
+    CLASSES_BY_CODE[table_format.code] = table_class
 
 
 class StateTables:
     """The tables of one machine."""
 
     def __init__(self) -> None:
-        self._tables: dict[type, StateTable] = {each: each() for each in FORMS}
+        self._tables: dict[type, StateTable] = {each: each() for each in TABLE_FORMATS}
         self._level = self.of(FeatureLevel)
 
     @property
@@ -93,16 +93,20 @@ class StateTables:
     @property
     def level_needed(self) -> int:
         """The feature level that a program needs to read a snapshot of this state."""
-        return max([self.level, *(FORMS[its_class].level for its_class, table in self._tables.items() if table.digest)])
+        return max(
+            [self.level, *(TABLE_FORMATS[its_class].level for its_class, table in self._tables.items() if table.digest)]
+        )
 
     @property
     def digest(self) -> int:
         """A checksum of all tables; 0 while all are empty."""
-        return sum([table.digest * (2 * FORMS[its_class].code + 1) for its_class, table in self._tables.items()])
+        return sum(
+            [table.digest * (2 * TABLE_FORMATS[its_class].code + 1) for its_class, table in self._tables.items()]
+        )
 
     def records(self) -> list[tuple[int, Iterable[Record]]]:
         """Return the content as it is now: the code of each table, and its records."""
-        return [(FORMS[its_class].code, table.records()) for its_class, table in self._tables.items()]
+        return [(TABLE_FORMATS[its_class].code, table.records()) for its_class, table in self._tables.items()]
 
     def load(self, code: int, record: Record) -> None:
         """Load a record into the table with a registered code. Raise ValueError if the record is invalid."""
@@ -144,4 +148,4 @@ class FeatureLevel:
         self.value = other.value
 
 
-register(FeatureLevel, Form("feature level", 1, level=2))
+register(FeatureLevel, TableFormat("feature level", 1, level=2))

@@ -117,7 +117,7 @@ class RequestIdTable:
 
     def remember(self, request_id: bytes, arguments: bytes, reply: Reply) -> None:
         """Record the reply to a new request."""
-        self.load(Answer(request_id, arguments, kept_form(reply)))
+        self.load(Answer(request_id, arguments, encode_kept_reply(reply)))
 
     def load(self, answer: Answer) -> None:
         """Append an answer, and evict the oldest ones beyond the limits."""
@@ -135,7 +135,7 @@ class RequestIdTable:
         return list(self._answers.values())
 
 
-def kept_form(reply: Reply) -> bytes:
+def encode_kept_reply(reply: Reply) -> bytes:
     """Encode a reply for the table; return b"" if it is too long."""
     if size_of(reply) > MEASURED_BYTES_MAX:
         return b""

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import google_crc32c
 
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from replication.feature_level import CORRECTED_LEVEL
 
 PASSING_MAX: Final = 500
@@ -123,4 +123,4 @@ class Scripts:
         self._last_number, self._last_new_number = other._last_number, other._last_new_number
 
 
-register(Scripts, Form("scripts", 3, level=2))
+register(Scripts, TableFormat("scripts", 3, level=2))

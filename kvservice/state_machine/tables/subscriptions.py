@@ -17,7 +17,7 @@ from typing import Final
 import google_crc32c
 
 from kvservice.errors import Overloaded
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 CHANNEL: Final = b"c"
 PATTERN: Final = b"p"
@@ -42,14 +42,14 @@ class Subscriptions:
         """The same for patterns only, without the prefix letter."""
         self.bytes_used = 0
         self._digest = 0
-        self.on_heard: Callable[[bytes, int], None] = lambda _life, _number: None
+        self.on_report: Callable[[bytes, int], None] = lambda _life, _number: None
         """Called with the node incarnation and number of each applied report."""
         self.on_forgotten: Callable[[bytes], None] = lambda _life: None
         """Called with a node incarnation whose subscriptions were removed."""
         self.on_taken: Callable[[], None] = lambda: None
         """Called after ``take`` has replaced the content."""
 
-    def hear(self, life: bytes, number: int, names: Sequence[bytes], counts: Sequence[int]) -> None:
+    def apply_report(self, life: bytes, number: int, names: Sequence[bytes], counts: Sequence[int]) -> None:
         """Apply a node's report of the current subscriber counts of some names. Raise Overloaded."""
         if number > self.numbers.get(life, 0):
             if self.bytes_used + sum(map(len, names)) + NAME_BYTES * len(names) > BYTES_MAX:
@@ -57,7 +57,7 @@ class Subscriptions:
             self._number(life, number)
             for name, count in zip(names, counts, strict=True):
                 self._set(life, name, count)
-        self.on_heard(life, number)
+        self.on_report(life, number)
 
     def _number(self, life: bytes, number: int) -> None:
         self._digest += google_crc32c.value(b"%b%d" % (life, number)) - (
@@ -122,4 +122,4 @@ class Subscriptions:
         self.on_taken()
 
 
-register(Subscriptions, Form("subscriptions", 7, level=2))
+register(Subscriptions, TableFormat("subscriptions", 7, level=2))

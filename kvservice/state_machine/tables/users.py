@@ -14,7 +14,7 @@ from hashlib import sha256
 
 import google_crc32c
 
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 Rules = dict[bytes, bytes]
 """Rules by user name."""
@@ -84,4 +84,4 @@ class UserTable:
         self.on_use()
 
 
-register(UserTable, Form("users", 10, level=2))
+register(UserTable, TableFormat("users", 10, level=2))

@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import google_crc32c
 
 from kvservice.keyspace.listeners import Interest
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -44,7 +44,7 @@ FORGOTTEN_MAX: Final = 200
 NEVER_MS: Final = 1 << 62
 
 
-class Noted(NamedTuple):
+class KeyVersion(NamedTuple):
     """The version of one key."""
 
     db: int
@@ -65,7 +65,7 @@ class _OfDatabase:
     __slots__ = ("bytes_used", "digest", "keys")
 
     def __init__(self) -> None:
-        self.keys: OrderedDict[bytes, Noted] = OrderedDict()
+        self.keys: OrderedDict[bytes, KeyVersion] = OrderedDict()
         """Least recently read first."""
         self.bytes_used = self.digest = 0
 
@@ -98,7 +98,7 @@ class VersionTable:
         """What all versions cost."""
         return sum([each.bytes_used for each in self._databases.values()])
 
-    def keys_in(self, index: int) -> dict[bytes, Noted]:
+    def keys_in(self, index: int) -> dict[bytes, KeyVersion]:
         """Return the keys of a database that have a version. The caller must not change the dict."""
         found = self._databases.get(index)
         return {} if found is None else found.keys
@@ -115,7 +115,7 @@ class VersionTable:
             self._drop(known)
         while self._databases and self.bytes_used + KEY_BYTES + len(key) > BYTES_MAX:
             self._drop(self._oldest())
-        self._add(Noted(index, key, version, stamp_ms))
+        self._add(KeyVersion(index, key, version, stamp_ms))
         return version
 
     def forget_old(self, stamp_ms: int) -> None:
@@ -139,12 +139,12 @@ class VersionTable:
         self.interest = Interest(tuple(each.keys for each in self._databases.values()))
         self.on_use()
 
-    def _oldest(self) -> Noted:
+    def _oldest(self) -> KeyVersion:
         # The order of the databases differs between a node that has loaded a snapshot and one that has not.
         firsts = [next(iter(each.keys.values())) for each in self._databases.values()]
         return min(firsts, key=lambda noted: (noted.noted_ms, noted.db))
 
-    def _add(self, noted: Noted) -> None:
+    def _add(self, noted: KeyVersion) -> None:
         if noted.db not in self._databases:
             self._databases[noted.db] = _OfDatabase()
             self._databases_changed()
@@ -154,7 +154,7 @@ class VersionTable:
         of_database.digest += noted.digest
         self.due_ms = min(self.due_ms, _due_ms(noted))
 
-    def _drop(self, noted: Noted) -> None:
+    def _drop(self, noted: KeyVersion) -> None:
         of_database = self._databases[noted.db]
         del of_database.keys[noted.key]
         of_database.bytes_used -= KEY_BYTES + len(noted.key)
@@ -209,7 +209,7 @@ class VersionTable:
             case [int(index), bytes(key), int(version), int(noted_ms)] if (
                 0 < version <= self._last and key not in self.keys_in(index)
             ):
-                self._add(Noted(index, key, version, noted_ms))
+                self._add(KeyVersion(index, key, version, noted_ms))
             case _:
                 raise ValueError("no version of a key")
 
@@ -219,9 +219,9 @@ class VersionTable:
         self._databases_changed()
 
 
-def _due_ms(noted: Noted) -> int:
+def _due_ms(noted: KeyVersion) -> int:
     # The last read may have come up to RENEWED_MS after the last logged one.
     return noted.noted_ms + RENEWED_MS + KEPT_MS
 
 
-register(VersionTable, Form("versions of keys", 13, level=2))
+register(VersionTable, TableFormat("versions of keys", 13, level=2))

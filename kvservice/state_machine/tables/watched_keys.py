@@ -21,7 +21,7 @@ import google_crc32c
 
 from kvservice.errors import Overloaded
 from kvservice.keyspace.listeners import Interest
-from kvservice.state_machine.tables.registry import Form, Record, register
+from kvservice.state_machine.tables.registry import Record, TableFormat, register
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -212,4 +212,4 @@ class WatchTable:
         self.on_use()
 
 
-register(WatchTable, Form("watched keys", 2, level=2))
+register(WatchTable, TableFormat("watched keys", 2, level=2))

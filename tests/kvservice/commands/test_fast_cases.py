@@ -76,7 +76,7 @@ def some_command(chance: random.Random) -> list[bytes]:
 def state_of(world: InProcess, key: bytes) -> tuple[object, ...]:
     db, slot = world.databases[0], slot_of(key)
     value = db.values[slot].get(key)
-    content = None if value is None else (type(value), content_of(value), getattr(value, "form", None))
+    content = None if value is None else (type(value), content_of(value), getattr(value, "encoding", None))
     accounts = db.changes, db.key_count, db.expiry_count, db.bytes_used
     return content, accounts, list(db.values[slot]), db.expires[slot], world.context.effect
 
@@ -96,7 +96,7 @@ def test_random_commands_do_what_their_twins_do(seed: int) -> None:
     for world, listener in zip(worlds, listeners, strict=True):
         db = world.databases[0]
         if seed % 2:
-            db.saver = db.watches = db.waits = listener
+            db.saver = db.watches = db.blocked_clients = listener
     names = set()
     for _ in range(12_000):
         command, pause_ms = some_command(chance), chance.choice([0, 0, 0, 1, 40])
@@ -117,7 +117,7 @@ def test_very_many_keys_of_one_deadline_are_renewed_as_the_twins_do() -> None:
     for world in worlds:
         for number in range(30_000):
             world.run(b"SET", b"k%d" % (number % 12_000), number, b"EX", 5000 if number % 7 else 9000)
-        assert world.databases[0].expiry.far.crowded
+        assert world.databases[0].expiry.far.overflow
     assert state_of(worlds[0], b"k1") == state_of(worlds[1], b"k1")
     assert worlds[0].databases[0].expires == worlds[1].databases[0].expires
     assert deadlines_of(worlds[0]) == deadlines_of(worlds[1])

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvservice.keyspace.database import NO_EXPIRY_TIMES, NO_VALUES, Database
-from kvservice.keyspace.large_slots import CROWDED_MIN, SPARSE_MAX
+from kvservice.keyspace.large_slots import LARGE_SLOT_KEYS, SMALL_SLOT_KEYS
 from kvservice.keyspace.slots import SLOTS, slot_of
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
 from kvservice.state_machine.snapshot import SnapshotLoader, SnapshotWalk
@@ -28,7 +28,7 @@ def check(db: Database) -> None:
     key_bytes = sum(map(key_cost, values))
     assert db.bytes_used == key_bytes + sum(map(cost_of, values.values())) + EXPIRY_BYTES * len(deadlines)
     assert all(slot_of(key) == number for number, slot in enumerate(db.values) for key in slot)
-    for slot, crowded in db.crowded.items():
+    for slot, crowded in db.large_slots.items():
         held = [key for keys in crowded.lists.values() for key in keys]
         assert sorted(held) == sorted(db.values[slot])
         assert all(crc32(key) >> 16 == number for number, keys in crowded.lists.items() for key in keys)
@@ -59,44 +59,44 @@ def test_the_books_agree_after_any_commands(steps: list[tuple[str, int, int, int
 def test_the_index_of_a_crowded_slot_follows_its_keys(ours: InProcess) -> None:
     chance = random.Random(1)
     db = ours.databases[0]
-    for number in range(CROWDED_MIN):
+    for number in range(LARGE_SLOT_KEYS):
         db.set(b"{tag}%d" % number, 1)
-    assert not db.crowded
+    assert not db.large_slots
     for _ in range(5_000):
         ours.run(chance.choice([b"SET", b"SET", b"APPEND"]), b"{tag}%d" % chance.randrange(9_000), b"1")
         ours.run(b"DEL", b"{tag}%d" % chance.randrange(9_000))
-    assert db.crowded
+    assert db.large_slots
     check(db)
     ours.say("SWAPDB 0 5")
     check(ours.databases[0])
     check(ours.databases[5])
     ours.say("SELECT 5")
-    for key in ours.databases[5].live_keys(slot_of(b"{tag}"))[SPARSE_MAX // 2 :]:
+    for key in ours.databases[5].live_keys(slot_of(b"{tag}"))[SMALL_SLOT_KEYS // 2 :]:
         ours.run(b"DEL", key)
-    assert not ours.databases[5].crowded
+    assert not ours.databases[5].large_slots
     check(ours.databases[5])
 
 
 def test_a_slot_that_is_crowded_no_more_but_not_sparse_keeps_its_index_whole(ours: InProcess) -> None:
-    for number in range(CROWDED_MIN + 1):
+    for number in range(LARGE_SLOT_KEYS + 1):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
-    for number in range(CROWDED_MIN // 2):
+    for number in range(LARGE_SLOT_KEYS // 2):
         ours.run(b"DEL", b"{tag}%d" % number)
     for number in range(100):
         ours.run(b"SET", b"{tag}%d" % number, b"1")
-    assert ours.databases[0].crowded
+    assert ours.databases[0].large_slots
     check(ours.databases[0])
     assert ours.run(b"DEL", b"{tag}7") == 1
 
 
 def test_a_loaded_slot_of_very_many_keys_is_crowded_too(ours: InProcess) -> None:
-    for number in range(3 * CROWDED_MIN):
+    for number in range(3 * LARGE_SLOT_KEYS):
         ours.databases[0].set(b"{tag}%d" % number, 1)
     walk, node = SnapshotWalk(ours.databases), InProcess()
     loader = SnapshotLoader(node.databases, RequestIdTable(), StateTables())
     while (chunk := walk.next_slice(1_000)) is not None:
         loader.load(chunk)
-    assert node.databases[0].crowded
+    assert node.databases[0].large_slots
     check(node.databases[0])
     node.say("FLUSHALL")
     check(node.databases[0])

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.expiry_index import CHUNK_KEYS_MAX, FAR_BITS, NEAR_BITS, ExpiryIndex, Rim
+from kvservice.keyspace.expiry_index import CHUNK_KEYS_MAX, FAR_BITS, NEAR_BITS, ExpiryIndex, Wheel
 from tests.harness.inprocess import START_MS, InProcess
 from tests.harness.work import steps_of
 
@@ -35,9 +35,9 @@ def stored(index: ExpiryIndex) -> int:
     return sum(map(len, chunks_of(index.near) + chunks_of(index.far)))
 
 
-def chunks_of(rim: Rim) -> list[dict[bytes, int]]:
+def chunks_of(rim: Wheel) -> list[dict[bytes, int]]:
     """Return the dicts in which a rim holds its keys."""
-    return [*rim.buckets.values(), *(chunk for pieces in rim.crowded.values() for chunk in pieces.values())]
+    return [*rim.buckets.values(), *(chunk for pieces in rim.overflow.values() for chunk in pieces.values())]
 
 
 def test_a_key_is_due_within_a_bucket_of_its_deadline_and_never_before() -> None:
@@ -110,8 +110,8 @@ def test_a_bucket_of_very_many_keys_is_kept_in_pieces() -> None:
         index.discard(name, START_MS)
     assert sorted(key for _, key in drain(index, START_MS + NEAR_MS, 77)) == sorted(names[1::2])
     assert stored(index) == 0
-    assert not index.near.crowded
-    assert not index.far.crowded
+    assert not index.near.overflow
+    assert not index.far.overflow
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -124,7 +124,7 @@ def test_discarding_every_key_of_a_large_bucket_leaves_nothing(order: int) -> No
         index.discard(name, START_MS)
     assert stored(index) == 0
     assert not index.far.buckets
-    assert not index.far.crowded
+    assert not index.far.overflow
     assert index.next_expiry_ms() is None
 
 

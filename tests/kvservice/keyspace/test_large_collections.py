@@ -43,7 +43,7 @@ def made(value_class: type[Collection], count: int, text: bytes = b"text") -> Co
         items = [(name, float(count - number)) for number, name in enumerate(names)]
     value = value_class()
     value.extend(items)
-    value.form = 1
+    value.encoding = 1
     return value
 
 
@@ -207,7 +207,7 @@ def test_states_are_compared_by_what_collections_hold() -> None:
     assert all(have_same(ours, same, slot, 0) for slot in range(SLOTS))
     other.get(b"{t}smallSet").put(b"one more")  # type: ignore[union-attr,call-arg]
     assert not have_same(ours, other, slot_of(b"{t}"), 0)
-    same.get(b"{t}smallList").form = 0  # type: ignore[union-attr]
+    same.get(b"{t}smallList").encoding = 0  # type: ignore[union-attr]
     assert not have_same(ours, same, slot_of(b"{t}"), 0)
 
 

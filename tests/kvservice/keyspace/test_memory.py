@@ -38,7 +38,7 @@ def test_used_bytes_follow_writes_at_once_and_dicts_shard_by_shard(ours: InProce
     ours.run(b"SET", b"a", bytes(1000))
     assert meter.used_bytes == 48 + 1040
     for _ in range(16):
-        meter.refresh_shard()
+        meter.refresh_range()
     full = meter.used_bytes
     assert 130_000 < full < 140_000  # a list of 16,384 slots, and the dict of the only one that has a key
     meter.refresh()
@@ -59,7 +59,7 @@ def test_dicts_are_measured_in_time_although_the_number_of_keys_is_the_same(ours
         ours.run(b"DEL", b"{few}%d" % number)
         ours.run(b"SET", b"%d" % number, b"1")
     for _ in range(16 * ROUNDS_UNSEEN):
-        meter.refresh_shard()
+        meter.refresh_range()
     spread = meter.overhead_bytes
     meter.refresh()
     assert meter.overhead_bytes == spread > 1.5 * few

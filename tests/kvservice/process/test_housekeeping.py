@@ -10,7 +10,7 @@ import pytest
 
 from kvservice.gateway.listener import Listener
 from kvservice.keyspace.memory import ROUNDS_UNSEEN
-from kvservice.keyspace.slots import SHARDS
+from kvservice.keyspace.slots import SLOT_RANGES
 from kvservice.process.housekeeping import EXPIRE_KEYS, REST_SECONDS, SETTLED_TICKS, TICK_SECONDS, Housekeeping
 from persistence.wal_stats import WalStats
 from replication.core.messages import EntryKind
@@ -280,14 +280,14 @@ def test_a_node_does_not_rest_while_something_goes_on(ticker: Ticker, reason: st
 
 def test_memory_is_measured_as_often_as_ever_until_every_shard_is_known(ticker: Ticker) -> None:
     measured: list[int] = []
-    ticker.bench.machine.memory.refresh_shard = lambda: measured.append(1)  # type: ignore[method-assign]
+    ticker.bench.machine.memory.refresh_range = lambda: measured.append(1)  # type: ignore[method-assign]
     for _ in range(SETTLED_TICKS):
         ticker.tick()
     assert len(measured) == SETTLED_TICKS
     for _ in range(20):
         ticker.loop.now_s += REST_SECONDS - TICK_SECONDS
         ticker.tick(1000)
-    assert len(measured) == SHARDS * ROUNDS_UNSEEN
+    assert len(measured) == SLOT_RANGES * ROUNDS_UNSEEN
 
 
 def test_keys_that_take_long_to_remove_go_fewer_at_a_time(ticker: Ticker, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -91,9 +91,9 @@ def some_commands(chance: random.Random) -> list[list[bytes]]:
 @pytest.fixture
 def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a slot of a few dozen keys be a crowded one, and a reading end within slots."""
-    monkeypatch.setattr(large_slots, "CROWDED_MIN", 30)
-    monkeypatch.setattr(database, "CROWDED_MIN", 30)
-    monkeypatch.setattr(database, "SPARSE_MAX", 10)
+    monkeypatch.setattr(large_slots, "LARGE_SLOT_KEYS", 30)
+    monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 30)
+    monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 10)
     monkeypatch.setattr(digest, "ROTATION_KEYS", 7)
     monkeypatch.setattr(digest, "ROTATION_SLOTS", SLOTS)
     monkeypatch.setattr(digest, "ROTATION_ENTRIES", 3)

@@ -53,7 +53,7 @@ def some_text(chance: random.Random) -> bytes:
 
 
 def accounts(db: Database) -> tuple[object, ...]:
-    return db.key_count, db.bytes_used, db.expiry_count, sorted(db.crowded), db.expires
+    return db.key_count, db.bytes_used, db.expiry_count, sorted(db.large_slots), db.expires
 
 
 def has_same_values(ours: Database, theirs: Database) -> bool:
@@ -90,7 +90,7 @@ def test_random_sets_leave_the_state_and_the_accounts_of_the_twin(seed: int, way
         if turn % 3 == 0:
             assert ours.saver.kept == twin.saver.kept
     assert has_same_values(ours, twin)
-    assert len(ours.crowded) == 1
+    assert len(ours.large_slots) == 1
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -18,7 +18,7 @@ from kvservice.protocol.reply import ErrorReply
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
 from kvservice.state_machine.tables.leases import LeaseTable
-from kvservice.state_machine.tables.registry import FORMS, FeatureLevel
+from kvservice.state_machine.tables.registry import TABLE_FORMATS, FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
 from tests.kvservice.state_machine.log_entries import LOGGED, Entries, words
 from tests.kvservice.state_machine.snapshot_copies import loaded_from
@@ -53,7 +53,7 @@ class Observed:
                 replies += machine.execute(db, [TABLE.spec_for(command)], [command])
         machine.end_entry()
         told, self.told[:] = [*self.told], []
-        tables = {form.name: [*machine.tables.of(table).records()] for table, form in FORMS.items()}
+        tables = {form.name: [*machine.tables.of(table).records()] for table, form in TABLE_FORMATS.items()}
         return replies, {
             "replies": encode_resp3(replies),
             "told": told,
@@ -99,7 +99,7 @@ def compared(seed):
         specs = [TABLE.spec_for(command) for command in commands if command[0] != b"SELECT"]
         used.update(spec.name for spec, reply in zip(specs, replies, strict=True) if not isinstance(reply, ErrorReply))
         used.update(
-            table for table, form in FORMS.items() if before.get(form.name, []) not in ([], expected[form.name])
+            table for table, form in TABLE_FORMATS.items() if before.get(form.name, []) not in ([], expected[form.name])
         )
         before = expected
     return used
@@ -112,7 +112,9 @@ def test_a_loaded_machine_goes_on_as_the_one_that_kept_running(seed):
 
 def test_every_table_and_every_command_of_the_log_is_compared():
     used = sum(map(compared, SEEDS), Counter())
-    assert {form.name for table, form in FORMS.items() if not used[table] and table is not FeatureLevel} == set()
+    assert {
+        form.name for table, form in TABLE_FORMATS.items() if not used[table] and table is not FeatureLevel
+    } == set()
     assert [name for name in LOGGED if not used[name]] == []
 
 

@@ -263,12 +263,12 @@ def test_copies_keep_the_form_and_the_cost(name: str) -> None:
         ours = getattr(module, name)()
         empty = ours.cost
         ours.extend(some_items(name, 500))
-        ours.form = 1
+        ours.encoding = 1
         copy = ours.copy()
-        assert copy.form == 1
+        assert copy.encoding == 1
         assert copy.cost == ours.cost > empty + 500
-        copy.form = 0
-        assert ours.form == 1
+        copy.encoding = 0
+        assert ours.encoding == 1
 
 
 def test_long_texts_are_let_go_with_the_last_collection_that_has_them() -> None:

@@ -206,7 +206,7 @@ def test_a_log_of_a_version_without_collections_means_what_it_meant(ours: InProc
 
 def filled(value: Collection, items: list[Any]) -> Collection:
     value.extend(items)
-    value.form = 2 if isinstance(value, Set) else 1
+    value.encoding = 2 if isinstance(value, Set) else 1
     return value
 
 

@@ -129,7 +129,7 @@ def test_a_walk_through_a_crowded_slot_meets_every_key_that_stays(ours: InProces
     stays = {name(number, True) for number in range(0, 9_000, 3)}
     for number in range(9_000):
         ours.run(b"SET", name(number, True), b"1")
-    assert ours.databases[0].crowded
+    assert ours.databases[0].large_slots
     for key in colliding_names():
         ours.run(b"SET", key.replace(b"{t}", b"{tag}"), b"1")
     cursor, found = b"0", set[bytes]()

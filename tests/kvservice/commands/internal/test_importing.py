@@ -89,7 +89,7 @@ def a_body(chance: random.Random, count: int) -> bytes:
 def shown(value: Any) -> object:
     """Return all that can be told of a value. Texts of items tell -0 from 0."""
     if type(value) in COLLECTIONS:
-        return type(value), repr(value.items()), value.form, value.cost, value.digest()
+        return type(value), repr(value.items()), value.encoding, value.cost, value.digest()
     return type(value), value
 
 
@@ -137,16 +137,16 @@ def a_record(chance: random.Random) -> bytes:
     name = chance.choice([b"k%d", b"{a}%d", b"{b}%d", b"%d", b"a key that is too long %d"]) % chance.randrange(40)
     body = chance.choice([a_body(chance, chance.randrange(4)), b"\0" + encoded_string(words(chance, 1)[0])])
     due_ms = chance.choice([-5, START_MS, START_MS + 1, START_MS + 500, START_MS + 10**7, HELD_SPAN_MS])
-    deadline = bytes((rdb_file.DEADLINE_MS,)) + due_ms.to_bytes(8, "little", signed=True)
+    deadline = bytes((rdb_file.EXPIRY_MS,)) + due_ms.to_bytes(8, "little", signed=True)
     return chance.choice([b"", deadline]) + body[:1] + encoded_string(name) + body[1:]
 
 
 def state_of(db: Database) -> object:
     values = {key: shown(value) for keys in filter(None, db.values) for key, value in keys.items()}
     deadlines = [keys for keys in db.expires if keys is not None]
-    rims = [(rim.buckets, rim.crowded, rim.numbers) for rim in (db.expiry.near, db.expiry.far)]
+    rims = [(rim.buckets, rim.overflow, rim.numbers) for rim in (db.expiry.near, db.expiry.far)]
     accounts = (db.changes, db.key_count, db.expiry_count, db.bytes_used)
-    return list(values.items()), repr(deadlines), repr(rims), accounts, sorted(db.crowded)
+    return list(values.items()), repr(deadlines), repr(rims), accounts, sorted(db.large_slots)
 
 
 class Saver:
@@ -178,8 +178,8 @@ def history(seed: int) -> list[object]:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(database, "SPARSE_MAX", 8)
-    monkeypatch.setattr(database, "CROWDED_MIN", 12)
+    monkeypatch.setattr(database, "SMALL_SLOT_KEYS", 8)
+    monkeypatch.setattr(database, "LARGE_SLOT_KEYS", 12)
     found = history(seed)
     with in_python():
         assert history(seed) == found
@@ -189,7 +189,7 @@ def test_both_leave_the_same_database(seed: int, monkeypatch: pytest.MonkeyPatch
 
 
 def test_new_keys_are_stored_without_a_python_call_for_each(ours: InProcess) -> None:
-    deadline = bytes((rdb_file.DEADLINE_MS,)) + (START_MS + 1000).to_bytes(8, "little")
+    deadline = bytes((rdb_file.EXPIRY_MS,)) + (START_MS + 1000).to_bytes(8, "little")
     fields = encoded_bytes(listpack_of([b"field", b"value"]))
     records = b"".join(
         deadline + b"\0" + encoded_string(b"s%d" % number) + b"\1v\x10" + encoded_string(b"h%d" % number) + fields
@@ -203,14 +203,14 @@ def test_new_keys_are_stored_without_a_python_call_for_each(ours: InProcess) -> 
 
 def test_a_key_whose_deadline_is_now_has_expired(ours: InProcess) -> None:
     records = b"".join(
-        bytes((rdb_file.DEADLINE_MS,)) + due_ms.to_bytes(8, "little") + b"\0\1" + name + b"\1v"
+        bytes((rdb_file.EXPIRY_MS,)) + due_ms.to_bytes(8, "little") + b"\0\1" + name + b"\1v"
         for name, due_ms in ((b"a", START_MS + 1), (b"b", START_MS), (b"c", START_MS + 1))
     )
     assert import_keys(ours.context, [KEYS, b"0", b"20", b"200", records]) == [1, []]
     assert ours.say("DBSIZE") == 2
 
 
-@pytest.mark.parametrize("listener", ["watches", "waits", "order"])
+@pytest.mark.parametrize("listener", ["watches", "blocked_clients", "order"])
 def test_whoever_listens_is_told_of_every_key(ours: InProcess, listener: str) -> None:
     told: Counter[bytes] = Counter()
 

@@ -43,7 +43,7 @@ def through_lua(reply: Reply) -> Reply:
 def contents(bench: Bench) -> list[object]:
     """Return the keys of all databases with their values, whose own comparison tells two collections apart."""
     return [
-        (key, (value.form, value.items()) if isinstance(value, Collection) else value)
+        (key, (value.encoding, value.items()) if isinstance(value, Collection) else value)
         for db in bench.machine.databases
         for key, value in db.items()
     ]

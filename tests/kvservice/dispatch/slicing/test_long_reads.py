@@ -144,7 +144,7 @@ def test_keys_of_a_long_read_count_as_used(monkeypatch: pytest.MonkeyPatch) -> N
 def test_others_are_served_while_a_large_hash_is_dumped(bench: Bench) -> None:
     fields = Hash()
     fields.extend([(b"%d" % number, b"v") for number in range(COUNT)])
-    fields.form = 1
+    fields.encoding = 1
     bench.machine.databases[0].set(b"hash", fields)
     one, other = bench.peer(), bench.peer()
     payload = dumped(fields, EncodingLimits({}))

@@ -19,7 +19,7 @@ from kvservice.snapshots.taking import meta_of
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.snapshot import CHUNK_BYTES, SnapshotDataDamaged, SnapshotWalk
 from kvservice.state_machine.tables import registry
-from kvservice.state_machine.tables.registry import FeatureLevel, Form, register
+from kvservice.state_machine.tables.registry import FeatureLevel, TableFormat, register
 from persistence.errors import DataDirIncompatible
 from persistence.snapshot import SnapshotWriter
 from replication.feature_level import NEWEST_LEVEL
@@ -52,10 +52,10 @@ class Notes:
 
 @pytest.fixture(autouse=True)
 def _notes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registry, "FORMS", dict(registry.FORMS))
+    monkeypatch.setattr(registry, "TABLE_FORMATS", dict(registry.TABLE_FORMATS))
     monkeypatch.setattr(registry, "CLASSES_BY_CODE", dict(registry.CLASSES_BY_CODE))
     monkeypatch.setattr("kvservice.state_machine.snapshot.CLASSES_BY_CODE", registry.CLASSES_BY_CODE)
-    register(Notes, Form("notes", CODE, level=2))
+    register(Notes, TableFormat("notes", CODE, level=2))
 
 
 def machine_with(*lines: str, notes: int = 0) -> Machine:
