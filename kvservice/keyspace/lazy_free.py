@@ -74,7 +74,7 @@ def reset_freed_count(db: Database) -> None:
     db.flushed_keys = waiting_keys([db])
 
 
-def has_waste(db: Database) -> bool:
+def has_pending_frees(db: Database) -> bool:
     """Return whether a database has anything waiting for lazy free."""
     return bool(db.retired or db.dropped)
 
@@ -85,9 +85,9 @@ def free_slice(databases: Sequence[Database], budget_keys: int, kept: LongValues
     If ``kept`` is given, the long strings go there, to be freed later in address order.
     """
     for db in databases:
-        while has_waste(db) and budget_keys > 0:
+        while has_pending_frees(db) and budget_keys > 0:
             budget_keys = _free_dropped(db, budget_keys) if db.dropped else _free_flushed(db, budget_keys, kept)
-    return any(map(has_waste, databases))
+    return any(map(has_pending_frees, databases))
 
 
 def _free_dropped(db: Database, budget: int) -> int:

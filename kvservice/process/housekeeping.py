@@ -182,7 +182,7 @@ class Housekeeping:
         started_ns = perf_counter_ns()
         spent_ns = 0
         while True:
-            until_ms = machine.notifications.removed_alone_until_ms
+            until_ms = machine.notifications.local_expiry_until_ms
             removed, has_more = expire_slice(machine.databases, until_ms, self._expire_keys)
             replica.stats.expired_keys += removed + machine.notifications.take_expired()
             before_ns, spent_ns = spent_ns, perf_counter_ns() - started_ns

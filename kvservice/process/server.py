@@ -38,7 +38,7 @@ from kvservice.gateway.listener import Listener
 from kvservice.health.metrics import VitalsMetrics
 from kvservice.health.monitor import Vitals
 from kvservice.keyspace.database import TooFewDatabases
-from kvservice.keyspace.lazy_free import LongValues, free_slice, has_waste
+from kvservice.keyspace.lazy_free import LongValues, free_slice, has_pending_frees
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.commands.registry import TABLE
 from kvservice.observability import allocator
@@ -275,13 +275,13 @@ class Server:
         self.replica.runner.long_reads.orders.tidy(self.replica.runner.wall_clock_ms())
 
     def _begin_lazy_free(self) -> None:
-        if not self._is_freeing and any(map(has_waste, self.machine.databases)):
+        if not self._is_freeing and any(map(has_pending_frees, self.machine.databases)):
             self._is_freeing = True
             self._lazy_free()
 
     def _lazy_free(self) -> None:
         """Lazily free dropped data, one slice per turn, and return its memory to the system."""
-        retired = list(filter(has_waste, self.machine.databases))
+        retired = list(filter(has_pending_frees, self.machine.databases))
         if retired:
             key_bytes = max(each.retired_key_bytes for each in retired)
             free_slice(retired, min(LAZY_FREE_KEYS, LAZY_FREE_BYTES // (key_bytes + 1) + 1), self._freed_values)

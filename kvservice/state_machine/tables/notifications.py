@@ -190,7 +190,7 @@ class Notifications:
             self.happened(db, EXPIRED, b"expired", key)
 
     @property
-    def removed_alone_until_ms(self) -> int:
+    def local_expiry_until_ms(self) -> int:
         """Each node removes keys that expire up to this time on its own. Later keys are removed through the log."""
         return min(self._context.clock.stamp_ms, self.table.since_ms)
 

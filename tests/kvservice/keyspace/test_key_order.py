@@ -11,7 +11,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
 from kvservice.keyspace.key_order import PARTITION_KEYS, KeyOrder, OrderInMaking
-from kvservice.keyspace.lazy_free import free_slice, has_waste
+from kvservice.keyspace.lazy_free import free_slice, has_pending_frees
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
@@ -76,7 +76,7 @@ def test_it_is_that_of_sorted_after_any_commands(seed: int) -> None:
                 check(db)
     while free_slice(machine.databases, 1_000):
         pass
-    assert not any(map(has_waste, machine.databases))
+    assert not any(map(has_pending_frees, machine.databases))
 
 
 @pytest.mark.parametrize("name", [b"{tag}%d", b"%d"])

@@ -73,9 +73,9 @@ def test_replicas_and_snapshots_have_the_same_clients_waiting(clients: Clients) 
 
 def test_nobody_waits_and_nothing_is_slower(clients: Clients) -> None:
     say(clients, "a> BLPOP q 0")
-    assert clients.bench.machine.databases[0].waits is not None
+    assert clients.bench.machine.databases[0].blocked_clients is not None
     say(clients, "d> RPUSH q 1")
-    assert clients.bench.machine.databases[0].waits is None
+    assert clients.bench.machine.databases[0].blocked_clients is None
     assert waits_of(clients.bench).bytes_used == 0
 
 
