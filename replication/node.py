@@ -162,7 +162,7 @@ class Node:
         """The newest incarnation (process start) seen of each peer. Bound: the members."""
         self._purged_before = 0
 
-    # -- life ----------------------------------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------------------------
 
     def start(self) -> None:
         """Announce the configuration. A sole voter campaigns at once, since it needs only its own disk."""
@@ -223,7 +223,7 @@ class Node:
         """Whether the driver itself needs every tick: to time out proposals, or to apply committed entries."""
         return self._proposals.are_displaced or self._log.committed != self._log.applied
 
-    # -- what it is at the moment --------------------------------------------------------------------------------------
+    # -- status --------------------------------------------------------------------------------------------------------
 
     @property
     def is_sole_voter(self) -> bool:
@@ -338,7 +338,7 @@ class Node:
         is_applied = self.applied_index == log.committed >= raft.term_start_index
         return self.is_leader and is_applied and self._restoring is None
 
-    # -- what clients want ---------------------------------------------------------------------------------------------
+    # -- proposals and reads -------------------------------------------------------------------------------------------
 
     def propose(self, kind: int, payload: bytes, batch: object, stamp_ms: int = 0) -> int:
         """Append an entry and start to make it durable; return its index. ``batch`` comes back with ``apply``.
@@ -421,7 +421,7 @@ class Node:
             self._storage.purge(before_index)
             self._log.compact(before_index - 1)
 
-    # -- what peers and ports bring ------------------------------------------------------------------------------------
+    # -- input from peers and the disk ---------------------------------------------------------------------------------
 
     def receive(self, sender: str, incarnation: int, messages: Iterable[Message]) -> None:
         """Handle a peer's messages in order. Messages from an earlier incarnation of the peer are dropped."""
@@ -501,7 +501,7 @@ class Node:
             self._late_tick = 0
             self._advance()
 
-    # -- the order -----------------------------------------------------------------------------------------------------
+    # -- the driver loop -----------------------------------------------------------------------------------------------
 
     def _advance(self) -> None:
         """Run the steps of the module header until the core has no more work. A nested call only requests a repeat."""

@@ -301,7 +301,7 @@ class PeerServicer:
         except Unproven as error:
             await self._refuse_unproven(context, printable_name(request.name), error)
 
-    # -- what all calls begin with -------------------------------------------------------------------------------------
+    # -- authentication ------------------------------------------------------------------------------------------------
 
     async def _require_proof(self, context: RawContext) -> None:
         """Abort the call unless the caller proves that it knows the cluster secret, and send this node's proof."""
@@ -318,7 +318,7 @@ class PeerServicer:
         self._on_refused(name, context.peer(), str(error))
         await context.abort(grpc.StatusCode.UNAUTHENTICATED, f"{self._identity.name} refuses {name}: {error}")
 
-    # -- what all streams begin with -----------------------------------------------------------------------------------
+    # -- accepting a stream --------------------------------------------------------------------------------------------
 
     async def _begin_stream(self, context: RawContext) -> tuple[Attached, bytes]:
         """Return the handlers and a stream's first request. Abort if it is unauthenticated or comes too early."""

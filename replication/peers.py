@@ -167,7 +167,7 @@ class Peers:
         if link is not None and link.in_return:
             self._end(peer)
 
-    # -- what is known -------------------------------------------------------------------------------------------------
+    # -- status --------------------------------------------------------------------------------------------------------
 
     @property
     def links(self) -> Mapping[str, PeerLink]:
@@ -302,7 +302,7 @@ class Peers:
     def _is_linked(self, peer: str) -> bool:
         return peer in self._links and self._links[peer].is_open
 
-    # -- inside --------------------------------------------------------------------------------------------------------
+    # -- links ---------------------------------------------------------------------------------------------------------
 
     async def stop(self) -> None:
         """End all links and transfers, after one last turn in which what waits is written."""

@@ -240,7 +240,7 @@ class RaftGroup:
         self._peers.take_repairs(receiver, repair.wants)
         self.repairs = Repairs(Comparison(replica, node, self._peers), repair)
 
-    # -- what it is ----------------------------------------------------------------------------------------------------
+    # -- status --------------------------------------------------------------------------------------------------------
 
     @property
     def is_stopped(self) -> bool:
@@ -378,7 +378,7 @@ class RaftGroup:
                 with suppress(ReplicationError, ValueError):
                     node.transfer(target)
             await asyncio.sleep(POLL_SECONDS)
-        while node.leader_id is None and self._loop.time() < deadline:  # noqa: ASYNC110 - the core tells by its state
+        while node.leader_id is None and self._loop.time() < deadline:  # noqa: ASYNC110 - the core has no event for this
             await asyncio.sleep(POLL_SECONDS)
         log.info(Event.LEADERSHIP_HANDED_OVER, leader=node.leader_id or "", term=node.term)
 

@@ -129,7 +129,7 @@ class PeerPlane:
         )
         self.hearing = PeerLiveness(self._has_stream)
 
-    # -- life ----------------------------------------------------------------------------------------------------------
+    # -- lifecycle -----------------------------------------------------------------------------------------------------
 
     async def start(self, ports: ClientPorts) -> None:
         """Bind the peer port and answer Introduce. ``ports`` are the bound client ports. Raises OSError."""
@@ -155,7 +155,7 @@ class PeerPlane:
 
     @property
     def bound_address(self) -> str:
-        """Where this plane listens."""
+        """The address of the peer port."""
         return self._server.address
 
     def newcomer(self, *, may_found: bool) -> Newcomer:
@@ -212,7 +212,7 @@ class PeerPlane:
             if receiver is not None:
                 await receiver.stop()
 
-    # -- what others ask -----------------------------------------------------------------------------------------------
+    # -- requests from peers -------------------------------------------------------------------------------------------
 
     def _introduce(self, request: raft_pb2.IntroduceRequest) -> raft_pb2.IntroduceResponse:
         identity, cluster_meta, node = self.identity, self._cluster_meta, self._node
@@ -295,7 +295,7 @@ class PeerPlane:
             self.peers.messages_sent,
         )
 
-    # -- where others are ----------------------------------------------------------------------------------------------
+    # -- links to peers ------------------------------------------------------------------------------------------------
 
     def reached(self) -> dict[str, str]:
         """Return the address of each member that has an open link, by name."""
@@ -306,7 +306,7 @@ class PeerPlane:
         link = self.peers.links.get(peer)
         return (link is not None and link.is_open) or self.servicer.has_stream_from(peer)
 
-    # -- what this node asks -------------------------------------------------------------------------------------------
+    # -- requests to peers ---------------------------------------------------------------------------------------------
 
     async def is_removed(self) -> bool:
         """Ask the other members whether this node was removed. A removed node is sent nothing, so it has to ask."""
@@ -326,7 +326,7 @@ class PeerPlane:
                 return True
         return False
 
-    # -- what happens --------------------------------------------------------------------------------------------------
+    # -- events --------------------------------------------------------------------------------------------------------
 
     def _greeted(self, introduction: Introduction) -> None:
         self._refused.pop(introduction.name, None)

@@ -7,7 +7,7 @@ Layout:
     diverged/<n>/    the snapshots that the node had before its repair number n; never deleted here
 
 Order of an installation: the record names the new snapshot → the old ones are moved away → the new one is moved in →
-the record names it no more. A start that finds the name does the rest before it reads any snapshot.
+the name is removed from the record. A start that finds the name finishes these steps before it reads any snapshot.
 
 Guarantees: after a crash at any point the node starts from its old snapshots or from the new one, never from a mixture.
 The log is not touched. A record that cannot be read counts as that of a contained node.

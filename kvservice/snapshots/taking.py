@@ -169,7 +169,7 @@ class Snapshots:
     async def save_and_wait(self) -> None:
         """Take a snapshot now, after the running one if there is one; for a clean stop."""
         await self._until_idle()
-        while self._machine.is_paused:  # noqa: ASYNC110 - the end of an entry is told to its node alone
+        while self._machine.is_paused:  # noqa: ASYNC110 - there is no event for the end of an entry
             await asyncio.sleep(PAUSE_SECONDS)
         if self.changes_since_last and not self.is_suspended:
             self._start()

@@ -140,7 +140,7 @@ def has_active_majority(raft: RaftState) -> bool:
     return is_granted(raft.configuration.voters, active, raft.configuration.outgoing)
 
 
-# -- answers of peers --------------------------------------------------------------------------------------------------
+# -- replies of peers --------------------------------------------------------------------------------------------------
 
 
 def append_reply(raft: RaftState, sender: str, message: AppendReply) -> None:
@@ -277,7 +277,7 @@ def resume_lost_peers(raft: RaftState) -> None:
             progress.lost_round = raft.reads.round
 
 
-# -- handing over ------------------------------------------------------------------------------------------------------
+# -- stepping down and changing members --------------------------------------------------------------------------------
 
 
 def maybe_hand_over(raft: RaftState) -> None:

@@ -93,7 +93,7 @@ class RaftLog:
         self.retain_bytes = 0
         """The limit of ``applied_bytes``; 0 if there is no peer to keep entries for."""
 
-    # -- what it holds ------------------------------------------------------------------------------------------------
+    # -- queries -------------------------------------------------------------------------------------------------------
 
     def term_of(self, index: int) -> int | None:
         """Return the term of the entry at ``index``, or None before the base and after the end."""
@@ -155,7 +155,7 @@ class RaftLog:
         """Whether a committed membership change is not applied."""
         return bool(self.configuration_indexes) and self.configuration_indexes[0] <= self.committed
 
-    # -- growing ------------------------------------------------------------------------------------------------------
+    # -- appending and truncating --------------------------------------------------------------------------------------
 
     def append(self, entry: Entry) -> None:
         """Add an entry at the end."""
@@ -205,7 +205,7 @@ class RaftLog:
         RaftLog.__init__(self, last_index, last_term, last_index)
         self.retain_bytes = retain_bytes
 
-    # -- to the disk, and to the state machine ------------------------------------------------------------------------
+    # -- to the disk, and to the state machine -------------------------------------------------------------------------
 
     def take_unpersisted(self) -> list[Entry]:
         """Return the entries that the driver has not yet been given, and remember that it has."""

@@ -119,7 +119,7 @@ class Raft(RaftState):
         super().__init__(name, settings, hard_state, configuration, log, random_below)
         self.use_configuration(configuration)
 
-    # -- what it is ---------------------------------------------------------------------------------------------------
+    # -- status --------------------------------------------------------------------------------------------------------
 
     @property
     def is_learner(self) -> bool:
@@ -139,7 +139,7 @@ class Raft(RaftState):
         tick = self.reads.lease_tick
         return tick >= 0 and self.ticks - tick < self.settings.election_ticks_min * LEASE_EIGHTHS // 8
 
-    # -- what comes in ------------------------------------------------------------------------------------------------
+    # -- inputs --------------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
         """Let one tick of 10 ms pass."""
@@ -348,7 +348,7 @@ class Raft(RaftState):
         else:
             follower.maybe_end_quarantine(self)
 
-    # -- what goes out ------------------------------------------------------------------------------------------------
+    # -- outputs -------------------------------------------------------------------------------------------------------
 
     def ready(self) -> Ready | None:
         """Return the work there is now, or None if there is nothing."""
@@ -410,7 +410,7 @@ class Raft(RaftState):
         if entry.kind == EntryKind.CONFIGURATION:
             self._apply_configuration(entry)
 
-    # -- membership ---------------------------------------------------------------------------------------------------
+    # -- membership ----------------------------------------------------------------------------------------------------
 
     def use_configuration(self, configuration: Configuration) -> None:
         """Let ``configuration`` take effect, including on a leader's replication state."""
