@@ -75,7 +75,7 @@ def reap(machine: Machine, holds: Holds) -> None:
 def send(machine: Machine, line: str) -> None:
     """Run a command."""
     args = line.encode().split()
-    [reply] = machine.execute_alike(0, TABLE.spec_for(args), [args])
+    [reply] = machine.execute(0, TABLE.spec_for(args), [args])
     assert not isinstance(reply, ErrorReply), reply
 
 

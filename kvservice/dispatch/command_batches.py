@@ -1,8 +1,8 @@
-"""Runs groups: the plain commands that the gateway's front gathered of many callers (dispatch/batch, gateway/front).
+"""Runs a ``CommandBatch``: short commands of many clients, collected by the compiled front end (gateway/front).
 
-Guarantees: a group does what its commands would do one after the other. What turns out not to be plain is done in its
-place by the commands' own functions, and so are the caller's commands behind it.
-Leaves to the caller: when a group runs, and letting the callers go on that are returned.
+Guarantees: a batch has the same effect as its commands run one after the other. A command that turns out not to fit the
+fast path runs in its place through ``Machine.call``, and so do the later commands of that client.
+Leaves to the caller: when a batch runs, and releasing the clients that are returned.
 """
 
 from __future__ import annotations
@@ -12,85 +12,98 @@ from time import perf_counter_ns
 from typing import Final
 
 from kvservice.dispatch.batch import CommandBatch
+from kvservice.dispatch.command_meter import CommandMeter
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
 from kvservice.observability.stats import Stats
 from kvservice.protocol.encoding import decode_commands
+from kvservice.protocol.reply import Reply
 from kvservice.protocol.session import Session
-from kvservice.protocol.table import Args, CommandSpec
+from kvservice.protocol.table import CommandSpec
+from kvservice.state_machine.call_modes import SLICED
 from kvservice.state_machine.machine import Machine
 
 NAMES: Final = (b"GET", b"SET", b"MGET", b"PING")
-"""What runs without a call of the command's own function."""
+"""The commands that compiled code runs without calling their Python function."""
 NAME_BYTES_MAX: Final = 16
 
 
 class CommandBatchRunner:
-    """The groups of one node."""
+    """Runs the command batches of one node."""
 
     def __init__(
         self,
         machine: Machine,
         stats: Stats,
         wall_clock_ms: Callable[[], int],
-        count_failures: Callable[[], None],
+        meter: CommandMeter,
         long_replies: LongReplies,
         long_entries: LongEntries,
     ) -> None:
         self.read_again: Callable[[Session, bytes], None] = _unexpected
-        """Takes reads, in RESP, that have to wait for an entry that moves time."""
+        """Takes reads, in RESP, that the fast path has left, for example because they need a newer log timestamp."""
         self._machine = machine
         self._stats = stats
         self._wall_clock_ms = wall_clock_ms
-        self._count_failures = count_failures
+        self._meter = meter
         self._long_replies = long_replies
         self._long_entries = long_entries
         by_name = machine.table.by_name
         self.specs = [by_name[name] for name in NAMES if name in by_name]
-        """What the front may gather, or answer; those of ``NAMES`` come first."""
-        self.specs += [spec for spec in machine.table.specs if _may_be_gathered(spec) and spec not in self.specs]
+        """The commands that the front end may batch or answer; those of ``NAMES`` come first."""
+        self.specs += [spec for spec in machine.table.specs if _may_be_batched(spec) and spec not in self.specs]
 
-    def apply(self, group: CommandBatch) -> list[Session]:
-        """Run a group of the entry that is being applied; return the callers that were held and may go on. Hot."""
+    def apply(self, batch: CommandBatch) -> list[Session]:
+        """Run a batch of the entry that is being applied; return the held clients that can be released. Hot."""
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
         released: list[Session] = []
-        while not group.has_run:
+        while not batch.has_run:
             started_ns = perf_counter_ns()
-            self._long_entries.is_in_group = True
-            rest, counted = group.run(machine.databases[0], stamp_ms, stamp_ms, self._wall_clock_ms())
-            self._long_entries.is_in_group = False
+            self._long_entries.is_in_batch = True
+            rest, counted = batch.run(machine.databases[0], stamp_ms, stamp_ms, self._wall_clock_ms())
+            self._long_entries.is_in_batch = False
             for session, text in rest:
-                # The commands may pause, and what their caller sends meanwhile has to stay behind them.
+                # The commands may pause, and whatever the client sends meanwhile must run after them.
                 session.pending += 1
                 counted.append(session)
-                commands: list[Args] = list(decode_commands(text))
-                specs = [machine.table.by_name[args[0].upper()] for args in commands]
-                machine.replies.renew()
-                replies = self._long_replies.execute_mixed(session, specs, commands)
-                if self._long_entries.is_long:
-                    encode_ahead(session, replies)
-                session.deliver(replies)
-            if group.answers:
-                machine.digests.answered(group.answers)
-            self._count_group(group, started_ns)
+                self._run_in_python(session, text)
+            if batch.answers:
+                machine.digests.answered(batch.answers)
+            self._count_batch(batch, started_ns)
             released += self._settle(counted)
         return released
 
-    def read(self, group: CommandBatch) -> list[Session]:
-        """Run a group of reads whose round has ended; return the callers that were held and may go on. Hot."""
+    def _run_in_python(self, session: Session, text: bytes) -> None:
+        """Run and answer the commands, given in RESP, that the fast path has left. The batch counts them."""
+        machine = self._machine
+        machine.replies.renew()
+        replies: list[Reply] = []
+        for args in decode_commands(text):
+            spec = machine.table.by_name[args[0].upper()]
+            if spec.start is None:
+                replies += machine.execute(0, spec, [args])
+            else:
+                replies += machine.call(machine.select(0), spec, [args], SLICED)
+                self._long_replies.expect_among(session, spec, [args], replies[-1:])
+        if self._long_entries.is_long:
+            encode_ahead(session, replies)
+        session.deliver(replies)
+
+    def read(self, batch: CommandBatch) -> list[Session]:
+        """Run a batch of reads after its ReadIndex round; return the held clients that can be released. Hot."""
         clock = self._machine.clock
         started_ns = perf_counter_ns()
         clock.now_ms = now_ms = max(self._wall_clock_ms(), clock.stamp_ms)
-        rest, counted = group.run(self._machine.databases[0], now_ms, clock.stamp_ms, now_ms)
-        self._count_group(group, started_ns)
+        rest, counted = batch.run(self._machine.databases[0], now_ms, clock.stamp_ms, now_ms)
+        self._count_batch(batch, started_ns)
         released = self._settle(counted)
         for session, text in rest:
             self.read_again(session, text)
         return released
 
     def _settle(self, counted: list[Session]) -> list[Session]:
-        """Let callers who counted a group as pending know of its end; return those who may go on."""
+        """End the batch for the clients that counted it as pending; return those that can be released."""
         released: list[Session] = []
         for session in counted:
             session.pending -= 1
@@ -99,22 +112,22 @@ class CommandBatchRunner:
                 released.append(session)
         return released
 
-    def _count_group(self, group: CommandBatch, started_ns: int) -> None:
+    def _count_batch(self, batch: CommandBatch, started_ns: int) -> None:
         now_ns = perf_counter_ns()
-        latency_us = (now_ns - group.arrived_ns) // 1000
-        self.count(group.counts, now_ns - started_ns, latency_us)
+        latency_us = (now_ns - batch.arrived_ns) // 1000
+        self.count(batch.counts, now_ns - started_ns, latency_us)
 
     def count(self, counts: list[tuple[int, int]], spent_ns: int, latency_us: int) -> None:
-        """Count commands that ran together, by the numbers of their rows; hot."""
+        """Count commands that ran together, given as (position in ``specs``, count); hot."""
         if self._machine.failures:
-            self._count_failures()
+            self._meter.count_failures()
         together = sum([count for _number, count in counts])
         for number, count in counts:
             self._stats.ran(self.specs[number], count, spent_ns * count // together, latency_us)
 
 
-def _may_be_gathered(spec: CommandSpec) -> bool:
-    """Tell whether a command is short, says its keys by position, and needs no look before it runs."""
+def _may_be_batched(spec: CommandSpec) -> bool:
+    """Return whether a command is short, has its keys at fixed positions, and needs no admission check of its own."""
     if spec.always_batched:
         # XREADGROUP: without BLOCK, which the front checks, it is short. The reply of XREAD may be too large.
         return True
@@ -124,5 +137,4 @@ def _may_be_gathered(spec: CommandSpec) -> bool:
 
 
 def _unexpected(_session: Session, _text: bytes) -> None:
-    """Stand in for a front that is not there."""
     raise AssertionError("there is no front")

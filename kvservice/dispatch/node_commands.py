@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from time import perf_counter_ns
-from typing import cast
 
 from kvservice.dispatch.clients.monitors import Monitors
 from kvservice.dispatch.clients.multi import MixedTransaction
@@ -21,13 +19,12 @@ from kvservice.dispatch.clients.wait_replicas import Answer, IsEnough, ReplicaWa
 from kvservice.dispatch.clients.watch import ClientWatches
 from kvservice.dispatch.replica import Replica
 from kvservice.dispatch.scripts.host import ScriptHost
-from kvservice.errors import RedanError, Unblocked
+from kvservice.errors import Unblocked
 from kvservice.node.ports import ServerCall, ServicePort
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec
-from kvservice.state_machine.defects import InternalError
 
 
 class NodeCall:
@@ -49,6 +46,7 @@ class NodeCommands:
         self, replica: Replica, watches: ClientWatches, pubsub: PubSub, monitors: Monitors, tracking: Tracking
     ) -> None:
         self._replica = replica
+        self._run = replica.runner.run_node_command
         self._watches = watches
         self._pubsub = pubsub
         self._monitors = monitors
@@ -67,31 +65,13 @@ class NodeCommands:
         """Run a node command or start a blocking command; return False if the session is now held or closed."""
         replica = self._replica
         call = NodeCall(self, replica.this_node, session)
-        reply = replica.blocked.wait(session, spec, args) if spec.is_data else self.run(call, spec, args, arrived_ns)
+        reply = replica.blocked.wait(session, spec, args) if spec.is_data else self._run(call, spec, args, arrived_ns)
         if isinstance(reply, Pending):
             session.held = True
             session.awaited = reply
             reply.then(lambda late: self._resolved(call, late))
             return False
         return self._answer(call, reply)
-
-    def run(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:
-        """Run a node command and count it. An exception becomes an error reply."""
-        started_ns = perf_counter_ns()
-        stats = self._replica.stats
-        reply: Reply | Pending
-        try:
-            reply = cast("Reply | Pending", spec.run(call, args))
-        except RedanError as error:
-            stats.failed(spec, error)
-            reply = ErrorReply(error)
-        except Exception as error:
-            self._replica.machine.on_defect(spec, error)
-            reply = ErrorReply(InternalError(f"internal error in '{spec.name}': {type(error).__name__}"))
-        ended_ns = perf_counter_ns()
-        stats.executed(spec, 1, ended_ns - started_ns)
-        stats.answered(spec, 1, (ended_ns - arrived_ns) // 1000)
-        return reply
 
     def _answer(self, call: ServerCall, reply: Reply) -> bool:
         call.session.deliver([reply])
@@ -134,7 +114,7 @@ class NodeCommands:
 
     def run_transaction(self, call: ServerCall) -> Pending:
         """Run a queued transaction that contains node commands."""
-        return MixedTransaction(call, self._watches, self._replica.client, self.run).begin()
+        return MixedTransaction(call, self._watches, self._replica.client, self._run).begin()
 
     def end_feeds(self, session: Session) -> None:
         """Stop all pushes to a session: Pub/Sub messages, MONITOR lines and invalidations."""

@@ -100,9 +100,9 @@ class Replica:
         self.router = router = Router(runner, self.forwarder, timers, self._leader_changed, self.admitted_writes.ended)
         status.on_leader_change.add(SentCalls(runner, self.forwarder).look_at_level)
         self.speculator = Speculator(
-            machine, call_later, lambda: router.is_forwarding, lambda: status.refusal is not None, self._release
+            machine, runner.scheduler, lambda: router.is_forwarding, lambda: status.refusal is not None, self._release
         )
-        self.dataset_walks = DatasetWalks(machine, call_later)
+        self.dataset_walks = DatasetWalks(machine, runner.scheduler)
 
         self.this_node = ThisNode(config, table, machine, stats, self.forwarder, lambda: self.pauses.count)
         self.this_node.on_config_changed.append(self._config_changed)
@@ -227,7 +227,7 @@ class Replica:
         self.router.scripts.busy_ms, self.router.scripts.limit_ms = config.busy_reply_threshold, config.script_time_max
         self.machine.overflow.bound_bytes = self.admitted_writes.overflow_bytes
         self.machine.replies.bytes_max = config.output_buffer_bytes_max
-        self.runner.watch(config.slowlog_log_slower_than, config.latency_monitor_threshold)
+        self.runner.meter.set_thresholds(config.slowlog_log_slower_than, config.latency_monitor_threshold)
 
     def _leader_changed(self) -> None:
         self._update_maxmemory()

@@ -1,8 +1,8 @@
-"""Runs calls on the machine and answers them: reads at once, committed entries through ``apply``.
+"""Runs calls on the state machine and delivers their replies: reads directly, committed entries through ``apply``.
 
-Guarantees: what comes in an order is answered in that order; what the calls cost is counted once a group.
-Leaves to the caller: admission (dispatch/admission), the order of a session's calls (dispatch/router) and that of the
-log (replication/node).
+Guarantees: replies are delivered in the order of the calls. Statistics are updated once per group of commands.
+Leaves to the caller: admission (dispatch/admission), the order of a session's calls (dispatch/router) and the order of
+the log (replication/node).
 """
 
 from __future__ import annotations
@@ -15,27 +15,27 @@ from time import perf_counter_ns, time_ns
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, Found, shared_out
 from kvservice.dispatch.command_batches import CommandBatchRunner
+from kvservice.dispatch.command_meter import CommandMeter
 from kvservice.dispatch.slicing.long_entries import LongEntries
 from kvservice.dispatch.slicing.long_reads import LongReads
 from kvservice.dispatch.slicing.long_replies import LongReplies, encode_ahead
+from kvservice.dispatch.slicing.scheduler import SliceScheduler
 from kvservice.errors import OutcomeUnknownError
+from kvservice.node.ports import ServerCall
 from kvservice.observability.stats import Stats
 from kvservice.protocol.long_reply import LongReply
-from kvservice.protocol.reply import ErrorReply, Reply
+from kvservice.protocol.reply import ErrorReply, Pending, Reply
 from kvservice.protocol.session import NO_LANE, Session
 from kvservice.protocol.table import Args, CommandSpec
+from kvservice.state_machine.call_modes import GROUP_ONLY, SLICED, TOP_LEVEL, Mode, Specs, Timing
 from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration, encode
 from replication.core.messages import Entry, EntryKind, InstallSnapshot
 from replication.errors import ReplicationError
 
-ONE_BY_ONE_BELOW_US = 1000
-"""Below this slow-log threshold every command is timed alone; else only those that are not quick."""
-NEVER_US = 1 << 60
-
 
 class Runner:
-    """The replicated state machine as the node sees it, with measuring and answering."""
+    """The state machine as the Raft node sees it. It also delivers replies and keeps statistics."""
 
     def __init__(
         self,
@@ -46,101 +46,87 @@ class Runner:
     ) -> None:
         self.machine, self.stats = machine, stats
         self._release = release
-        """Told a session that was held until its pending writes were answered."""
-        self._slow_us = self.watched_ns = 0
-        self._long = LongReplies(machine, self.settle, self._count_long, call_later)
-        self.long_entries = LongEntries(machine, call_later)
+        """Resumes a session that was held until its pending calls were answered."""
+        self.meter = CommandMeter(machine, stats)
+        self.scheduler = SliceScheduler(call_later)
+        self._long_replies = LongReplies(machine, self.settle, self._count_long, self.scheduler)
+        self.long_entries = LongEntries(machine, self.scheduler)
         self.applying: object | None = None
         """The batch of the entry that is being applied."""
         self.groups = CommandBatchRunner(
-            machine, stats, lambda: self.wall_clock_ms(), self._count_failures, self._long, self.long_entries
+            machine, stats, lambda: self.wall_clock_ms(), self.meter, self._long_replies, self.long_entries
         )
-        """Runs what the front gathered of many callers."""
-        self.long_reads = LongReads(machine, self.answer_long, self._note_use, call_later)
+        """Runs the command batches of the compiled front end."""
+        self.long_reads = LongReads(machine, self.answer_long, self._note_use, self.scheduler)
         self.touch: Callable[[Call], None] | None = None
-        """Told every call that ran, when an eviction policy needs to know what was used."""
+        """Called with every call that ran, if the eviction policy tracks key usage."""
         self.running: Call | None = None
-        """What changes keys now, where it is of one of this node's callers and ``needs_author``."""
+        """The running call, if it is from a client of this node. Reliable only with ``needs_author``."""
         self.needs_author = False
-        """Whether somebody wants to know who changes a key."""
+        """Whether client tracking needs to know which client changes a key."""
         self.is_stale = False
-        """Whether reads at once see the time of the last entry, and so wait for nothing: read_mode = stale."""
+        """Whether read_mode is stale: reads then use the last entry's timestamp, and never wait for a newer one."""
         self.wall_clock_ms: Callable[[], int] = lambda: time_ns() // 1_000_000
-        """What time it is for reads: the log's time, once there is a log (replication/log_time)."""
+        """The current time for reads; replaced by the log's clock once the log is open (replication/log_time)."""
         self.wait_for_time: Callable[[Call], None] = _unexpected
-        """Lets the rest of a call of reads wait for an entry that moves time."""
+        """Attaches the remaining reads of a call to the next entry, which advances the log's time."""
         self.on_refused: Callable[[Batch, ReplicationError], None] = _unexpected
         self.on_answered: Callable[[], None] = lambda: None
-        """Told when the callers of an entry or a round have their replies."""
+        """Called when the replies of an entry or a ReadIndex round have been delivered."""
         self.on_applied: Callable[[Batch], None] = lambda _batch: None
         self.on_read: Callable[[Batch], None] = lambda _batch: None
         self.on_leader: Callable[[str | None, bool, int], None] = lambda _leader, _is_leader, _term: None
         self.on_configuration: list[Callable[[Configuration], None]] = []
         self.on_restore: Callable[[InstallSnapshot], None] = _unexpected
         self.apply_other: Callable[[Entry], None] = self.replay
-        """Does the rest for an entry that this node did not propose (dispatch/forwarding/outcomes)."""
+        """Applies and ends an entry that this node did not propose (dispatch/forwarding/outcomes)."""
         self.on_write_answered: Callable[[Call | None], None] = lambda _call: None
-        """Told when a write that another node proposed is answered here, perhaps from this node's own state: a
-        forwarded call, or with None a wait that has ended (cluster/containment)."""
+        """Called when this node answers a write that another node proposed, perhaps from its own state. The argument
+        is the forwarded call, or None for a blocked client that was served (cluster/containment)."""
         self.on_skipped: Callable[[], None] = lambda: None
         self.follow: Callable[[Entry], None] | None = None
-        """Told every entry that is about to be applied, while somebody keeps a second keyspace (snapshots/reload)."""
-        self.watch(10_000, 0)
-
-    def watch(self, slow_us: int, latency_ms: int) -> None:
-        """Set from when on a command is slow: for the slow log (negative = never), the latency monitor (0 = never)."""
-        self._slow_us = slow_us if slow_us >= 0 else NEVER_US
-        self.watched_ns = min(self._slow_us, latency_ms * 1000 or NEVER_US) * 1000
+        """Called before each entry is applied, while a second keyspace is being kept up to date (snapshots/reload)."""
 
     @property
     def is_timing_each(self) -> bool:
-        """Whether every command runs alone: it is timed, or somebody is told which keys it did not find."""
-        return self._slow_us < ONE_BY_ONE_BELOW_US or self.machine.context.on_miss is not None
+        """Whether every command must run alone: for a low slow log threshold, or for key miss notifications."""
+        return self.meter.times_each or self.machine.context.on_miss is not None
 
     @property
     def _is_observed(self) -> bool:
-        """Whether single commands are watched: timed one by one, or noted for eviction."""
-        return self.touch is not None or self.is_timing_each or self.needs_author
+        """Whether calls must not be merged: eviction, client tracking or ``is_timing_each`` needs each one. Hot."""
+        on_miss = self.machine.context.on_miss
+        return self.touch is not None or self.needs_author or self.meter.times_each or on_miss is not None
 
     @property
     def stamp_ms(self) -> int:
-        """Stamp of the last applied entry in ms."""
+        """Timestamp of the last applied entry in ms."""
         return self.machine.clock.stamp_ms
 
     # -- reading ------------------------------------------------------------------------------------------------------
 
     def read_call(self, call: Call) -> list[Reply]:
-        """Run a call of reads on the applied state; fewer replies than commands if time has to move first."""
+        """Run a call of reads on the applied state; it stops at a read that needs a newer log timestamp."""
         self.machine.begin_read(self._time_for(call.session))
         return self._run(call)
 
     def _time_for(self, session: Session) -> int:
-        """Return the time that reads of a caller see at least; 0: that of the last entry, which asks for no other."""
+        """Return the earliest time that a client's reads see; 0 for stale reads, which use the last entry's time."""
         return 0 if (self.is_stale if session.is_stale is None else session.is_stale) else self.wall_clock_ms()
 
     def read_alike(self, session: Session, spec: CommandSpec, commands: list[Args], arrived_ns: int) -> list[Reply]:
-        """Do what ``read`` does for commands of one row and one length; hot."""
+        """Like ``read_call``, without creating a ``Call``, for commands of one name and length; hot."""
         count = len(commands)
         if self._is_observed or (count > 1 and not spec.is_quick):
             return self.read_call(Call(session, session.db, [spec] * count, commands, arrived_ns, spec))
-        machine = self.machine
-        machine.begin_read(0 if self.is_stale and session.is_stale is None else self.wall_clock_ms())
-        if spec.start is None:
-            replies = machine.execute_alike(session.db, spec, commands)
-        else:
-            replies = self._long.execute(session, session.db, spec, commands)
-        spent_ns = perf_counter_ns() - arrived_ns
-        self.stats.ran(spec, len(replies), spent_ns, spent_ns // 1000)
-        if spent_ns >= self.watched_ns:
-            self.note_slow(spec, commands[0], spent_ns // count // 1000, session)
-        if machine.failures:
-            self._count_failures()
-        return replies
+        self.machine.begin_read(0 if self.is_stale and session.is_stale is None else self.wall_clock_ms())
+        return self._execute(session.db, spec, commands, (session, arrived_ns, arrived_ns))
 
     def read(self, batch: object) -> None:
-        """Run calls of reads whose round has ended, and answer them."""
+        """Run and answer a batch of reads whose ReadIndex round has ended."""
         assert isinstance(batch, Batch)
         for call in [] if self._answer_together(batch) else batch.calls:
+            # Anything but a Call is a CommandBatch, which writes its replies to the connections itself.
             if type(call) is not Call:
                 for held in self.groups.read(call):  # type: ignore[arg-type]
                     self._release(held)
@@ -148,12 +134,13 @@ class Runner:
             session = call.session
             if session.lane != NO_LANE and self.begin_long(call):
                 continue
-            # Without a lane, an earlier read of the session waits for time, and this one stays behind it.
+            # NO_LANE means that an earlier read of the session waits for an entry, and this one must not overtake it.
             replies = self.read_call(call) if session.lane != NO_LANE else []
             answered = len(replies)
             if answered == len(call.commands):
                 self.answer(call, replies)
                 continue
+            # A read met a key whose expiry is not in the log yet, or is long. The rest runs with the next entry.
             if answered:
                 session.deliver(replies)
                 call = call._replace(specs=call.specs[answered:], commands=call.commands[answered:])
@@ -162,10 +149,10 @@ class Runner:
         self.on_read(batch)
 
     def read_ahead(self, batch: Batch) -> None:
-        """Run reads whose round is under way, if they can run as one; ``read`` answers and counts them.
+        """Run reads during their ReadIndex round, if they can run as one group; ``read`` answers and counts them.
 
-        Requires ``Node.may_read_ahead``. None of them runs if a caller waits for anything else as well: what it asked
-        before must not run after them.
+        Requires ``Node.may_read_ahead``. Nothing runs if one of the clients has another call pending, because that
+        earlier call would then run after these reads.
         """
         calls = batch.calls
         if batch.groups or not self._are_one_group(calls):
@@ -182,10 +169,11 @@ class Runner:
             context.hits, context.misses = hits, misses
 
     def _answer_together(self, batch: Batch) -> bool:
-        """Answer reads that have run as one, or can; tell whether it was done. Hot."""
+        """Answer a batch of reads that have already run, or can run as one group; return whether it was. Hot."""
         if batch.groups:
             return False
         calls = batch.calls
+        # Scripts that wrote nothing have their replies already, and only waited for the round.
         if batch.done is not None:
             for call, replies in zip(calls, batch.done, strict=True):
                 self.answer(call, replies)
@@ -204,24 +192,24 @@ class Runner:
         return True
 
     def _read_together(self, calls: list[Call]) -> Found | None:
-        """Run reads of a round that are one group; None, and nothing has happened, if one is not plain. Hot."""
+        """Run the reads of a round as one group; None, without any effect, if one does not fit the fast path. Hot."""
         machine = self.machine
         started_ns = perf_counter_ns()
         machine.begin_read(self.wall_clock_ms())
         commands = list(chain.from_iterable([call.commands for call in calls]))
-        replies = machine.read_group(calls[0].db, calls[0].specs[0], commands)
-        if replies is None:
+        replies = machine.call(machine.select(calls[0].db), calls[0].specs[0], commands, GROUP_ONLY)
+        if not replies:
             return None
         return Found(shared_out(calls, replies), len(replies), perf_counter_ns() - started_ns)
 
     def begin_long(self, call: Call) -> bool:
-        """Begin a read, counted as pending, that would take long; tell whether it is one."""
+        """Start a pending call in slices if it is a long read; return whether it is one."""
         return self.long_reads.begin(call, self._time_for(call.session))
 
     # -- applying -----------------------------------------------------------------------------------------------------
 
     def apply(self, entry: Entry, batch: object | None) -> bool:
-        """Apply a committed entry and answer those who wait for it; tell whether that goes on in later turns."""
+        """Apply a committed entry and answer its clients; return whether that continues in later turns."""
         if self.follow is not None:
             self.follow(entry)
         return self.long_entries.apply(partial(self._apply, entry, batch))
@@ -230,9 +218,10 @@ class Runner:
         machine = self.machine
         machine.begin_entry(entry.index, entry.term, entry.stamp_ms, entry.payload)
         if entry.kind == EntryKind.COMMANDS:
-            # Any other only moves time, begins a term or names the members: no reason for a snapshot.
+            # Other entries only advance time, start a term or change the members, which is no reason for a snapshot.
             machine.changes += 1
         self.running = None
+        # Without a batch, another node or an earlier process proposed the entry, and only its payload is known.
         if batch is None:
             self.apply_other(entry)
             return
@@ -241,57 +230,61 @@ class Runner:
         released: list[Session] = []
         calls = batch.calls
         if batch.done is not None:
-            # They ran on a fork; what they wrote is the entry.
+            # Scripts ran on a fork and have their replies. Only their writes, which make up the entry, are applied.
             self.running = calls[0] if len(calls) == 1 else None
             machine.execute_all(batch.written)
         for call, replies in zip(calls, batch.done or self._run_all(batch), strict=True):
+            # A CommandBatch runs here, in its place among the calls, and writes its replies itself.
             if type(call) is not Call:
                 self.running = None
                 released += self.groups.apply(call)  # type: ignore[arg-type]
                 continue
             session = call.session
+            # Encoding a huge reply would block the event loop later, whereas here it can pause.
             if self.long_entries.is_long:
                 encode_ahead(session, replies)
             session.pending -= 1
+            # The client's last write had an unknown outcome, which WAIT cannot vouch for. A new write ends that state.
             if session.is_in_doubt:
                 session.is_in_doubt = not call.has_writes
             session.deliver(replies)
+            # A held client is released only after the entry, or its next commands would run inside the entry.
             if session.held and not session.pending:
                 released.append(session)
         machine.end_entry()
         self.applying = None
         self.on_answered()
-        # Hundreds of commands are freed while the callers read their replies, and not when the first of them is back.
+        # Free the commands now, while the clients read their replies, so that it does not delay their next requests.
         calls.clear()
         self.on_applied(batch)
         for session in released:
             self._release(session)
 
     def replay(self, entry: Entry) -> None:
-        """Do what an entry says that has begun, and end it."""
+        """Apply the payload of an entry after ``Machine.begin_entry``, and end the entry."""
         if entry.kind == EntryKind.COMMANDS:
             self.machine.replay(entry.payload)
         self.machine.end_entry()
 
-    # -- what else the node has to say --------------------------------------------------------------------------------
+    # -- other events of the Raft node --------------------------------------------------------------------------------
 
     def refused(self, batch: object, error: ReplicationError) -> None:
-        """Learn that a batch will not be run."""
+        """Handle a batch that the Raft node will not run."""
         assert isinstance(batch, Batch)
         self.on_refused(batch, error)
 
     def on_leadership(self, leader: str | None, is_leader: bool, term: int) -> None:
-        """Learn who leads."""
+        """Handle a change of leader."""
         self.on_leader(leader, is_leader, term)
 
     def configuration_changed(self, configuration: Configuration) -> None:
-        """Learn who the members are."""
+        """Handle a change of membership."""
         self.machine.configuration = encode(configuration)
         for listener in self.on_configuration:
             listener(configuration)
 
     def restore(self, snapshot: InstallSnapshot) -> None:
-        """Let the state be replaced by that of a snapshot."""
+        """Replace the state by the leader's snapshot."""
         self.on_skipped()
         self.on_restore(snapshot)
 
@@ -307,16 +300,16 @@ class Runner:
     def answer_long(self, call: Call, reply: Reply, spent_ns: int) -> None:
         """Answer a long read, and count it."""
         self.stats.ran(call.specs[0], 1, spent_ns, (perf_counter_ns() - call.arrived_ns) // 1000)
-        if spent_ns >= self.watched_ns:
-            self.note_slow(call.specs[0], call.commands[0], spent_ns // 1000, call.session)
+        if spent_ns >= self.meter.watched_ns:
+            self.meter.note_slow(call.specs[0], call.commands[0], spent_ns // 1000, call.session)
         self.answer(call, [reply])
 
     def _count_long(self, spec: CommandSpec, args: Args, spent_ns: int, session: Session) -> None:
-        """Count the slices of a long reply."""
+        """Add the time spent producing a long reply; its command is counted already."""
         self.stats.ran(spec, 0, spent_ns, 0)
-        if spent_ns >= self.watched_ns:
-            self.note_slow(spec, args, spent_ns // 1000, session)
-        self._count_failures()
+        if spent_ns >= self.meter.watched_ns:
+            self.meter.note_slow(spec, args, spent_ns // 1000, session)
+        self.meter.count_failures()
 
     def answer_forwarded(self, call: Call, replies: list[Reply]) -> None:
         """Answer a call that another node ran, and count it as answered here."""
@@ -343,40 +336,41 @@ class Runner:
                 if isinstance(reply.cause, OutcomeUnknownError):
                     session.is_in_doubt = True
             elif type(reply) is LongReply:
-                self._long.expect(session, spec, None, reply)
+                self._long_replies.expect(session, spec, None, reply)
             elif was_in_doubt and spec.is_write:
-                # What the leader refused is no write of its log.
+                # Only a successful write ends the doubt: one that the leader refused never reached its log.
                 session.is_in_doubt = False
         self.answer(call, replies)
 
     def settle(self, session: Session) -> None:
-        """Let a held session go on if nothing of it is pending."""
+        """Release a held session if it has nothing pending."""
         if session.held and not session.pending:
             self._release(session)
 
     # -- running ------------------------------------------------------------------------------------------------------
 
     def _run_all(self, batch: Batch) -> Iterable[list[Reply]]:
-        """Run the calls of an entry and return the replies of each; all together if they are of one kind. Hot."""
+        """Run the calls of an entry and return the replies of each; as one group if that is possible. Hot."""
         calls = batch.calls
+        # The iterators are lazy, so that each call runs in log order between the command batches of ``_apply``.
         if batch.groups:
             return (self._run(call) if type(call) is Call else [] for call in calls)
         if not self._are_one_group(calls) or not (spec := calls[0].specs[0]).is_write:
             return map(self._run, calls)
         started_ns = perf_counter_ns()
         commands = list(chain.from_iterable([call.commands for call in calls]))
-        replies = shared_out(calls, self.machine.execute_alike(calls[0].db, spec, commands))
+        replies = shared_out(calls, self.machine.execute(calls[0].db, spec, commands))
         self._count_together(calls, Found(replies, len(commands), perf_counter_ns() - started_ns))
         if self.machine.failures:
-            self._count_failures()
+            self.meter.count_failures()
         return replies
 
     def _count_together(self, calls: list[Call], found: Found) -> None:
-        """Count calls that ran as one; hot."""
+        """Count calls that ran as one group, each with its own latency; hot."""
         _, count, spent_ns, hits, misses = found
         spec = calls[0].specs[0]
-        if spent_ns >= self.watched_ns:
-            self.note_slow(spec, calls[0].commands[0], spent_ns // count // 1000, calls[0].session)
+        if spent_ns >= self.meter.watched_ns:
+            self.meter.note_slow(spec, calls[0].commands[0], spent_ns // count // 1000, calls[0].session)
         now_ns = perf_counter_ns()
         waits = [(len(call.commands), (now_ns - call.arrived_ns) // 1000) for call in calls]
         self.stats.ran_together(spec, count, spent_ns, waits)
@@ -384,7 +378,7 @@ class Runner:
         self.machine.context.misses += misses
 
     def _are_one_group(self, calls: list[Call]) -> bool:
-        """Tell whether several calls may run as one: they are of one row, one length and one database."""
+        """Return whether several calls can run as one group: they have the same command, length and database."""
         if len(calls) < 2 or self._is_observed:
             return False
         _, db, _, commands, _, spec = calls[0]
@@ -400,91 +394,56 @@ class Runner:
         spec = call.spec
         self.running = call
         self.machine.replies.renew()
-        count = len(call.commands)
-        started_ns = perf_counter_ns()
-        if count > 1 and (spec is None or not spec.is_quick or self._slow_us < ONE_BY_ONE_BELOW_US):
-            return self._run_one_by_one(call)
-        spec = call.specs[0]
-        if spec.start is None:
-            replies = self.machine.execute_alike(call.db, spec, call.commands)
+        if len(call.commands) > 1 and (spec is None or not spec.is_quick or self.meter.times_each):
+            replies = self._run_one_by_one(call)
         else:
-            replies = self._long.execute(call.session, call.db, spec, call.commands)
-        ended_ns = perf_counter_ns()
-        spent_ns = ended_ns - started_ns
-        if spec is not ANSWERED:
-            self.stats.ran(spec, len(replies), spent_ns, (ended_ns - call.arrived_ns) // 1000)
-        if self.machine.called:
-            self.stats.ran_inside(self.machine.called, spent_ns, (ended_ns - call.arrived_ns) // 1000)
-        if spent_ns >= self.watched_ns:
-            self.note_slow(spec, call.commands[0], spent_ns // count // 1000, call.session)
-        self._after(call)
+            timing = (call.session, call.arrived_ns, perf_counter_ns())
+            replies = self._execute(call.db, call.specs[0], call.commands, timing)
+        if self.touch is not None:
+            self.touch(call)
         return replies
 
     def _run_one_by_one(self, call: Call) -> list[Reply]:
-        """Run a group whose commands differ, or may be slow, and time those that are not quick alone."""
-        stats = self.stats
-        machine = self.machine
+        """Run a call whose commands differ or may be slow. Only consecutive quick commands are timed together."""
         replies: list[Reply] = []
         specs, commands = call.specs, call.commands
         position, count = 0, len(commands)
         while position < count:
-            spec = specs[position]
+            spec, end = specs[position], position + 1
             if spec is ANSWERED:
                 replies.append(commands[position][0])
-                position += 1
-                continue
-            end = position + 1
-            if specs[position].is_quick and not self.is_timing_each:
-                while end < count and specs[end].is_quick and specs[end] is not ANSWERED:
-                    end += 1
-            started_ns = perf_counter_ns()
-            if spec.start is not None:
-                got = self._long.execute(call.session, call.db, spec, [commands[position]])
-            elif end - position == 1:
-                got = machine.execute_alike(call.db, spec, [commands[position]])
             else:
-                got = machine.execute(call.db, specs[position:end], commands[position:end])
-            spent_ns = perf_counter_ns() - started_ns
-            replies += got
-            share_ns = spent_ns // (end - position)
-            latency_us = (started_ns + spent_ns - call.arrived_ns) // 1000
-            for at in range(position, position + len(got)):
-                stats.ran(specs[at], 1, share_ns, latency_us)
-            if machine.called:
-                stats.ran_inside(machine.called, spent_ns, latency_us)
-            if spent_ns >= self.watched_ns:
-                self.note_slow(specs[position], commands[position], share_ns // 1000, call.session)
-            if len(got) < end - position:
-                break
+                if spec.is_quick and not self.is_timing_each:
+                    while end < count and specs[end].is_quick and specs[end] is not ANSWERED:
+                        end += 1
+                timing = (call.session, call.arrived_ns, perf_counter_ns())
+                together = spec if end == position + 1 else specs[position:end]
+                replies += self._execute(call.db, together, commands[position:end], timing)
+                # A read needs a newer log timestamp. The commands after it must not overtake it.
+                if len(replies) < end:
+                    break
             position = end
-        self._after(call)
         return replies
 
-    def note_slow(self, spec: CommandSpec, args: Args, microseconds: int, session: Session) -> None:
-        """Take a command that took long enough for the slow log or the latency monitor."""
-        if spec is ANSWERED:
-            return
-        if microseconds >= self._slow_us:
-            # Of a transaction, the words of all commands.
-            args = args if spec.inside is None else [b"EXEC", *chain.from_iterable(spec.inside(args))]
-            self.stats.slowlog.note(args, microseconds, session)
-        self.stats.latency.note("fast-command" if "fast" in spec.flags else "command", microseconds / 1000)
+    def _execute(self, db: int, specs: Specs, commands: list[Args], timing: Timing) -> list[Reply]:
+        """Run and count data commands of a client; hot."""
+        machine = self.machine
+        machine.context.db = machine.databases[db]
+        if isinstance(specs, list) or specs.start is None:
+            return machine.call(machine.context, specs, commands, TOP_LEVEL, self.meter, timing)
+        replies = machine.call(machine.context, specs, commands, SLICED, self.meter, timing)
+        self._long_replies.expect_among(timing[0], specs, commands, replies)
+        return replies
 
-    def _after(self, call: Call) -> None:
-        if self.machine.failures:
-            self._count_failures()
-        self._note_use(call)
+    def run_node_command(self, call: ServerCall, spec: CommandSpec, args: Args, arrived_ns: int) -> Reply | Pending:
+        """Run and count a command about this node or the connection."""
+        timing = (call.session, arrived_ns, perf_counter_ns())
+        return self.machine.call(call, spec, [args], Mode.NODE, self.meter, timing)[0]
 
     def _note_use(self, call: Call) -> None:
         if self.touch is not None:
             self.touch(call)
 
-    def _count_failures(self) -> None:
-        for spec, error in self.machine.failures:
-            self.stats.failed(spec, error)
-        self.machine.failures.clear()
-
 
 def _unexpected(*_arguments: object) -> None:
-    """Stand in for a listener that is not there yet."""
     raise AssertionError("the runner has no service")

@@ -51,7 +51,7 @@ class Gate:
         self._started_ns = 0
         groups, machine = replica.runner.groups, replica.machine
         groups.read_again = self._read_again
-        self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.note_slow)
+        self._specs = _spec_table.SpecTable(machine, groups.specs, replica.runner.meter.note_slow)
         self._front.set_specs(self._specs, [spec.name.upper().encode() for spec in groups.specs])
         self._specs_level = max(spec.level for spec in groups.specs)
         self._has_specs = False
@@ -88,7 +88,7 @@ class Gate:
         runner, router, machine = replica.runner, replica.router, replica.machine
         clock = machine.clock
         served = 1
-        self._specs.watched_ns = runner.watched_ns
+        self._specs.watched_ns = runner.meter.watched_ns
         begun_ns = self._started_ns = perf_counter_ns()
         while served and self._started_ns - begun_ns < POLL_NS_MAX:
             # Checked on every pass, because the previous pass may have changed the node's state.

@@ -1,4 +1,4 @@
-"""What a data command may see and change: time, databases, chance. Nothing else exists for it.
+"""Everything that a data command can see and change: the clock, the databases, the tables and a random source.
 
 Guarantees: the same context state and arguments give the same reply and the same change on every node.
 Leaves to the caller: setting ``db`` and the clock before each command (state_machine/machine).
@@ -8,19 +8,19 @@ Invariant: ``clock.stamp_ms <= clock.now_ms``; they are equal while an entry is 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final, NoReturn, Protocol
 
 from kvservice.keyspace.database import Clock, Database
 from kvservice.keyspace.encoding_limits import EncodingLimits
 from kvservice.protocol.reply import Reply
-from kvservice.protocol.table import Args
+from kvservice.protocol.table import Args, CommandSpec
 from kvservice.state_machine.reply_budget import ReplyBudget
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.registry import StateTables
 from kvservice.state_machine.tables.request_ids import RequestIdTable
 
 LONG_ELEMENTS: Final = 10_000
-"""A command that goes through so many elements is a long one: 2 to 20 ms."""
+"""A command that processes this many elements counts as long: it takes 2 to 20 ms."""
 
 
 class RandomSource(Protocol):
@@ -31,17 +31,18 @@ class RandomSource(Protocol):
 
 
 class Context:
-    """The world of data commands. One object for each machine, reused for every command."""
+    """The ``ctx`` argument of data commands. Each machine has one, which it reuses for every command."""
 
     __slots__ = (
-        "_chances",
         "_random_source_for",
+        "_random_sources",
         "applying",
         "call",
         "call_all",
         "clock",
         "databases",
         "db",
+        "delegate",
         "effect",
         "hits",
         "index",
@@ -58,22 +59,24 @@ class Context:
     def __init__(
         self, clock: Clock, databases: list[Database], random_source_for: Callable[[int], RandomSource]
     ) -> None:
-        # random_source_for: makes the source of chance of one entry, seeded with its index.
+        # random_source_for: creates a random source from a seed.
         self.clock = clock
         self.databases = databases
         self.db = databases[0]
         self._random_source_for = random_source_for
-        self._chances: dict[bool, RandomSource] = {}
+        self._random_sources: dict[bool, RandomSource] = {}
         self.call: Callable[[Args], Reply] = _no_machine
         """Runs one data command from within another, in ``db``, and returns its reply: an ErrorReply if it fails.
 
-        A failure and a defect are counted as those of a command that a client sent."""
+        Errors are counted as if a client had sent the command."""
         self.call_all: Callable[[list[Args]], list[Reply]] = _no_machine
-        """Runs known commands in order, as ``call`` does; SELECT chooses the database of those behind it."""
+        """Runs known commands in order, as ``call`` does; SELECT applies to the commands after it."""
+        self.delegate: Callable[[CommandSpec, Args], Reply] = _no_machine
+        """Runs a command on behalf of the command that wraps it: an exception propagates to the wrapper."""
         self.once = RequestIdTable()
-        """First replies to writes with a request id: part of the state."""
+        """The first reply to each write with a request id, for deduplication; replicated."""
         self.tables = StateTables()
-        """What else the state has beside keys."""
+        """Replicated state other than keys."""
         self.replies = ReplyBudget()
         """How much memory the replies of the commands that run now may still take; not part of the state."""
         self.applying = False
@@ -81,51 +84,51 @@ class Context:
         self.index = 0
         """Index of the entry that was applied last, or is being applied."""
         self.effect: Args | None = None
-        """A command without chance that does what the last write did. A script's writes go into the log so: they run
-        before the entry has an index."""
+        """A deterministic command with the same effect as the last write that made a random choice. A script logs it
+        instead of that write, because scripts run before their entry has an index to seed the random source with."""
         self.on_event: Callable[[bytes, bytes, bytes], None] | None = None
-        """Told what happened to a key of ``db``: class (keyspace/events), name and key; None while nobody listens."""
-        self.publish: Callable[[bytes, bytes, bytes], None] = _tell_nobody
+        """Takes a keyspace notification for ``db``: class (keyspace/events), event and key. None without listeners."""
+        self.publish: Callable[[bytes, bytes, bytes], None] = _drop_message
         """Sends a message to this node's own subscribers: kind (tables/subscriptions), channel and message."""
         self.hits = 0
         """Successful key look-ups of read commands since the last CONFIG RESETSTAT (local, not part of the state)."""
         self.misses = 0
         self.on_miss: Callable[[bytes], None] | None = None
-        """Told of each key that a command wanted to read from ``db`` and did not find; None while nobody listens."""
+        """Called with each key that a read did not find in ``db``. None without listeners."""
         self.on_long: Callable[[], None] | None = None
-        """Told of a long command by ``expect``; None where it runs whatever it takes."""
+        """Called by ``expect`` for a long command. None where commands may take any time."""
 
     @property
     def random_source(self) -> RandomSource:
-        """The source of chance of writes, the same on every node; made when it is asked for, which takes 4 us.
+        """The random source for writes, the same on every node. It is created on first use, which takes 4 us.
 
-        A write that draws from it says in ``effect`` what it did.
+        A write that uses it must set ``effect``.
         """
         return self._source(is_write=True)
 
     @property
     def read_random_source(self) -> RandomSource:
-        """The source of chance of reads.
+        """The random source for reads.
 
-        A read that rides with an entry runs on one node only, so it must not draw what writes draw.
+        A read that is attached to an entry runs on one node only, so it must not advance the source for writes.
         """
         return self._source(is_write=False)
 
     def _source(self, *, is_write: bool) -> RandomSource:
-        random_source = self._chances.get(is_write)
+        random_source = self._random_sources.get(is_write)
         if random_source is None:
-            random_source = self._chances[is_write] = self._random_source_for(self.index * 2 + is_write)
+            random_source = self._random_sources[is_write] = self._random_source_for(self.index * 2 + is_write)
         return random_source
 
     @property
     def thresholds(self) -> EncodingLimits:
-        """Up to where a type has its small encoding."""
+        """The sizes up to which each type keeps its compact encoding."""
         return self.tables.of(ClusterSettings).thresholds
 
     def expect(self, elements: int) -> None:
-        """Say through how many elements a command will go, before it changes anything or draws from chance.
+        """Announce how many elements the command will process, before it changes anything or draws a random number.
 
-        Raises TimestampNeeded if that is long and there can be no pause here: the command runs again where there can.
+        Raises TimestampNeeded if the command is long and cannot pause here. It then runs again where it can pause.
         """
         if elements >= LONG_ELEMENTS and self.on_long is not None:
             self.on_long()
@@ -140,12 +143,12 @@ class Context:
         """Move to an entry that is about to be applied."""
         self.index = index
         self.applying = True
-        self._chances.clear()
+        self._random_sources.clear()
 
 
-def _tell_nobody(_kind: bytes, _channel: bytes, _message: bytes) -> None:
-    """Stand in where nobody subscribes: on a fork, in the scripts' process, in a second keyspace."""
+def _drop_message(_kind: bytes, _channel: bytes, _message: bytes) -> None:
+    """Drop the message: a fork, the Lua process and a second keyspace have no subscribers."""
 
 
-def _no_machine(_commands: object) -> list[Reply]:
+def _no_machine(*_arguments: object) -> NoReturn:
     raise AssertionError("a context without a machine runs no commands inside others")

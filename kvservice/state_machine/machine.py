@@ -1,17 +1,17 @@
-"""The replicated state machine: databases, and the only door through which commands reach them.
+"""The replicated state machine: the databases and tables, and the one place that runs commands on them.
 
 Guarantees: the same entries give the same state and the same replies on every node. A failing command changes nothing
-and does not stop those after it. While a snapshot walks, a slot is saved before a command changes it.
-Leaves to the caller: who is answered, measuring, and the wall clock.
+and does not stop the commands after it. While a snapshot is being taken, a slot is saved before a command changes it.
+Leaves to the caller: delivering replies, and reading clocks.
 Reference: Raft thesis, section 3.8 (state machines).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from itertools import repeat
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from kvservice.errors import OutOfMemory, RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database, TimestampNeeded, TooFewDatabases
@@ -19,15 +19,16 @@ from kvservice.keyspace.listeners import KeyWatches, Savers, SlotSaver, Watchers
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.keyspace.overflow import Overflow
 from kvservice.keyspace.pausing import each, paced, pieces
+from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.origins import end_of_origin_header
 from kvservice.protocol.payload import groups_of
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, are_alike, leaf
+from kvservice.state_machine.call_modes import GROUP_ONLY, NESTED, SLICED, TOP_LEVEL, WALK, Meter, Mode, Specs, Timing
 from kvservice.state_machine.context import Context, RandomSource
 from kvservice.state_machine.defects import InternalError
 from kvservice.state_machine.digest import ChainState, StateDigests
-from kvservice.state_machine.fork import ForkedDatabase
-from kvservice.state_machine.machine_fork import fork_of
+from kvservice.state_machine.fork import ForkedDatabase, ForkedRequestIds, fork
 from kvservice.state_machine.noting_fork import NotingDatabase
 from kvservice.state_machine.ready_keys import ReadyKeys
 from kvservice.state_machine.reply_budget import DROPPED, NOT_RUN, SHORT_TYPES
@@ -41,12 +42,12 @@ from kvservice.state_machine.tables.watched_keys import WatchTable
 from persistence.compiled import load
 from replication.feature_level import OLDEST_LEVEL
 
-plain: Final = load("kvservice.state_machine.fast_path")
-"""Applies the plain SETs that an entry begins with; None where Python does it."""
+fast_path: Final = load("kvservice.state_machine.fast_path")
+"""None if the compiled modules are not built."""
 
 
 class Machine:
-    """Databases, context and the loop that runs commands."""
+    """The replicated state of one node."""
 
     def __init__(self, table: CommandTable, databases: int, random_source_for: Callable[[int], RandomSource]) -> None:
         self.table = table
@@ -56,7 +57,8 @@ class Machine:
         self.overflow = Overflow(self.databases)
         self._random_source_for = random_source_for
         self.context = Context(self.clock, self.databases, random_source_for)
-        self.context.call = self._call
+        self.context.call = self._call_nested
+        self.context.delegate = partial(self.delegate, self.context)
         self.context.call_all = self._call_all
         self.once = self.context.once
         self.replies = self.context.replies
@@ -66,13 +68,13 @@ class Machine:
         self.notifications = Notifications(self.context)
         self._watches.on_use = self._versions.on_use = self.notifications.table.on_use = self._join_savers
         self.digests = StateDigests(self.databases, self.once, self.tables, table.find_any)
-        self.serving = ReadyKeys(self.context, table, self.digests)
+        self.ready_keys = ReadyKeys(self.context, table, self.digests)
         self._followers: list[KeyWatches[Database]] = []
-        """Parts of this node that want to hear of changes."""
+        """Node-local listeners for key changes."""
         self.on_replaced: Callable[[], None] = lambda: None
-        """Told when the keys were replaced by others: changes were not heard of."""
+        """Called after a snapshot has replaced the keys, which listeners are not notified of key by key."""
         self._readers: list[SlotSaver] = []
-        """Long reads that are under way."""
+        """Long reads in progress."""
         self.speculations = Speculations(partial(self.follow, is_on=False))
         self.is_paused = False
         """Whether the entry at ``index`` is half applied (dispatch/slicing/long_entries)."""
@@ -81,7 +83,7 @@ class Machine:
         self.term = 0
         """Term of the last applied entry."""
         self.level_told = OLDEST_LEVEL
-        """The feature level that other members have named: this one may still be on its way there."""
+        """The feature level that other members have reported; this node may not have applied that entry yet."""
         self.changes = 0
         """Entries with writes applied so far; the caller of ``begin_entry`` counts them."""
         self.configuration = b""
@@ -91,14 +93,14 @@ class Machine:
         self._snapshot: SlotSaver | None = None
         self._digesting: SnapshotWalk | None = None
         self.failures: list[tuple[CommandSpec, RedanError]] = []
-        """Commands that failed since the caller last looked; it clears the list."""
+        """Failed commands that are not counted in the statistics yet; whoever counts them clears the list."""
         self.called: list[tuple[CommandSpec, int]] = []
-        """Commands that ran inside others since then, and how many of each; the caller clears it too."""
+        """Likewise the commands that ran inside EXEC or TXN, with the number of calls."""
         self.on_defect: Callable[[CommandSpec, BaseException], None] = lambda _spec, _error: None
 
     @property
     def level(self) -> int:
-        """What every member can read (replication/feature_level): rows above it are not run."""
+        """The cluster's feature level (replication/feature_level). Commands of a higher level are refused."""
         return max(self.tables.level, self.level_told)
 
     @property
@@ -107,14 +109,14 @@ class Machine:
         return sum(database.changes for database in self.databases)
 
     def begin_entry(self, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
-        """Move time and position to an entry that is about to be applied."""
+        """Advance the clock and the log position to an entry that is about to be applied."""
         clock = self.clock
         if stamp_ms > clock.stamp_ms:
             clock.stamp_ms = stamp_ms
         clock.now_ms = clock.stamp_ms
         self.context.begin_entry(index)
         self.replies.renew()
-        self.serving.begin_entry(clock.stamp_ms)
+        self.ready_keys.begin_entry(clock.stamp_ms)
         if clock.stamp_ms >= self._versions.due_ms:
             self._versions.forget_old(clock.stamp_ms)
         self.index = index
@@ -122,8 +124,8 @@ class Machine:
         self._payload = payload
 
     def end_entry(self) -> None:
-        """Leave the entry, all of whose commands ran: what runs next is a read."""
-        self.serving.end_entry()
+        """Finish the entry and add it to the digest. Until the next entry begins, only reads run."""
+        self.ready_keys.end_entry()
         self.context.applying = False
         self.digests.add(self.index, self.term, self.clock.stamp_ms, self._payload)
 
@@ -139,7 +141,7 @@ class Machine:
 
     @property
     def digesting(self) -> SnapshotWalk | None:
-        """The walk of the digest that is being computed; put None into it when it has ended."""
+        """The walk of the DEBUG DIGEST in progress; set it to None when the walk has ended."""
         return self._digesting
 
     @digesting.setter
@@ -148,9 +150,10 @@ class Machine:
         self._join_savers()
 
     def _join_savers(self) -> None:
+        """Give each database the current listeners, or None, so that a write without listeners costs one check."""
         self.notifications.follow()
         notifications = self.notifications if self.notifications.table.is_needed else None
-        # Who listens to events is told by way of those who watch: all changes take the way that tells.
+        # Databases send keyspace notifications only on the code path for watched keys, so they need a watcher too.
         watchers = ([self._watches] if self._watches.is_needed or notifications is not None else []) + self._followers
         if self._versions.is_needed:
             watchers.append(self._versions)
@@ -162,23 +165,23 @@ class Machine:
             database.watches, database.notifications = watches, notifications
 
     def follow(self, watcher: KeyWatches[Database], *, is_on: bool) -> None:
-        """Tell a part of this node what commands do to keys from now on, or no more."""
+        """Add or remove a node-local listener for key changes."""
         if is_on != (watcher in self._followers):
             self._followers = [each for each in self._followers if each is not watcher] + [watcher] * is_on
             self._join_savers()
 
     def add_reader(self, reader: SlotSaver) -> None:
-        """Tell a long read of slots that are about to change."""
+        """Register a long read, which is then called before a slot changes."""
         self._readers.append(reader)
         self._join_savers()
 
     @property
     def has_readers(self) -> bool:
-        """Whether long reads are under way."""
+        """Whether long reads are in progress."""
         return bool(self._readers)
 
     def remove_reader(self, reader: SlotSaver) -> None:
-        """Tell it no more."""
+        """Unregister a long read."""
         self._readers.remove(reader)
         self._join_savers()
 
@@ -188,23 +191,23 @@ class Machine:
         return walk
 
     def begin_walk(self) -> SnapshotWalk:
-        """Begin a snapshot of the state as it is now; put None into ``snapshot`` when it has ended."""
+        """Begin a snapshot of the state as it is now; set ``snapshot`` to None when it has ended."""
         walk = SnapshotWalk(self.databases, self.once.answers(), self.digests.state(), self.tables.records())
         self.snapshot = walk
         return walk
 
     def loader(self) -> SnapshotLoader:
-        """Return what reads a snapshot into this machine, which must be empty; ``stand_at`` comes after it."""
+        """Return a loader that reads a snapshot into this machine, which must be empty. Call ``stand_at`` after it."""
         return SnapshotLoader(self.databases, self.once, self.tables, self.overflow)
 
     def stand_at(self, index: int, term: int, stamp_ms: int, chain: ChainState | None) -> None:
-        """Go on from a snapshot that was loaded; ``chain`` is what it carries of the digest."""
+        """Resume at the log position of a loaded snapshot; ``chain`` is the digest state stored in the snapshot."""
         self._go_on_from(self.tables, index, term, stamp_ms, chain)
 
     def _go_on_from(self, tables: StateTables, index: int, term: int, stamp_ms: int, chain: ChainState | None) -> None:
-        # Taking tables, even our own, tells their listeners. These rebuild what is derived from them, such as whether
-        # databases report changes to watches and waits. Without that, the next entry would do something else here than
-        # on a node that kept running.
+        # Taking tables, even our own, calls their listeners, which rebuild derived state, such as whether databases
+        # report changes to WATCH and to blocked clients. Without that, the next entry would have another effect here
+        # than on a node that kept running.
         self.tables.take(tables)
         self.index = self.context.index = index
         self.term = term
@@ -213,9 +216,9 @@ class Machine:
         self.notifications.history.restart(index)
 
     def replace_by(self, fresh: Machine) -> None:
-        """Take over the state of ``fresh``, into which a snapshot was loaded; the old one is freed by the reaper.
+        """Take over the state of ``fresh``, into which a snapshot was loaded; the old state is freed lazily.
 
-        A walk that is under way goes on with the old state.
+        A walk in progress continues on the old state.
         """
         for ours, theirs in zip(self.databases, fresh.databases, strict=True):
             access = ours.access
@@ -228,99 +231,138 @@ class Machine:
         self.on_replaced()
 
     def is_equal(self, other: Machine) -> bool:
-        """Tell whether both stand at the same entry of the same history; the keys are not looked at."""
+        """Return whether both machines are at the same entry with the same digests. Keys are not compared."""
         ours, theirs = self.digests.state(), other.digests.state()
         has_same_keys = self.index == other.index and ours == theirs
         return has_same_keys and self.once.digest == other.once.digest and self.tables.digest == other.tables.digest
 
     def has_same_slot(self, other: Machine, slot: int) -> bool:
-        """Tell whether the live keys of a slot have the same values, inner forms and deadlines in both."""
+        """Return whether the live keys of a slot have the same values, encodings and expiry times in both machines."""
         pairs = zip(self.databases, other.databases, strict=True)
         return all(have_same(ours, theirs, slot, self.clock.stamp_ms) for ours, theirs in pairs)
 
-    def adopt(self, twin: Machine) -> None:
-        """Take the keys of a machine that holds the same state in place of ours, which the reaper frees.
+    def adopt(self, copy: Machine) -> None:
+        """Replace our keys by those of a machine with the same state (DEBUG RELOAD); ours are freed lazily.
 
-        What is known of the use of keys stays. A walk that is under way goes on with the old dicts, which change no
-        more.
+        The LRU and LFU data stays. A walk in progress continues on the old dicts, which no longer change.
         """
-        for ours, theirs in zip(self.databases, twin.databases, strict=True):
+        for ours, theirs in zip(self.databases, copy.databases, strict=True):
             access, ours.access = ours.access, None
             ours.clear()
             ours.swap(theirs)
             ours.access = access
 
     def begin_read(self, wall_clock_ms: int) -> None:
-        """Let reads see ``wall_clock_ms``, but never a time before the last stamp."""
+        """Set the time that reads see to ``wall_clock_ms``, or to the last entry's timestamp if that is later."""
         clock = self.clock
         clock.now_ms = max(wall_clock_ms, clock.stamp_ms)
         self.replies.renew()
 
-    def execute_alike(self, db: int, spec: CommandSpec, commands: list[Args]) -> list[Reply]:
-        """Do what ``execute`` does for commands of one row and one length; hot."""
-        # Those who wait have their turn behind each command that may fill a key; strings are of the oldest level.
-        if (
-            spec.run_group is not None
-            and len(commands) > 1
-            and (spec.level == OLDEST_LEVEL or not len(self.serving.waits))
-            and (spec.is_write or self.replies.left >= 0)
-        ):
-            self.context.db = self.databases[db]
-            together = spec.run_group(self.context, commands)
-            if together is not None:
-                return together
-        return self._run_each(db, repeat(spec), commands)
+    # -- running commands ---------------------------------------------------------------------------------------------
 
-    def read_group(self, db: int, spec: CommandSpec, commands: list[Args]) -> list[Reply] | None:
-        """Run reads of one row and one length together; None, and nothing has happened, if one is not plain. Hot."""
-        assert spec.run_group is not None
-        context = self.context
-        context.db = self.databases[db]
-        return spec.run_group(context, commands)
+    def call(  # noqa: C901 - splitting it would add a function call per command
+        self,
+        context: Any,
+        specs: Specs,
+        commands: list[Args],
+        mode: Mode,
+        meter: Meter | None = None,
+        timing: Timing | None = None,
+    ) -> list[Reply]:
+        """Run commands in order and return their replies; hot.
 
-    def execute(self, db: int, specs: list[CommandSpec], commands: list[Args]) -> list[Reply]:
-        """Run commands in order and return their replies.
-
-        Fewer replies than commands mean that the command after the last reply needs an entry that moves time.
+        This is the only Python code that calls a command's function. ``SpecTable.call`` is its compiled counterpart.
+        ``context`` is the first argument of the functions. With a ``meter``, the commands are counted and timed.
+        Fewer replies than commands mean that the next command has to run with a log entry (``TimestampNeeded``).
         """
-        return self._run_each(db, each(specs), commands)
-
-    def _run_each(self, db: int, specs: Iterable[CommandSpec], commands: list[Args]) -> list[Reply]:
-        context, waits, budget = self.context, self.serving.waits, self.replies
-        context.db = self.databases[db]
-        replies: list[Reply] = []
-        # Only what writes answer is in the digest, since reads run on one node.
-        written: list[Reply] = []
-        for spec, args in zip(specs, commands, strict=False):
-            if budget.left < 0 and spec.needs_leader and not spec.is_write:
-                replies.append(NOT_RUN)
-                continue
-            try:
-                reply = self.speculations.run(spec, context, args) if self.speculations else spec.run(context, args)
-            except RedanError as error:
-                reply = self.failed(spec, error)
-            except TimestampNeeded:
-                break
-            except Exception as error:
-                reply = self.defect(spec, error)
-            # The replies of the commands inside another one have been here already.
-            if spec.inside is None:
-                if not spec.takes_fast_path and spec.deny_oom and self.overflow.is_reached:
-                    self.overflow.shrink(context.db, spec.keys_of(args))
-                if type(reply) in SHORT_TYPES:
-                    if spec.is_write:
-                        written.append(reply)
-                else:
-                    reply = self._within_budget(spec, args, reply)
-            replies.append(reply)
-            if waits.ready:
-                self.serving.serve()
-        if written:
-            self.digests.answered(written)
+        waits, budget = self.ready_keys.waits, self.replies
+        replies: list[Reply] | None = None
+        if isinstance(specs, list):
+            each_spec = each(specs)
+        else:
+            each_spec = repeat(specs)
+            # One call for all commands skips the steps of the loop below, so none of them may be needed: serving
+            # blocked clients (string commands, which are of the oldest level, serve none) and refusing reads.
+            if specs.run_group is not None and (
+                mode is GROUP_ONLY
+                or (
+                    len(commands) > 1
+                    and (specs.level == OLDEST_LEVEL or not len(waits))
+                    and (specs.is_write or budget.left >= 0)
+                )
+            ):
+                replies = specs.run_group(context, commands)
+        if replies is None and mode is not GROUP_ONLY:
+            replies = []
+            # The digest covers only the replies of writes, because a read runs on one node.
+            written: list[Reply] = []
+            is_top_level = mode is TOP_LEVEL or mode is SLICED
+            speculations = self.speculations if mode is TOP_LEVEL or mode is NESTED else None
+            for spec, args in zip(each_spec, commands, strict=False):
+                # Once the reply budget is used up, reads are refused. Writes are in the log and must run.
+                if budget.left < 0 and is_top_level and spec.needs_leader and not spec.is_write:
+                    replies.append(NOT_RUN)
+                    continue
+                function: Any = spec.start if mode is SLICED else spec.begin if mode is WALK else spec.run
+                try:
+                    # A long write may have run speculatively before it was proposed.
+                    if speculations and (result := speculations.commit(spec, context, args)):
+                        [reply] = result
+                    else:
+                        reply = function(context, args)
+                except Exception as error:
+                    if is_top_level and isinstance(error, TimestampNeeded):
+                        break
+                    reply = self.error_reply(spec, error, mode, meter)
+                # The commands inside EXEC or TXN have passed through here already, so the outer reply is skipped.
+                if is_top_level and spec.inside is None:
+                    if not spec.takes_fast_path and spec.deny_oom and self.overflow.is_reached:
+                        self.overflow.shrink(context.db, spec.keys_of(args))
+                    if type(reply) in SHORT_TYPES:
+                        if spec.is_write:
+                            written.append(reply)
+                    # A LongReply is charged to the client piece by piece, as it is produced.
+                    elif mode is TOP_LEVEL or type(reply) is not LongReply:
+                        reply = self._within_budget(spec, args, reply)
+                replies.append(reply)
+                if waits.ready and mode is TOP_LEVEL:
+                    self.ready_keys.serve()
+            if written:
+                self.digests.answered(written)
+        replies = replies or []
+        if meter is not None and timing is not None:
+            meter.record(specs, commands, len(replies), timing)
         return replies
 
+    def error_reply(
+        self, spec: CommandSpec, error: Exception, mode: Mode = TOP_LEVEL, meter: Meter | None = None
+    ) -> ErrorReply:
+        """Turn an exception from a command's function into its reply, or raise it again if ``mode`` demands that."""
+        if mode in (Mode.DELEGATED, WALK) or (mode is NESTED and isinstance(error, TimestampNeeded)):
+            raise error
+        if isinstance(error, RedanError):
+            cause = error
+        elif isinstance(error, MemoryError) and mode is not Mode.NODE:
+            # A write may be half done while it succeeded on other nodes, so this node must not continue.
+            # A read has changed nothing.
+            if spec.is_write or mode is Mode.FORK:
+                raise error
+            cause = OutOfMemory("there is not enough memory for the reply")
+        else:
+            self.on_defect(spec, error)
+            cause = InternalError.of(spec, error)
+        if mode is Mode.NODE:
+            # Counted at once: ``failures`` may belong to an entry that is half applied.
+            if meter is not None and cause is error:
+                meter.failed(spec, cause)
+        elif mode is not Mode.FORK:
+            self.failures.append((spec, cause))
+            # A read that is attached to an entry runs on one node only, so the digest leaves it out.
+            self.digests.failures += spec.is_write
+        return ErrorReply(cause)
+
     def _within_budget(self, spec: CommandSpec, args: Args, reply: Reply) -> Reply:
-        """Count a reply that may be long; return it, or what stands for it if there is no room to keep it."""
+        """Charge a reply that may be large to the budget; return it, or an error if there is no room to keep it."""
         if spec.is_write:
             self.digests.answered((reply,))
             if self.replies.left < 0:
@@ -328,44 +370,52 @@ class Machine:
         self.replies.spend(self.context.db, args, reply)
         return reply
 
+    def select(self, db: int) -> Context:
+        """Return the context, with database ``db`` selected."""
+        self.context.db = self.databases[db]
+        return self.context
+
+    def execute(self, db: int, specs: Specs, commands: list[Args]) -> list[Reply]:
+        """Run top-level commands in database ``db`` without counting them; hot."""
+        self.context.db = self.databases[db]
+        return self.call(self.context, specs, commands, TOP_LEVEL)
+
     def execute_all(self, written: list[tuple[int, list[CommandSpec], list[Args]]]) -> None:
-        """Run the commands of an entry, each group in its database, whose replies nobody waits for."""
+        """Run the commands of an entry, given as (database, specs, commands), and discard their replies."""
         with self.replies.replaced(-1):
             for db, specs, commands in written:
                 self.execute(db, specs, commands)
         self.failures.clear()
 
-    def _call(self, args: Args) -> Reply:
-        """Do what ``Context.call`` says."""
+    def delegate(self, context: Any, spec: CommandSpec, args: Args) -> Reply:
+        """Implement ``Context.delegate``."""
+        return self.call(context, spec, [args], Mode.DELEGATED)[0]
+
+    def _call_nested(self, args: Args) -> Reply:
+        """Implement ``Context.call``."""
         try:
             spec = self.table.spec_for(args)
         except RequestError as error:
             return ErrorReply(error)
-        try:
-            return self.speculations.run(spec, self.context, args)
-        except RedanError as error:
-            return self.failed(spec, error)
-        except TimestampNeeded:
-            raise
-        except Exception as error:
-            return self.defect(spec, error)
+        return self.call(self.context, spec, [args], NESTED)[0]
 
     def _call_all(self, commands: list[Args]) -> list[Reply]:
-        """Do what ``Context.call_all`` says."""
-        self.serving.depth += 1
+        """Implement ``Context.call_all``. Blocked clients are not served until the outer command has ended."""
+        self.ready_keys.depth += 1
         try:
             return self._run_inside(commands)
         finally:
-            self.serving.depth -= 1
+            self.ready_keys.depth -= 1
 
     def _run_inside(self, commands: list[Args]) -> list[Reply]:
         first = self.context.db
         db = first.index
         replies: list[Reply] = []
         self.context.expect(len(commands))
+        # A transaction of only GETs or only SETs runs in groups, with a chance to pause between them.
         if len(commands) > 1 and are_alike(commands) and (spec := self._spec_of(commands[0])).run_group is not None:
             for piece in pieces(commands):
-                replies += self.execute_alike(db, spec, cast("list[Args]", piece))
+                replies += self.execute(db, spec, cast("list[Args]", piece))
             if len(replies) < len(commands):
                 raise TimestampNeeded
             self.called.append((spec, len(commands)))
@@ -373,13 +423,12 @@ class Machine:
         for args in each(commands):
             spec = leaf(self._spec_of(args), args)
             if spec.name == "select":
-                db = int(args[1])
-                if db >= len(self.databases):
-                    raise TooFewDatabases(db, len(self.databases))
+                db = self._selected_by(args)
                 replies.append(OK)
                 continue
-            answered = self.execute_alike(db, spec, [args])
+            answered = self.execute(db, spec, [args])
             if not answered:
+                # Only a read-only transaction outside the log gets here. It runs again, whole, with an entry.
                 raise TimestampNeeded
             replies += answered
             self.called.append((spec, 1))
@@ -387,51 +436,55 @@ class Machine:
         return replies
 
     def fork(self, stamp_ms: int) -> Context:
-        """Return a world in which commands are tried: what they change there changes nothing here."""
-        return fork_of(self, stamp_ms, self._random_source_for)
+        """Return a copy-on-write view of the state, frozen at a timestamp, for commands that run in ``Mode.FORK``.
+
+        The machine must not change while the fork is in use. The caller copies the tables that it changes on the fork,
+        and splits up commands that contain others (``CommandSpec.take_apart``).
+        """
+        context = fork(self.databases, self.index, stamp_ms, self._random_source_for)
+        if self._versions.is_needed:
+            context.databases[:] = [self.fork_database(database.index, context.clock) for database in self.databases]
+            context.db = context.databases[0]
+        context.once = ForkedRequestIds(self.once)
+        context.tables = self.tables
+        context.call = lambda args: self.call(context, self.table.spec_for(args), [args], Mode.FORK)[0]
+        context.delegate = partial(self.delegate, context)
+        return context
 
     def fork_database(self, index: int, clock: Clock) -> ForkedDatabase:
-        """Return one database for a fork. While keys have versions, it notes which keys change on it."""
+        """Return a fork of one database. While key versions are in use, the fork records which keys change on it."""
         return (NotingDatabase if self._versions.is_needed else ForkedDatabase)(self.databases[index], clock)
 
-    def try_on(self, context: Context, spec: CommandSpec, args: Args) -> Reply:
-        """Run a command on a fork; hot for scripts."""
-        try:
-            return spec.run(context, args)
-        except RedanError as error:
-            return ErrorReply(error)
-        except Exception as error:
-            if isinstance(error, MemoryError):
-                raise
-            self.on_defect(spec, error)
-            return ErrorReply(InternalError.of(spec, error))
-
     def replay(self, payload: bytes, db: int = 0) -> int:
-        """Apply what an entry has that this node did not propose in this run; return the database selected last.
+        """Apply the commands of an entry that this process did not propose; return the database selected last.
 
-        A part of the payload is applied by itself if it begins in ``db``.
+        ``payload`` may also be a part of an entry that starts in database ``db``.
         """
         start = end_of_origin_header(payload)
-        if plain is not None and not db:
-            start = plain.store(self.databases[0], payload, start)
+        # Compiled code applies the leading SETs of database 0 straight from the bytes. Often that is the whole entry.
+        if fast_path is not None and not db:
+            start = fast_path.store(self.databases[0], payload, start)
         if start == len(payload):
             return db
         payload = payload[start:]
+        # No client waits for these replies: with a negative budget, reads are skipped and no large reply is kept.
         with self.replies.replaced(-1):
             for commands, alike in paced(groups_of(payload)):
                 if not commands:
                     continue
                 spec = self._spec_of(commands[0]) if alike or are_alike(commands) else None
+                # One spec serves the whole group, unless the arguments select a database or a subcommand.
                 if spec is not None and spec.name != "select" and not spec.subcommands:
-                    self.execute_alike(db, spec, commands)
+                    self.execute(db, spec, commands)
                 else:
                     db = self._replay_mixed(db, commands)
+        # Statistics count only the commands of this node's clients.
         self.failures.clear()
         self.called.clear()
         return db
 
     def _replay_mixed(self, db: int, stored: list[Args]) -> int:
-        """Apply commands, the first of them in ``db``; return the database of what comes behind them."""
+        """Apply commands of any kind, starting in ``db``; return the database selected last."""
         specs: list[CommandSpec] = []
         commands: list[Args] = []
         for args in stored:
@@ -439,34 +492,21 @@ class Machine:
             if spec.name == "select":
                 self.execute(db, specs, commands)
                 specs, commands = [], []
-                db = int(args[1])
-                if db >= len(self.databases):
-                    raise TooFewDatabases(db, len(self.databases))
+                db = self._selected_by(args)
                 continue
             specs.append(leaf(spec, args) if spec.subcommands else spec)
             commands.append(args)
         self.execute(db, specs, commands)
         return db
 
+    def _selected_by(self, select: Args) -> int:
+        """Return the database of a SELECT in the log, which may come from a node configured with more databases."""
+        db = int(select[1])
+        if db >= len(self.databases):
+            raise TooFewDatabases(db, len(self.databases))
+        return db
+
     def _spec_of(self, args: Args) -> CommandSpec:
         spec = self.table.find_any(args[0])
         assert spec is not None, f"the log holds the unknown command {args[0]!r}"
         return spec
-
-    def failed(self, spec: CommandSpec, error: RedanError) -> ErrorReply:
-        """Note that a command has failed, and return its reply."""
-        self.failures.append((spec, error))
-        if spec.is_write:
-            # Reads that ride with an entry run on one node only.
-            self.digests.failures += 1
-        return ErrorReply(error)
-
-    def defect(self, spec: CommandSpec, error: Exception) -> ErrorReply:
-        """Note that a command's function has a defect, and return its reply."""
-        if isinstance(error, MemoryError):
-            # A write may be half done, and other nodes may have had the memory. A read has changed nothing.
-            if spec.is_write:
-                raise error
-            return self.failed(spec, OutOfMemory("there is not enough memory for the reply"))
-        self.on_defect(spec, error)
-        return self.failed(spec, InternalError.of(spec, error))

@@ -1,10 +1,10 @@
-"""When those who wait for keys are served: behind each command, EXEC or script of the log, and never within one.
+"""Decides when blocked clients are served: after each command, EXEC or script in the log, and never inside one.
 
-What scripts have written is an entry of many commands, which ran before as a whole. Where somebody waits, the entry
-begins with REDAN.TOGETHER, and its end is the end of the last script.
+The writes of scripts reach the log as an entry of many commands. If clients are blocked, that entry starts with
+REDAN.TOGETHER, and they are served at the end of the entry.
 
-Guarantees: an entry that fills no key of those that are waited for pays one look a command.
-Leaves to the caller: telling where commands begin and end (state_machine/machine).
+Guarantees: if no key that a client waits for becomes ready, a command costs one check.
+Leaves to the caller: reporting where commands and entries begin and end (state_machine/machine).
 """
 
 from __future__ import annotations
@@ -17,32 +17,32 @@ from replication.feature_level import CORRECTED_LEVEL
 
 
 class ReadyKeys:
-    """The order of one machine."""
+    """Serves the blocked clients of one machine."""
 
     def __init__(self, context: Context, table: CommandTable, digests: StateDigests) -> None:
         self._context = context
         self._table = table
         self._digests = digests
         self.depth = 0
-        """How many commands the one that runs now is a part of."""
+        """How deeply the running command is nested in EXEC or TXN."""
         self.is_serving = False
-        """Whether the command that runs now is that of a client who has waited."""
+        """Whether the running command is that of a blocked client."""
         self.waits = context.tables.of(BlockedClientTable)
-        self.waits.on_use = self._tell_of_filled
+        self.waits.on_use = self._attach_to_databases
         self.waits.is_order_shared = lambda: context.tables.level >= CORRECTED_LEVEL
 
-    def _tell_of_filled(self) -> None:
+    def _attach_to_databases(self) -> None:
         waits = self.waits if len(self.waits) else None
         for database in self._context.databases:
             database.blocked_clients = waits
 
     def begin_entry(self, stamp_ms: int) -> None:
-        """End the waits whose time is over."""
+        """Unblock the clients whose timeout has passed."""
         if self.waits.due_ms <= stamp_ms:
             self.waits.time_out(stamp_ms, self._context.once)
 
     def end_entry(self) -> None:
-        """Serve those who wait for what scripts have filled, and end the waits that have lost their key."""
+        """Serve the keys that scripts made ready, and unblock with an error the clients whose stream is gone."""
         if self.waits.are_together:
             self.waits.are_together = False
             self.serve()
@@ -50,7 +50,7 @@ class ReadyKeys:
             self._digests.answered(self.waits.end_lost(self._context, self._table.spec_for))
 
     def serve(self) -> None:
-        """Serve those who wait for keys that were filled, if what has filled them is over."""
+        """Serve the clients blocked on ready keys, unless a transaction or script is still running."""
         if not self.depth and not self.waits.are_together:
             self.is_serving = True
             self._digests.answered(self.waits.serve(self._context, self._table.spec_for))

@@ -1,4 +1,4 @@
-"""What the gateway's front and the loops over a database share: commands cut from bytes, and replies as bytes."""
+"""Shared by the compiled RESP front end and the fast path: parsed commands, and the buffer for replies."""
 
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint32_t, uint64_t
@@ -10,24 +10,24 @@ cdef enum Kind:
     GET = 1
     SET = 2
     MGET = 3
-    CALL = 4  # a command of a table of rows, whose own function runs it
+    CALL = 4  # a command in the spec table, run by its Python function
 
 cdef enum:
     SPECS_MAX = 250
-    PLACES = 1024  # a power of two, for so many names
+    PLACES = 1024  # size of the hash table of names; a power of two
     NAME_MAX = 16
     ARGUMENTS_MAX = 64
-    PING_SPEC = 3  # behind those of GET, SET and MGET
+    PING_SPEC = 3  # after those of GET, SET and MGET
 
 
 cdef struct Spec:
     char[NAME_MAX] name  # in capitals
     Py_ssize_t name_size
-    Py_ssize_t count_min  # of arguments, the name among them
+    Py_ssize_t count_min  # of arguments, including the name
     Py_ssize_t count_max
     bint is_write
     Py_ssize_t key_step  # arguments from one key to the next; 0 if only the first argument is a key
-    bint may_wait  # with BLOCK among its arguments, and not otherwise
+    bint may_wait  # it blocks if, and only if, BLOCK is among its arguments
     PyObject* name_object
     PyObject* run
     PyObject* command
@@ -36,7 +36,7 @@ cdef struct Spec:
 cdef struct Specs:
     int count
     Spec[SPECS_MAX] specs
-    uint8_t[PLACES] places  # number of a row + 1 by hash of its name
+    uint8_t[PLACES] places  # hash table from name to spec number + 1; 0 is a free position
 
 
 cdef struct Tally:
@@ -48,12 +48,12 @@ cdef struct Tally:
 cdef struct Bounds:
     Py_ssize_t key_bytes_max
     Py_ssize_t text_bytes_max
-    const Specs* specs  # of the commands that functions run; none if NULL
+    const Specs* specs  # the commands that are accepted as CALL; none if NULL
 
 
 cdef struct Command:
     int kind
-    int spec  # its number in the table of rows
+    int spec  # its number in the spec table
     bint is_write
     const char* key  # of MGET: where the header of its first key begins
     Py_ssize_t key_size  # of MGET: how many keys there are
@@ -63,7 +63,7 @@ cdef struct Command:
 
 
 cdef struct Keys:
-    const char* key  # the one that ``next_key`` has come to
+    const char* key  # the current key, set by ``next_key``
     Py_ssize_t key_size
     const char* place
     const char* end
@@ -129,12 +129,11 @@ cdef inline int put_null(Buffer* out, int protocol) except -1:
 cdef class SpecTable:
     cdef Specs specs
     cdef object _context
-    cdef object _failed
-    cdef object _defect
-    cdef object _serving
+    cdef object _error_reply
+    cdef object _ready_keys
     cdef object _waits
     cdef object _note_slow
-    cdef object session  # whose commands run
+    cdef object session  # the client whose commands are running
     cdef public long long watched_ns
     cdef tuple _encoders
     cdef list _kept

@@ -1,12 +1,11 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Short commands as clients send them: cutting them from the bytes, and running those that have a function.
+"""Parses short commands straight from a client's RESP bytes, calls their functions and encodes their replies.
 
-A ``SpecTable`` has the names of these, which run one Python call each. GET, MGET and SET run in ``plain``, without any.
+``SpecTable.call`` is the compiled counterpart of ``Machine.call``; it makes one Python call per command. GET, MGET and
+SET need none: they run in fast_path.pyx. The Python fallback is the RESP parser together with ``Machine.call``.
 
-The Python twins are the parser's cutting and the machine's running of a command.
-
-Guarantees: the same replies, the same state and the same counts as the twins.
-Leaves to the caller: whatever is longer, has other forms, or stands in no row.
+Guarantees: the same replies, state and statistics as the Python fallback.
+Leaves to the caller: commands that are longer, are not in canonical RESP, or are not in the table.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
@@ -15,7 +14,6 @@ from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint64_t
 from libc.stdlib cimport realloc
 from libc.string cimport memcmp, memcpy
-from kvservice.errors import RedanError
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.protocol.encoding import encode_resp2, encode_resp3, format_double
 from kvservice.protocol.long_reply import LongReply
@@ -34,9 +32,9 @@ cdef extern from *:
     long long now_ns "redan_now_ns"() noexcept nogil
 
 cdef Py_ssize_t ELEMENTS_MAX = 1024
-"""A longer reply of a read is left to the twin, which encodes it in pieces."""
+"""A read whose reply has more elements is left to Python, which encodes the reply in pieces."""
 cdef Py_ssize_t REPLY_BYTES_MAX = 1024 * 1024
-"""So is a larger one."""
+"""So is a read whose reply has more bytes."""
 cdef Py_ssize_t ANY_SIZE = 0x7FFFFFFFFFFFFFFF
 
 
@@ -44,7 +42,7 @@ cdef Py_ssize_t ANY_SIZE = 0x7FFFFFFFFFFFFFFF
 
 
 cdef char* reserve(Buffer* out, size_t more) except NULL:
-    """Return where ``more`` bytes may be written behind what the buffer has."""
+    """Make room for ``more`` bytes, and return the end of the buffer's content."""
     cdef size_t room
     cdef char* content
     if out.size + more > out.room:
@@ -57,7 +55,7 @@ cdef char* reserve(Buffer* out, size_t more) except NULL:
     return out.content + out.size
 
 
-# -- cutting commands ----------------------------------------------------------------------------------------------
+# -- parsing commands ----------------------------------------------------------------------------------------------
 
 
 cdef int read_bulk(
@@ -93,12 +91,12 @@ cdef int read_bulk(
 
 
 cdef inline bint _is_letter(char found, char letter) noexcept nogil:
-    """Tell whether a byte is a lower-case letter or its capital."""
+    """Return whether a byte is the given lower-case letter, in either case."""
     return (found | 32) == letter
 
 
 cdef inline bint _is_block(const char* text) noexcept nogil:
-    """Tell whether five letters say that a command waits."""
+    """Return whether five bytes spell BLOCK, in any case."""
     return (
         _is_letter(text[0], c"b") and _is_letter(text[1], c"l") and _is_letter(text[2], c"o")
         and _is_letter(text[3], c"c") and _is_letter(text[4], c"k")
@@ -106,7 +104,7 @@ cdef inline bint _is_block(const char* text) noexcept nogil:
 
 
 cdef int _cut_mget(const char* at, const char* end, const Bounds* bounds, Command* command) noexcept nogil:
-    """Cut ``*N $4 MGET …``, of at most 999 keys."""
+    """Parse ``*N $4 MGET …``, where N has at most three digits."""
     cdef Py_ssize_t count = 0, found, size
     cdef const char* text
     cdef const char* place = at + 1
@@ -133,7 +131,7 @@ cdef int _cut_mget(const char* at, const char* end, const Bounds* bounds, Comman
 
 
 cdef inline unsigned _hash_of(const char* name, Py_ssize_t size) noexcept nogil:
-    """Return the place of a name in capitals or small letters."""
+    """Return the position of a name in the hash table, ignoring case."""
     cdef unsigned found = <unsigned>size
     cdef Py_ssize_t at
     for at in range(size):
@@ -155,7 +153,7 @@ cdef int _number(const char** place, const char* end) noexcept nogil:
 
 
 cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Command* command) noexcept nogil:
-    """Cut a command that stands in the table of rows."""
+    """Parse a command that is in the spec table; return CALL, CUT or OTHER."""
     cdef const char* place = at + 1
     cdef const char* name
     cdef const char* text
@@ -214,12 +212,12 @@ cdef int _cut_call(const char* at, const char* end, const Bounds* bounds, Comman
 
 
 cdef int cut(const char* at, const char* end, const Bounds* bounds, Command* command) noexcept nogil:
-    """Cut the command that begins at a place; return its kind, CUT, or OTHER."""
+    """Parse the command that starts at ``at``; return its kind, CUT if it is incomplete, or OTHER."""
     cdef Py_ssize_t size = end - at
     cdef int kind, found
     cdef const char* place
     if size < 14:
-        # No whole command begins like these and is shorter.
+        # A GET or SET is longer than this, so one of these prefixes means that more bytes are to come.
         if memcmp(at, "*2\r\n$3\r\n", min(size, 8)) == 0 or memcmp(at, "*3\r\n$3\r\n", min(size, 8)) == 0:
             return CUT
         return OTHER
@@ -250,7 +248,7 @@ cdef int cut(const char* at, const char* end, const Bounds* bounds, Command* com
 
 
 cdef Py_ssize_t ping_size(const char* at, const char* end) noexcept nogil:
-    """Return the length of the PING without an argument that begins at a place, inline or not; 0 if there is none."""
+    """Return the length of an argument-less PING, inline or RESP, that starts at ``at``; 0 if there is none."""
     cdef Py_ssize_t head = 8 if end - at >= 14 and memcmp(at, "*1\r\n$4\r\n", 8) == 0 else 0
     at += head
     if end - at < 6 or at[4] != c"\r" or at[5] != c"\n":
@@ -261,7 +259,7 @@ cdef Py_ssize_t ping_size(const char* at, const char* end) noexcept nogil:
 
 
 cdef void begin_keys(Keys* keys, const Command* command, const Specs* specs) noexcept nogil:
-    """Stand before the first key of an MGET, or of a command of the table."""
+    """Start iterating over the keys of an MGET, or of a command in the spec table."""
     keys.place = command.key if command.kind == MGET else command.text
     keys.end = command.end
     keys.step = 1 if command.kind == MGET else specs.specs[command.spec].key_step
@@ -280,7 +278,7 @@ cdef bint next_key(Keys* keys) noexcept nogil:
     return True
 
 
-# -- commands that their own functions run -------------------------------------------------------------------------
+# -- calling the function of a command -----------------------------------------------------------------------------
 
 
 cdef void note(Tally* tally, int spec) noexcept nogil:
@@ -292,7 +290,7 @@ cdef void note(Tally* tally, int spec) noexcept nogil:
 
 
 cdef list taken(Tally* tally):
-    """Return (number of the row, count) of the commands that were counted, and begin anew."""
+    """Return (spec number, count) for each command that was counted, and reset the counts."""
     cdef int at, spec
     cdef list found = []
     for at in range(tally.kinds):
@@ -304,19 +302,18 @@ cdef list taken(Tally* tally):
 
 
 cdef class SpecTable:
-    """The commands of one node that may run beside plain GETs, MGETs and SETs."""
+    """The commands that the fast path accepts, by name."""
 
     def __init__(self, machine, commands, note_slow):
-        # commands: rows of the command table; GET, SET, MGET and PING come first. note_slow(row, args, microseconds,
-        # session) is told of each call that takes ``watched_ns`` or longer.
+        # commands: their specs; GET, SET, MGET and PING come first. note_slow(spec, args, microseconds, session)
+        # is called for each command that takes ``watched_ns`` or longer.
         cdef Spec* spec
         cdef unsigned place
         cdef bytes name
         self._context = machine.context
-        self._failed = machine.failed
-        self._defect = machine.defect
-        self._serving = machine.serving
-        self._waits = machine.serving.waits
+        self._error_reply = machine.error_reply
+        self._ready_keys = machine.ready_keys
+        self._waits = machine.ready_keys.waits
         self._note_slow = note_slow
         self._encoders = (encode_resp2, encode_resp3)
         self._kept = []
@@ -337,7 +334,7 @@ cdef class SpecTable:
             spec.name_object, spec.run, spec.command = <PyObject*>name, <PyObject*>run, <PyObject*>command
             self.specs.count += 1
             if not command.needs_leader:
-                # PING is only counted here: it must never wait for a round.
+                # PING is only counted here: it must never wait for a ReadIndex round.
                 continue
             place = _hash_of(spec.name, spec.name_size)
             while self.specs.places[place]:
@@ -345,14 +342,14 @@ cdef class SpecTable:
             self.specs.places[place] = self.specs.count
 
     def answers(self) -> list:
-        """Return what writes have answered since the last call, the integers as their sum."""
+        """Return the replies of writes since the last call, for the digest; integers are summed up."""
         found, self._answers = self._answers, []
         found.append(self._sum)
         self._sum = 0
         return found
 
     cdef bint call(self, const Command* command, object db, Buffer* out, int protocol) except -1:
-        """Run a command and append its reply; False if it is a read that has to run otherwise."""
+        """Run a command and append its reply; False if the command has to run again through ``Machine.call``."""
         cdef const Spec* spec = &self.specs.specs[command.spec]
         cdef const char* place = command.text
         cdef const char* text
@@ -368,17 +365,16 @@ cdef class SpecTable:
         started_ns = now_ns()
         try:
             reply = (<object>spec.run)(context, args)
-        except RedanError as error:
-            reply = self._failed(<object>spec.command, error)
         except TimestampNeeded:
+            # The command is long, or met a key whose expiry is not in the log yet. It has changed nothing.
             return False
         except Exception as error:
-            reply = self._defect(<object>spec.command, error)
+            reply = self._error_reply(<object>spec.command, error)
         spent_ns = now_ns() - started_ns
         if spent_ns >= self.watched_ns:
             self._note_slow(<object>spec.command, args, spent_ns // 1000, self.session)
         if spec.is_write and self._waits.ready:
-            self._serving.serve()
+            self._ready_keys.serve()
         if PyLong_CheckExact(reply):
             if spec.is_write:
                 self._sum += <long long>reply
@@ -388,6 +384,7 @@ cdef class SpecTable:
             if reply is not OK:
                 self._answers.append(reply)
         elif _is_long(reply):
+            # The read runs again in Python, which must not count its hits and misses a second time.
             context.hits, context.misses = hits, misses
             return False
         try:
@@ -398,7 +395,7 @@ cdef class SpecTable:
         return True
 
     cdef int _put_reply(self, object reply, Buffer* out, int protocol) except -1:
-        """Append a reply; rare kinds are encoded by the twin."""
+        """Append a reply; rare types are encoded in Python."""
         if PyBytes_CheckExact(reply):
             return put_bulk(out, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
         if reply is None:
@@ -424,7 +421,7 @@ cdef class SpecTable:
 
 
 cdef bint _is_long(object reply) except -1:
-    """Tell whether the reply of a read is left to the connection, which encodes it in slices."""
+    """Return whether the reply of a read is left to the connection, which encodes it in slices."""
     if PyBytes_CheckExact(reply):
         return PyBytes_GET_SIZE(reply) > REPLY_BYTES_MAX
     if isinstance(reply, (list, dict)):
@@ -433,12 +430,12 @@ cdef bint _is_long(object reply) except -1:
 
 
 cdef inline bint _is_whole(double number) noexcept:
-    """Tell whether a number is printed as an integer. Zero is left out, because it may have a sign."""
+    """Return whether a number is printed as an integer. Zero is left out, because it may have a sign."""
     return -1e15 < number < 1e15 and number != 0 and number == <double><long long>number
 
 
 cdef int _put_number(Buffer* out, char mark, long long value) except -1:
-    """Append a line of a mark and a number: an integer, or the head of an array."""
+    """Append a type byte and a number: an integer reply, or the header of an array."""
     cdef char* start = reserve(out, 32)
     cdef char* at = start + 1
     cdef uint64_t magnitude = <uint64_t>value

@@ -5,7 +5,7 @@ the entry is applied and none of these keys has changed since, the noted changes
 few assignments. Otherwise the command runs as if nothing had been tried. The log has the command itself, so other
 nodes know nothing of this.
 
-Guarantees: ``Speculations.run`` gives the reply and the state that the command's own function gives. A command that
+Guarantees: ``Speculations.commit`` gives the reply and the state that the command's own function gives. A command that
 asks for what only its entry knows (time, chance, deadlines) is given up.
 Leaves to the caller: slices, and that the machine tells a speculation of changes from its first pause on
 (dispatch/slicing/speculator).
@@ -133,10 +133,10 @@ class Speculation:
         self._reply: Reply = None
         self.interest = Interest((self._context.db.seen,))
 
-    def run(self) -> None:
-        """Run the command on the stand-ins. Whatever goes wrong there goes wrong again when the entry is applied."""
+    def run(self, delegate: Callable[[object, CommandSpec, Args], Reply]) -> None:
+        """Run the command on the stand-ins. After any exception it runs again, normally, when its entry is applied."""
         try:
-            self._reply = self.spec.run(self._context, self.args)
+            self._reply = delegate(self._context, self.spec, self.args)
         except Exception:
             self.is_valid = False
 
@@ -190,17 +190,14 @@ class Speculations(list[Speculation]):
         super().__init__()
         self._unfollow = unfollow
 
-    def run(self, spec: CommandSpec, context: Context, args: Args) -> Reply:
-        """Do what ``spec.run`` does."""
+    def commit(self, spec: CommandSpec, context: Context, args: Args) -> list[Reply]:
+        """Apply the result of a valid speculation of this command and return ``[reply]``; ``[]`` if there is none."""
         for speculation in self:
             if speculation.spec is spec and speculation.db == context.db.index and speculation.args == args:
-                break
-        else:
-            return spec.run(context, args)
-        is_done = speculation.holds_in(context)
-        reply = speculation.carry_out(context) if is_done else None
-        self.drop(speculation)
-        return reply if is_done else spec.run(context, args)
+                result = [speculation.carry_out(context)] if speculation.holds_in(context) else []
+                self.drop(speculation)
+                return result
+        return []
 
     def keep(self, speculation: Speculation) -> None:
         """Let one wait for its entry. One that has failed stays too, so that its command is not tried again."""

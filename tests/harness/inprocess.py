@@ -11,7 +11,7 @@ from kvservice.errors import RedanError, RequestError
 from kvservice.keyspace.database import Clock, Database
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import OK, ErrorReply, Reply
-from kvservice.protocol.table import Args, CommandTable, Plane
+from kvservice.protocol.table import Args, CommandTable, Plane, leaf
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.tables.registry import FeatureLevel
 from replication.feature_level import NEWEST_LEVEL
@@ -73,4 +73,4 @@ class InProcess:
             raise RequestError(f"unknown command '{args[0].decode()}'")
         if not spec.arity_min <= len(args) <= spec.arity_max:
             raise spec.arity_error()
-        return spec.run(self.context, args)
+        return leaf(spec, args).run(self.context, args)

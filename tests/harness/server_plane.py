@@ -229,7 +229,7 @@ class FakeService:
             spec = TABLE.find_any(args[0])
             assert spec is not None
             try:
-                replies.append(spec.run(context, args))
+                replies.append(leaf(spec, args).run(context, args))
             except RedanError as error:
                 replies.append(ErrorReply(error))
         answered(replies)

@@ -45,7 +45,6 @@ from kvservice.protocol.table import (
     SizeOf,
     Walk,
     flags,
-    leaf,
 )
 from replication.feature_level import OLDEST_LEVEL
 
@@ -174,8 +173,8 @@ class CommandGroup:
         ``has_key``: the argument after the subcommand is a key.
         """
 
-        def run(call: Any, args: Args) -> Reply:
-            return leaf(self.specs[name], args).run(call, args)
+        def run(_call: Any, _args: Args) -> Reply:
+            raise AssertionError("a container does not run: ``leaf`` selects the spec of its subcommand")
 
         def help_(_call: Any, _args: Args) -> Reply:
             return help_reply(name, help_lines)

@@ -95,7 +95,7 @@ def _looking_specs(table: CommandTable) -> list[CommandSpec]:
     def look(context: Context, args: Args) -> Reply:
         command = args[1:]
         spec = table.spec_for(command)
-        reply: Reply = spec.run(context, command)
+        reply = context.delegate(spec, command)
         if not is_null(reply):
             return [1, reply]
         assert spec.blocking is not None
@@ -119,7 +119,7 @@ def _waiting_specs(table: CommandTable) -> list[CommandSpec]:
         if waits.is_refused(name):
             return NULL_ARRAY
         spec = table.spec_for(command)
-        reply: Reply = spec.run(context, command)
+        reply = context.delegate(spec, command)
         if not is_null(reply) or blocked_request_ids.is_answered(context, command):
             waits.on_end(name, reply)
             return reply

@@ -23,6 +23,7 @@ from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.long_reply import LongReply
 from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.table import Args, CommandSpec, SizeOf
+from kvservice.state_machine.call_modes import Mode
 from kvservice.state_machine.context import Context
 from kvservice.state_machine.fork import ForkedTables, clock_at
 from kvservice.state_machine.machine import Machine
@@ -118,7 +119,7 @@ class WriteSet:
         if spec.sizes_after is not None and spec.deny_oom:
             self._count_growth(context.db, spec.sizes_after, args)
         self._tables.is_writing = spec.is_write
-        reply = self._machine.try_on(context, spec, args)
+        [reply] = self._machine.call(context, spec, [args], Mode.FORK)
         self._tables.is_writing = False
         if type(reply) is LongReply:
             # Its size has to be known. Its texts are still those of the keys, so this copies none.
@@ -172,7 +173,7 @@ class WriteSet:
         self._tables.is_writing = True
         for _number, db, spec, args in self.writes[self._tried :]:
             context.db = context.databases[db]
-            self._machine.try_on(context, spec, args)
+            self._machine.call(context, spec, [args], Mode.FORK)
         self._tables.is_writing = False
         context.effect = None
         self._tried = len(self.writes)

@@ -1,16 +1,16 @@
-"""Entries that take long are applied in slices, with a turn of the event loop between two of them.
+"""Applies a log entry that takes long in slices, so that the event loop keeps running.
 
-Between the slices the keys are half changed. Heartbeats, acknowledgements, probes and commands about the node go on.
-So does whatever this node sends on to a leader. Commands that would run on these keys are held (dispatch/pauses), the
-node applies no later entry, and whoever begins a walk over the keys asks ``Machine.is_paused`` first.
+Between the slices the keys are half changed. Heartbeats, acknowledgements, probes, node commands and forwarding to
+the leader continue. Commands that would run on this node's keys are held (dispatch/pauses), the node applies no later
+entry, and code that starts a walk over the keys checks ``Machine.is_paused`` first.
 
-Only a command of many elements pauses (keyspace/pausing). Where it cannot, it says so before it changes anything
-(``Context.expect``) and runs again in a place where it can: a read rides with an entry, and a command of a group runs
-by its own function.
+Only a command with many elements pauses (keyspace/pausing). It announces its size before it changes anything
+(``Context.expect``). If it cannot pause where it runs, it runs again where it can: a read is attached to an entry, and
+a command of a compiled batch runs through ``Machine.call``.
 
-Guarantees: an entry ends with the state and the replies that it has in one piece. One that takes less than
-FIRST_SLICE_NS holds nobody.
-Leaves to the caller: ``on_paused`` and ``on_ended`` (dispatch/service).
+Guarantees: slicing changes neither the state nor the replies. An entry that takes less than FIRST_SLICE_NS holds no
+client.
+Leaves to the caller: holding clients in ``on_paused``, and releasing them in ``on_ended``.
 """
 
 from __future__ import annotations
@@ -19,77 +19,78 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Final
 
+from kvservice.dispatch.slicing.scheduler import SliceScheduler, Task
 from kvservice.keyspace.database import TimestampNeeded
 from kvservice.keyspace.pausing import Sliced
 from kvservice.state_machine.machine import Machine
 
 FIRST_SLICE_NS: Final = 10_000_000
-"""A pause takes all clients off the fast path, so an entry of a busy node must not need one."""
-SLICE_NS: Final = 1_000_000
-"""A follower needs several turns for an acknowledgement, and the leader's clients wait for it."""
+"""Only after this time does an entry count as long work, within the scheduler's budget. A pause takes all clients off
+the fast path, so the ordinary entries of a busy node must not need one."""
 
 
 class LongEntries:
     """Applies the entries of one node."""
 
-    def __init__(self, machine: Machine, call_later: Callable[[float, Callable[[], None]], object]) -> None:
+    def __init__(self, machine: Machine, scheduler: SliceScheduler) -> None:
         self.on_paused: Callable[[], None] = lambda: None
-        """Told when the first slice of an entry has ended, and more are to come."""
+        """Called when an entry is unfinished after its first slice."""
         self.on_ended: Callable[[], None] = lambda: None
-        """Told when such an entry is applied."""
-        self.is_in_group = False
-        """Whether compiled code runs the commands of a group. Its state does not bear a turn of the event loop."""
+        """Called when such an entry is fully applied."""
+        self.is_in_batch = False
+        """Whether compiled code is running a ``CommandBatch``, whose state would not survive an event-loop turn."""
         self.is_long = False
-        """Whether a command of the entry has said that it is long: its reply may be long too."""
-        self.first_slice_ns, self.slice_ns, self.pause_seconds = FIRST_SLICE_NS, SLICE_NS, 0.0
+        """Whether a command of the entry has announced that it is long, so that its reply may be long too."""
+        self.first_slice_ns, self.pause_seconds = FIRST_SLICE_NS, 0.0
         """The simulator sets its own, because no run may depend on a real clock."""
         self._machine = machine
-        self._call_later = call_later
+        self._scheduler = scheduler
         self._slices = Sliced(self._is_over)
-        self._until_ns = 0
-        machine.context.on_long = self._check_place
+        self._first_until_ns: int | None = None
+        """When the first slice ends; None in later slices."""
+        machine.context.on_long = self._check_may_pause
 
     def apply(self, work: Callable[[], None]) -> bool:
-        """Begin the work of an entry; tell whether it goes on in later turns. Hot."""
-        self._until_ns = perf_counter_ns() + self.first_slice_ns
+        """Start the work of applying an entry; return whether it continues in later turns. Hot."""
+        self._first_until_ns = perf_counter_ns() + self.first_slice_ns
         self.is_long = False
         if not self._slices.begin(work):
             return False
-        self._pause()
+        self._first_until_ns = None
+        task = self._later_slices()
+        self._scheduler.add(self, task, next(task))
         self.on_paused()
         return True
 
     def abandon(self) -> None:
-        """Apply no more of the entry: the machine is not used again."""
+        """Stop applying the entry. The machine must not be used again."""
         self._slices.abandon()
 
     @property
     def _may_pause(self) -> bool:
-        return self._machine.context.applying and not self.is_in_group
+        return self._machine.context.applying and not self.is_in_batch
 
     def _is_over(self) -> bool:
-        return self._may_pause and perf_counter_ns() >= self._until_ns
+        until_ns = self._first_until_ns
+        return self._may_pause and (self._scheduler.is_over() if until_ns is None else perf_counter_ns() >= until_ns)
 
-    def _check_place(self) -> None:
+    def _check_may_pause(self) -> None:
         """Raise TimestampNeeded for a long command that cannot pause here, unless it serves a blocked client."""
-        if not self._may_pause and not self._machine.serving.is_serving:
+        if not self._may_pause and not self._machine.ready_keys.is_serving:
             raise TimestampNeeded
         self.is_long = True
 
-    def _pause(self) -> None:
-        """Let the machine look as it does between entries, for long reads that began before."""
-        machine = self._machine
-        context, db, reply_bytes_left = machine.context, machine.context.db, machine.replies.left
-        machine.is_paused, context.applying = True, False
-
-        def go_on() -> None:
+    def _later_slices(self) -> Task:
+        machine, context = self._machine, self._machine.context
+        while True:
+            # Long reads that started earlier run during the pause. They must find the machine as it is between
+            # entries, and they overwrite the selected database, the read time and the reply budget.
+            db, reply_bytes_left = context.db, machine.replies.left
+            machine.is_paused, context.applying = True, False
+            yield self.pause_seconds
             machine.is_paused, context.applying = False, True
             machine.begin_read(0)
             context.db, machine.replies.left = db, reply_bytes_left
-            self._until_ns = perf_counter_ns() + self.slice_ns
-            if self._slices.go_on():
-                self._pause()
-            else:
-                self.on_ended()
-
-        self._call_later(self.pause_seconds, go_on)
+            if not self._slices.go_on():
+                break
+        self.on_ended()

@@ -6,7 +6,7 @@ Reference: the Redis command pages of COMMAND; texts of redis-server 7.2.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from kvservice.commands.base.arguments import SYNTAX_ERROR
 from kvservice.commands.base.declare import CommandGroup, help_reply
@@ -114,20 +114,13 @@ def _fields(argument: Argument) -> Reply:
     return fields
 
 
-def all_details(call: ServerCall, _args: Args) -> Reply:
-    """Answer the details of every command."""
-    return [details(spec) for spec in call.node.table.specs]
-
-
 @command(
     "command", "loading stale", since="2.8.13", arity=-1, categories="connection", complexity=_OF_COMMANDS,
     tips="nondeterministic_output_order",
 )  # fmt: skip
-def command_(call: Any, args: Args) -> Reply:
+def all_details(call: ServerCall, _args: Args) -> Reply:
     """Describes all commands."""
-    if len(args) == 1:
-        return all_details(call, args)
-    return leaf(command.specs["command"], args).run(call, args)
+    return [details(spec) for spec in call.node.table.specs]
 
 
 @command("command|count", "loading stale", since="2.8.13", categories="connection")

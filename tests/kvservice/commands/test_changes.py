@@ -85,6 +85,6 @@ def test_strings_that_are_stored_together_are_counted_one_by_one(count: int) -> 
     machine = Machine(TABLE, 1, random.Random)
     spec = TABLE.find(b"set")
     assert spec is not None
-    machine.execute_alike(0, spec, [[b"SET", b"key:%d" % number, b"x" * 30] for number in range(count)])
-    machine.execute_alike(0, spec, [[b"SET", b"key:%d" % number, b"y" * 30] for number in range(count)])
+    machine.execute(0, spec, [[b"SET", b"key:%d" % number, b"x" * 30] for number in range(count)])
+    machine.execute(0, spec, [[b"SET", b"key:%d" % number, b"y" * 30] for number in range(count)])
     assert machine.key_changes == 2 * count

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.state_machine.machine import plain
+from kvservice.state_machine.machine import fast_path
 from tests.kvservice.fake_node import Bench
 
 KEYS = ["{t}a:1", "{t}a:2", "{t}b:1", "{t}b"]
@@ -36,4 +36,4 @@ def test_who_hears_of_a_set(letters: str, subscription: str, heard: list[str], t
     bench.run(writer, *[f"SET {key} v" for key in KEYS])
     messages = b"".join(subscriber.taken())
     assert [key for key in KEYS if key.encode() + b"\r\n" in messages] == heard
-    assert happened == (told if plain is not None else KEYS)
+    assert happened == (told if fast_path is not None else KEYS)

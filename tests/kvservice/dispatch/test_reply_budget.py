@@ -113,8 +113,8 @@ def test_a_read_that_runs_out_of_memory_within_an_entry_is_answered(bench, monke
 
 
 def test_an_entry_that_pauses_keeps_its_budget(bench):
-    long_entries = bench.replica.runner.long_entries
-    long_entries.first_slice_ns = long_entries.slice_ns = 0
+    runner = bench.replica.runner
+    runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
     pauses = []
     bench.replica.pauses.begin_entry = lambda: pauses.append(True)
     replies = bench.run(

@@ -17,6 +17,7 @@ from kvservice.errors import RequestError
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.reply import ErrorReply
 from kvservice.protocol.reply_codec import encode_replies
+from kvservice.state_machine.call_modes import Mode
 from kvservice.state_machine.tables.cluster_settings import ClusterSettings
 from kvservice.state_machine.tables.leases import LeaseTable
 from kvservice.state_machine.tables.users import UserTable
@@ -82,7 +83,7 @@ class Entries:
             with suppress(RequestError):
                 spec = TABLE.spec_for(call)
                 fork = machine.fork(machine.clock.stamp_ms)
-                if spec.name in LOGGED and not isinstance(machine.try_on(fork, spec, call), ErrorReply):
+                if spec.name in LOGGED and not isinstance(machine.call(fork, spec, [call], Mode.FORK)[0], ErrorReply):
                     return call
         return self._meeting_others()
 

@@ -31,7 +31,7 @@ def outcome(name: str, make: type) -> tuple[bytes, int]:
         except RequestError:
             continue  # the log has none of these
         machine.begin_entry(index, 1, START_MS, b"")
-        replies += machine.execute_alike(0, spec, [make(command)])
+        replies += machine.execute(0, spec, [make(command)])
         machine.end_entry()
     return encode_resp3(replies), machine.digests.value
 

@@ -52,7 +52,7 @@ class Replica:
             for line in (args, [b"GETRANGE", args[1], b"no", b"number"]):
                 spec = TABLE.find(line[0])
                 assert spec is not None
-                machine.execute_alike(db, spec, [line])
+                machine.execute(db, spec, [line])
         machine.failures.clear()
         machine.end_entry()
 

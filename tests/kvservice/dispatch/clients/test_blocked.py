@@ -39,7 +39,7 @@ def other_node(clients: Clients, *command: bytes, stamp_ms: int = 0) -> object:
     """Let a command of another node run, of now or of an earlier time."""
     machine = clients.bench.machine
     machine.begin_entry(machine.index + 1, 1, stamp_ms or clients.bench.node.now_ms, b"")
-    reply = machine.execute_alike(0, machine.table.spec_for(command), [command])[0]
+    reply = machine.execute(0, machine.table.spec_for(command), [command])[0]
     machine.end_entry()
     clients.settle()
     return reply
@@ -271,7 +271,7 @@ def test_a_wait_for_entries_is_the_same_after_its_node_was_taken_to_be_gone(clie
     machine = bench.machine
     machine.begin_entry(machine.index + 1, 1, bench.node.now_ms, b"")
     for command in ([UNWAIT_NODE, life, b"0"], [b"XADD", b"s", b"1-1", b"f", b"1"]):
-        machine.execute_alike(0, machine.table.spec_for(command), [command])
+        machine.execute(0, machine.table.spec_for(command), [command])
     machine.end_entry()
     clients.settle()
     assert clients.peers["a"].taken() == [[b"s", [[b"1-1", [b"f", b"1"]]]]]

@@ -400,14 +400,14 @@ def test_a_forwarded_pipeline_that_is_partly_applied_is_not_given_back(has_next_
 
 def test_a_command_that_runs_out_of_memory_beside_a_script_costs_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = ScriptBench()
-    try_on = bench.machine.try_on
+    call = bench.machine.call
 
-    def failing(context, spec, args):  # type: ignore[no-untyped-def]
-        if spec.name == "get":
+    def failing(context, specs, *rest):  # type: ignore[no-untyped-def]
+        if specs is bench.machine.table.by_name[b"GET"]:
             raise MemoryError
-        return try_on(context, spec, args)
+        return call(context, specs, *rest)
 
-    monkeypatch.setattr(bench.machine, "try_on", failing)
+    monkeypatch.setattr(bench.machine, "call", failing)
     peer = bench.peer()
     bench.send(peer, "EVAL up 1 n", "GET n", "EVAL up 1 n")
     for _ in range(2):

@@ -124,8 +124,8 @@ def pausing_bench(**settings: object) -> Bench:
     """Return a filled node on which every pause ends a slice."""
     bench = Bench(**settings)
     fill(bench.machine)
-    entries = bench.replica.runner.long_entries
-    entries.first_slice_ns = entries.slice_ns = 0
+    runner = bench.replica.runner
+    runner.long_entries.first_slice_ns = runner.scheduler.budget_ns = 0
     bench.ends_long_entries = False
     return bench
 

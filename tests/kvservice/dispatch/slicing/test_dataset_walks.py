@@ -5,10 +5,9 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-import pytest
-
 from kvservice.dispatch.slicing import dataset_walks
 from kvservice.dispatch.slicing.dataset_walks import DatasetWalks
+from kvservice.dispatch.slicing.scheduler import SliceScheduler
 from kvservice.node.commands.registry import TABLE
 from kvservice.protocol.encoding import encode_commands
 from kvservice.protocol.reply import Pending, Reply, Status
@@ -17,19 +16,15 @@ from kvservice.state_machine.machine import Machine
 ZEROS = Status(b"0" * 40)
 
 
-@pytest.fixture(autouse=True)
-def short_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let each turn walk over one chunk."""
-    monkeypatch.setattr(dataset_walks, "SLICE_SECONDS", 0.0)
-
-
 class Bench:
     """A machine and timers that come due when a test says so."""
 
     def __init__(self) -> None:
         self.machine = Machine(TABLE, 16, random.Random)
         self.timers: list[Callable[[], None]] = []
-        self.walks = DatasetWalks(self.machine, lambda _seconds, act: self.timers.append(act))
+        scheduler = SliceScheduler(lambda _seconds, act: self.timers.append(act))
+        scheduler.budget_ns = 0
+        self.walks = DatasetWalks(self.machine, scheduler)
 
     def write(self, *lines: str) -> None:
         machine = self.machine

@@ -16,10 +16,10 @@ FIRST = [RANGE, b"", b"", b"1", KEYS, UP]
 
 
 @pytest.fixture
-def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+def bench() -> Bench:
     """A node with very many keys that has time for one step in a slice."""
-    monkeypatch.setattr(key_orders, "SLICE_NS", 0)
     made = Bench()
+    made.replica.runner.scheduler.budget_ns = 0
     made.replica.runner.wall_clock_ms = lambda: made.node.now_ms
     for number in range(COUNT):
         made.machine.databases[0].set(b"%05d" % number, b"v")

@@ -166,8 +166,7 @@ def test_nobody_sees_a_command_half_done_and_a_ping_is_answered(bench: Bench, li
     assert not bench.replica.pauses.is_paused
 
 
-def test_a_walk_that_began_before_sees_the_keys_as_they_were(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvservice.dispatch.slicing.long_reads.SLICE_NS", 0)
+def test_a_walk_that_began_before_sees_the_keys_as_they_were(bench: Bench) -> None:
     reader = bench.peer()
     bench.send(reader, "KEYS m*")
     begun(bench, f"DEL {NAMES}")

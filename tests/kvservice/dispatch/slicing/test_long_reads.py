@@ -15,13 +15,13 @@ COUNT = 7_000
 
 
 @pytest.fixture
-def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+def bench() -> Bench:
     """A node with very many keys that has time for one step in a slice."""
     made = Bench()
     database = made.machine.databases[0]
     for number in range(COUNT):
         database.set(b"key:%d" % number, b"v")
-    monkeypatch.setattr(long_reads, "SLICE_NS", 0)
+    made.replica.runner.scheduler.budget_ns = 0
     return made
 
 
@@ -127,7 +127,7 @@ def test_others_are_served_while_very_many_keys_are_read(bench: Bench, at_once: 
     assert bench.machine.databases[0].saver is None
 
 
-def test_keys_of_a_long_read_count_as_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keys_of_a_long_read_count_as_used() -> None:
     bench = Bench(maxmemory=1 << 30, maxmemory_policy="allkeys-lru")
     database = bench.machine.databases[0]
     used: list[bytes] = []
@@ -135,7 +135,7 @@ def test_keys_of_a_long_read_count_as_used(monkeypatch: pytest.MonkeyPatch) -> N
     names = [b"key:%d" % number for number in range(COUNT)]
     for name in names:
         database.set(name, b"v")
-    monkeypatch.setattr(long_reads, "SLICE_NS", 0)
+    bench.replica.runner.scheduler.budget_ns = 0
     bench.connections.submit(bench.peer(), [[b"TOUCH", *names]], None)
     finish(bench)
     assert used == names

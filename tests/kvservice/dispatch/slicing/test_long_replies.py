@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from kvservice.dispatch.slicing import long_replies
 from kvservice.protocol.reply import OK, ErrorReply, Reply
 from kvservice.structures import List
 from tests.kvservice.fake_node import Bench
@@ -14,13 +13,13 @@ ALL = "LRANGE list 0 -1"
 
 
 @pytest.fixture
-def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+def bench() -> Bench:
     """A node with a long list that has time for one step in a slice."""
     made = Bench()
     texts = List()
     texts.extend(TEXTS)  # type: ignore[arg-type]
     made.machine.databases[0].set(b"list", texts)
-    monkeypatch.setattr(long_replies, "SLICE_NS", 0)
+    made.replica.runner.scheduler.budget_ns = 0
     return made
 
 

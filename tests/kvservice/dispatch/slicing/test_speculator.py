@@ -25,8 +25,7 @@ UNITED = SIZE + 200
 
 
 @pytest.fixture
-def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
-    monkeypatch.setattr("kvservice.dispatch.slicing.speculator.SLICE_NS", 0)
+def bench() -> Bench:
     return pausing_bench()
 
 

@@ -80,7 +80,7 @@ def test_plain_sets_are_noted_as_their_function_notes_them() -> None:
         keys = [b"{t}%d" % chance.randrange(6) for _ in range(6)]
         others = [[b"APPEND", keys[0], b"x"], [b"PEXPIRE", keys[1], b"%d" % chance.choice([1, 900])], [b"DEL", keys[2]]]
         sets = [[b"SET", key, chance.choice([b"1", b"text"])] for key in keys]
-        for hearing, run in ((plain, Machine.execute_alike), (one_by_one, None)):
+        for hearing, run in ((plain, Machine.execute), (one_by_one, None)):
             machine, spec = hearing.machine, TABLE.by_name[b"SET"]
             hearing.now_ms += 5
             machine.begin_entry(machine.index + 1, 1, hearing.now_ms, b"")

@@ -33,7 +33,7 @@ class Replica:
         its_spec = TABLE.find_any(args[0])
         assert its_spec is not None
         self._begin(b"")
-        [reply] = self.machine.execute_alike(db, its_spec, [args])
+        [reply] = self.machine.execute(db, its_spec, [args])
         self.machine.end_entry()
         return reply
 

@@ -1,0 +1,116 @@
+"""All long work of a node shares one time budget per event-loop turn, and none of it starves."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+import pytest
+
+from kvservice.dispatch.slicing.scheduler import BUDGET_NS, SliceScheduler, Task
+from kvservice.protocol.reply import Pending
+from tests.kvservice.dispatch.slicing.long_work import SIZE, finish, next_slices, pausing_bench
+
+STEP_NS = BUDGET_NS // 4
+
+
+class Loop:
+    """An event loop whose clock advances only by the steps of tasks."""
+
+    def __init__(self) -> None:
+        self.now_ns = 0
+        self.timers: list[tuple[float, Callable[[], None]]] = []
+        self.steps: Counter[str] = Counter()
+        self.scheduler = SliceScheduler(lambda seconds, act: self.timers.append((seconds, act)), lambda: self.now_ns)
+
+    def task(self, name: str, steps: int = 1_000_000) -> Task:
+        for _ in range(steps):
+            self.now_ns += STEP_NS
+            self.steps[name] += 1
+            yield None
+
+    def turn(self) -> int:
+        """Run the timers that are set, and return the time they took."""
+        before_ns = self.now_ns
+        timers, self.timers = self.timers, []
+        for _seconds, act in timers:
+            act()
+        return self.now_ns - before_ns
+
+
+def test_kinds_share_the_budget_equally_however_many_tasks_each_has() -> None:
+    loop = Loop()
+    for number in range(50):
+        loop.scheduler.add("replies", loop.task(f"reply {number}"))
+    loop.scheduler.add("entry", loop.task("entry"))
+    loop.scheduler.add("digest", loop.task("digest"))
+    assert {loop.turn() for _ in range(150)} == {BUDGET_NS}
+    assert loop.steps == {"entry": 200, "digest": 200} | {f"reply {number}": 4 for number in range(50)}
+
+
+def test_short_tasks_run_in_one_turn_until_the_budget_is_used_up() -> None:
+    loop = Loop()
+    for kind in "abcdef":
+        loop.scheduler.add(kind, loop.task(kind, 1))
+    assert [loop.turn(), loop.turn()] == [BUDGET_NS, 2 * STEP_NS]
+    assert not loop.timers
+
+
+def test_first_slices_share_the_budget_too() -> None:
+    loop = Loop()
+    for kind in "abc":
+        loop.scheduler.start(kind, loop.task(kind))
+    assert loop.steps == {"a": 4, "b": 1, "c": 1}
+    assert len(loop.timers) == 1
+
+
+def test_a_stream_of_new_tasks_does_not_starve_an_old_one() -> None:
+    loop = Loop()
+    loop.scheduler.add("reads", loop.task("old", 8))
+    for _ in range(10):
+        for _ in range(3):
+            loop.scheduler.add("reads", loop.task("new"))
+        loop.turn()
+    assert loop.steps["old"] == 8
+
+
+def test_a_sleeping_task_leaves_the_budget_to_others() -> None:
+    loop = Loop()
+    loop.scheduler.add("sleeper", iter([0.5]))
+    loop.scheduler.add("worker", loop.task("worker"))
+    assert loop.turn() == BUDGET_NS
+    assert [seconds for seconds, _act in loop.timers] == [0.5, 0]
+
+
+def test_a_task_that_raises_does_not_stop_the_others() -> None:
+    loop = Loop()
+    loop.scheduler.add("broken", (1 / 0 for _ in range(1)))
+    loop.scheduler.add("worker", loop.task("worker"))
+    with pytest.raises(ZeroDivisionError):
+        loop.turn()
+    assert loop.turn() == BUDGET_NS
+
+
+def test_a_node_runs_all_six_kinds_of_long_work_from_one_timer() -> None:
+    bench = pausing_bench()
+    scheduler = bench.replica.runner.scheduler
+    peers = lister, reader, ranger, writer, deleter = [bench.peer() for _ in range(5)]
+    ranger.is_trusted = True
+    digest = Pending()
+    bench.replica.dataset_walks.digest(digest)
+    bench.send(lister, "KEYS m*")
+    bench.send(reader, "LRANGE list 0 -1")
+    bench.send(ranger, "REDAN.ORDERED a z")
+    bench.send(writer, "SUNIONSTORE to set set2")
+    bench.send(deleter, "MULTI", *["INCR n", "GET n"] * SIZE, "EXEC")
+    bench.turn()
+    bench.commit()
+    assert len(scheduler._queues) == 6
+    assert [seconds for seconds, _act in bench.timers].count(0) == 1
+    for _ in range(6):
+        next_slices(bench)
+    assert not digest.is_resolved
+    assert not any(peer.replies for peer in (lister, reader, ranger, writer))
+    finish(bench)
+    assert digest.is_resolved
+    assert all(peer.replies and not peer.pending for peer in peers)
