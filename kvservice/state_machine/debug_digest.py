@@ -1,10 +1,10 @@
-"""The digest that DEBUG DIGEST and DEBUG DIGEST-VALUE show: 160 bits of keys, values and which keys have a deadline.
+"""The digest that DEBUG DIGEST and DEBUG DIGEST-VALUE show: 160 bits over keys, values and which keys have a TTL.
 
 The same data gives the same digits here and in Redis 7, whatever the order in which it was written; an empty keyspace
-gives zeros. Not to be confused with state_machine/digest, which is cheap, goes on for ever and compares members.
+gives zeros. Not to be confused with state_machine/digest, the cheap running digest that members compare.
 
 Guarantees: a pure function of the live keys: expired ones do not count, whether they are removed already or not.
-Leaves to the caller: a state that stands still meanwhile: a walk (state_machine/snapshot), or one command's turn.
+Leaves to the caller: a state that does not change: a walk (state_machine/snapshot), or the span of one command.
 Cost (one core): 10 us a key with a short value, the walk included; 1 to 4 us an element of a collection.
 Reference: Redis ``debug.c``, computeDatasetDigest.
 """
@@ -23,7 +23,7 @@ from kvservice.structures.streams import entries_among, parts_of_id
 
 DIGEST_BYTES: Final = 20
 PIECE: Final = 200
-"""Elements that are taken in at once: half a millisecond."""
+"""Elements hashed per step: half a millisecond."""
 
 Items = list[Any]
 """What ``items`` of a collection returned."""
@@ -40,7 +40,7 @@ def _mixed(digest: int, text: bytes) -> int:
     return _number((digest ^ _number(text)).to_bytes(DIGEST_BYTES, "big"))
 
 
-_OF_DEADLINES: Final = _number(b"!!expire!!")
+_OF_TTL: Final = _number(b"!!expire!!")
 
 
 def _with_texts(digest: int, texts: Items) -> int:
@@ -73,12 +73,12 @@ def _with_entries(digest: int, pieces: Items) -> int:
 
 
 class _Type(NamedTuple):
-    """How a type of values is taken in."""
+    """How the values of one type are hashed."""
 
     start: int
-    """What comes first: the digest of Redis's number of the type, in network order."""
+    """The digest of Redis's number for the type, in network byte order, which is mixed in first."""
     take: Callable[[int, Items], int]
-    """Returns a digest with some more items."""
+    """Mixes more items into a digest."""
 
 
 def _type(number: int, take: Callable[[int, Items], int]) -> _Type:
@@ -104,21 +104,21 @@ def _string_digest(value: StringValue, start: int) -> int:
 
 
 def digesting(value: Value, *, has_expiry: bool) -> Generator[None, None, int]:
-    """Make the digest of a value that has a deadline or has none, some elements at a time."""
+    """Compute the digest of a value, yielding after each piece of a collection."""
     if type(value) in STRING_TYPES:
-        return _with_deadline(_string_digest(cast("StringValue", value), 0), has_expiry=has_expiry)
+        return _with_ttl(_string_digest(cast("StringValue", value), 0), has_expiry=has_expiry)
     value = cast("Collection", value)
     its_type = _TYPES[type(value)]
     digest = _begun(its_type, 0)
     for first in range(0, len(value), PIECE):
         digest = its_type.take(digest, value.items(first, PIECE))
         yield
-    return _with_deadline(digest, has_expiry=has_expiry)
+    return _with_ttl(digest, has_expiry=has_expiry)
 
 
-def _with_deadline(digest: int, *, has_expiry: bool) -> int:
-    """Return the digest of a value that has a deadline, or has none."""
-    return digest ^ _OF_DEADLINES if has_expiry else digest
+def _with_ttl(digest: int, *, has_expiry: bool) -> int:
+    """Mix in whether the key has a TTL."""
+    return digest ^ _OF_TTL if has_expiry else digest
 
 
 def shown(digest: int) -> bytes:
@@ -127,18 +127,18 @@ def shown(digest: int) -> bytes:
 
 
 class _Piece(NamedTuple):
-    """A collection of which more may come."""
+    """A collection of which more pieces may follow."""
 
     database: int
     key: bytes
     digest: int
-    """So far; without what a deadline adds."""
+    """Of the pieces so far, without the TTL."""
     has_expiry: bool
     is_live: bool
 
 
 class DatasetDigest:
-    """Adds up the chunks of one walk."""
+    """Computes DEBUG DIGEST from the chunks of one snapshot walk."""
 
     def __init__(self, stamp_ms: int) -> None:
         self._stamp_ms = stamp_ms
@@ -147,7 +147,7 @@ class DatasetDigest:
         self._open: _Piece | None = None
 
     def add(self, chunk: bytes) -> None:
-        """Take in a chunk of a walk."""
+        """Hash the keys in the next chunk of the walk."""
         stamp_ms = self._stamp_ms
         for database, values, deadlines in parts_of(chunk):
             for (key, value), due_ms in zip(values.items(), deadlines, strict=True):
@@ -156,10 +156,10 @@ class DatasetDigest:
                     self._add_piece(database, key, cast("Collection", value), due_ms is not None, is_live)
                 elif is_live:
                     digest = _string_digest(cast("StringValue", value), _mixed(0, key))
-                    self._add_key(database, _with_deadline(digest, has_expiry=due_ms is not None))
+                    self._add_key(database, _with_ttl(digest, has_expiry=due_ms is not None))
 
     def _add_piece(self, database: int, key: bytes, value: Collection, has_expiry: bool, is_live: bool) -> None:
-        """Take in a collection or a piece of one: those of a large one come one after the other, under its key."""
+        """Hash a collection or a piece of one. The pieces of a large collection are consecutive and have its key."""
         piece = self._open
         if piece is None or piece.key != key or piece.database != database:
             self._close()
@@ -171,14 +171,14 @@ class DatasetDigest:
     def _close(self) -> None:
         piece, self._open = self._open, None
         if piece is not None and piece.is_live:
-            self._add_key(piece.database, _with_deadline(piece.digest, has_expiry=piece.has_expiry))
+            self._add_key(piece.database, _with_ttl(piece.digest, has_expiry=piece.has_expiry))
 
     def _add_key(self, database: int, digest: int) -> None:
         total = self._totals.get(database, 0)
         self._totals[database] = total ^ _number(digest.to_bytes(DIGEST_BYTES, "big"))
 
     def total(self) -> int:
-        """Return the digest of all that was taken in."""
+        """Return the digest of all chunks so far."""
         self._close()
         digest = 0
         for database, keys in sorted(self._totals.items()):

@@ -1,4 +1,4 @@
-"""What a caller is told when a command's function raises what it should not."""
+"""The error reply for an unexpected exception in a command's function."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from kvservice.protocol.table import CommandSpec
 
 
 class InternalError(RedanError):
-    """A defect in a command's function; the same on every node, so it is answered and not fatal."""
+    """A bug in a command's function. It occurs on every node alike, so the node replies and does not stop."""
 
     grpc_status = "INTERNAL"
     reason = "INTERNAL"
 
     @classmethod
     def of(cls, spec: CommandSpec, error: Exception) -> InternalError:
-        """Return the error for a defect; it tells nothing of the data."""
+        """Return the error for an exception; its text reveals no user data."""
         return cls(f"internal error in '{spec.name}': {type(error).__name__}")

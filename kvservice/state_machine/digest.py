@@ -1,18 +1,18 @@
-"""The digest of the replicated state: a number that two nodes have in common after the same entry, or they differ.
+"""A running digest of the replicated state. Nodes whose digests differ after the same entry have diverged.
 
-Two parts make one chain of 64 bits. Every entry adds its position, stamp, a checksum of its payload, how many of its
-writes failed and what the others answered. And when the stamp enters a new second, the keys that this entry names and
-the next few in rotation are read, with values and deadlines: so what a node has, and not only what it was told, is
-compared, bit by bit all of it.
+The digest is a 64-bit hash chain with two inputs. Every entry adds its index, term, timestamp, a checksum of its
+payload, the number of its writes that failed, and the replies of the others. When the timestamp enters a new second,
+the keys that this entry names and the next few keys in a rotation are hashed with their values and expiry times. So
+nodes compare their data and not only their logs, and over time they compare all of it.
 
-Guarantees: a pure function of the entries since index 0, not of the node: it may have proposed or replayed them, or
-loaded a snapshot in between. Expired keys do not count, whether a node has removed them already or not; nor does the
-order of keys within a slot, which depends on that. The rotation takes bounded work: ``ROTATION_KEYS`` keys or
-``ROTATION_SLOTS`` empty slots, and of a long value a sample.
-Leaves to the caller: telling others of checkpoints, and comparing (dispatch/divergence).
-Cost (one core): 0.8 us an entry, 0.04 us a number and 0.3 us a text that a write answers; 0.4 ms a checkpoint that
-reads keys, at most one a second.
-Reference: etcd's ``corruption check``; the chain instead of a pass over all keys is our own.
+Guarantees: the digest depends only on the entries since index 0, whether the node proposed or replayed them, or loaded
+a snapshot in between. Expired keys do not count, whether a node has removed them or not. Nor does the order of keys
+within a slot, which depends on that. A rotation step reads about ``ROTATION_KEYS`` keys or ``ROTATION_SLOTS`` slots at
+most, and only a sample of a long value.
+Leaves to the caller: sending checkpoints to peers, and comparing them (dispatch/divergence).
+Cost (one core): 0.8 us per entry; 0.04 us per integer and 0.3 us per string in the reply of a write; 0.4 ms per
+checkpoint that reads keys, at most once a second.
+Reference: etcd's ``corruption check``, which hashes all keys instead of keeping a chain.
 """
 
 from __future__ import annotations
@@ -44,32 +44,32 @@ from kvservice.state_machine.tables.request_ids import RequestIdTable
 from persistence.compiled import load
 
 CHECKPOINTS_MAX: Final = 600
-"""Ten minutes of seconds in which something was written: a peer further behind takes a snapshot anyway."""
+"""Ten minutes with writes in every second. A peer that is further behind is sent a snapshot anyway."""
 ROTATION_KEYS: Final = 256
 ROTATION_SLOTS: Final = 512
-"""Under 16 writes a second or more an empty keyspace is passed in half a minute, one million keys in about an hour."""
+"""At 16 or more writes a second, a rotation takes half a minute with no keys, and about an hour with a million."""
 ROTATION_ENTRIES: Final = 16
 ROTATION_SECONDS: Final = 10
-"""Keys are read when so many entries came, or so much time went by, since the last time: an hour of one write a second
-must not take longer to replay for its checkpoints than for its writes."""
+"""Keys are read only after this many entries or seconds. Otherwise, replaying a log with one write a second would spend
+more time on its checkpoints than on its writes."""
 NAMED_KEYS_MAX: Final = 32
 NAMED_PAYLOAD_BYTES_MAX: Final = 64 * 1024
-"""Keys read of the entry at a checkpoint, and the longest payload that is parsed for them."""
+"""How many of an entry's keys a checkpoint reads, and the longest payload that is parsed for them."""
 SAMPLE_BYTES: Final = 64 * 1024
 """A longer value is sampled: its ends, and a window that moves with the index."""
 
 LIST_MASK: Final = LISTS - 1
 PLACES: Final = SLOTS << LIST_BITS
-"""Within a slot the rotation goes by the upper half of the CRC-32 of keys, as keyspace/large_slots does."""
+"""Within a slot, the rotation is ordered by the upper half of each key's CRC-32, as in keyspace/large_slots."""
 BYTEARRAY_CODE: Final = VALUE_TYPES[bytearray].code
 FORMULA: Final = 2
-"""Grows with every change of what an entry adds: a chain that began by another one is not comparable."""
+"""Increase it whenever the computation changes: chains of different formulas cannot be compared."""
 MASK: Final = (1 << 64) - 1
 FACTOR: Final = 0x9E3779B97F4A7C15
-"""An odd number whose bits are spread (2^64 divided by the golden ratio): keys that differ in one bit do so in many."""
+"""2^64 divided by the golden ratio, and odd: multiplying by it spreads a one-bit difference over many bits."""
 
 Found = tuple[bytes, Value, int]
-"""Key, value and deadline in ms, 0 for none."""
+"""Key, value and expiry time in ms, or 0 for none."""
 
 _ENTRY: Final = Struct("<QQQIIQ").pack
 _CHECKPOINT: Final = Struct("<QQQQ").pack
@@ -81,7 +81,7 @@ _extend: Final[Callable[[int, bytes], int]] = google_crc32c.extend
 
 
 class ChainState(NamedTuple):
-    """What of the chain a snapshot carries: the chain goes on from it as if the entries before had been applied."""
+    """The state of the hash chain in a snapshot, from which it continues as if the earlier entries had been applied."""
 
     high: int
     low: int
@@ -89,7 +89,7 @@ class ChainState(NamedTuple):
     read_index: int
     read_second: int
     formula: int = 1
-    """By which it was computed; the first was not written down."""
+    """The FORMULA that computed the chain. Snapshots of formula 1 do not store it."""
 
 
 class StateDigests:
@@ -117,11 +117,11 @@ class StateDigests:
     def _forget(self) -> None:
         self._high = self._low = 0
         self.failures = 0
-        """Writes of the entry that is being applied that have failed so far."""
+        """How many writes of the current entry have failed so far."""
         self._answers = 0
-        """Sum of what the others answered."""
+        """Sum of the hashed replies of its other writes."""
         self._rotation = 0
-        """Where the rotation goes on: slot and, below it, the list within the slot."""
+        """Where the rotation continues: the slot in the high bits, the list within the slot in the low bits."""
         self._read_index = 0
         self._read_second = 0
 
@@ -135,16 +135,16 @@ class StateDigests:
         return self._newest
 
     def compare(self, index: int, digest: int) -> bool | None:
-        """Tell whether a peer's checkpoint is ours too; None if ours is not known, not yet or no more."""
+        """Return whether a peer's checkpoint matches ours; None if we have none at that index."""
         ours = self._checkpoints.get(index)
         return None if ours is None else ours == digest
 
     # -- entries ------------------------------------------------------------------------------------------------------
 
     def answered(self, replies: Sequence[Reply]) -> None:
-        """Take in what writes of the entry that is being applied have answered; hot.
+        """Add the replies of writes of the current entry; hot.
 
-        A sum, and OK counts for nothing: a node runs one by one what another one runs as a group.
+        Replies are summed and OK counts as 0, because one node may run as a group what another runs one by one.
         """
         for reply in replies:
             if type(reply) is int:
@@ -153,7 +153,7 @@ class StateDigests:
                 self._answers += _sum_of(reply) if _compiled is None else _compiled.sum_of(reply, _sum_of)
 
     def add(self, index: int, term: int, stamp_ms: int, payload: bytes) -> None:
-        """Take in an entry that was applied; hot."""
+        """Add an applied entry to the chain; hot."""
         entry = _ENTRY(index, term, stamp_ms, _crc(payload), self.failures, self._answers & MASK)
         self.failures = self._answers = 0
         self._high = _extend(self._high, entry)
@@ -170,7 +170,7 @@ class StateDigests:
             self._rotation = reading.rotate(self._rotation)
             for db, key in self._keys_named(payload):
                 reading.take_named(db, key)
-            # Keys with a deadline are not counted: nodes differ in how many expired ones they have removed.
+            # Keys with a TTL are not counted: nodes differ in how many expired keys they have removed.
             kept = sum([(db.key_count - db.expiry_count) * (FACTOR + 2 * db.index) for db in self._databases])
             beside = self._once.digest + self._tables.digest
             found = _CHECKPOINT(reading.total & MASK, self._rotation, kept & MASK, beside & MASK)
@@ -179,7 +179,7 @@ class StateDigests:
         self._note(index)
 
     def mark(self, index: int) -> None:
-        """Make the last entry, at ``index``, a checkpoint: nothing else does while nothing is written."""
+        """Make the last entry, at ``index``, a checkpoint. Without writes, no checkpoint would be created."""
         if index and (self._newest is None or index > self._newest[0]):
             self._note(index)
 
@@ -194,7 +194,7 @@ class StateDigests:
         """Return (database, key) of the first keys that an entry names."""
         named: list[tuple[int, bytes]] = []
         if len(payload) > NAMED_PAYLOAD_BYTES_MAX or payload[:1] != b"*":
-            # Too long, empty, or of an entry that carries something else than commands.
+            # Too long, empty, or an entry that carries no commands.
             return named
         reader = hiredis.Reader()
         start = end_of_origin_header(payload)
@@ -214,13 +214,13 @@ class StateDigests:
     # -- snapshots ----------------------------------------------------------------------------------------------------
 
     def state(self) -> ChainState | None:
-        """Return what a snapshot carries of the chain; None if it is not known."""
+        """Return the state of the chain for a snapshot; None if it is not known."""
         if not self.is_known:
             return None
         return ChainState(self._high, self._low, self._rotation, self._read_index, self._read_second, FORMULA)
 
     def stand_at(self, stamp_ms: int, state: ChainState | None) -> None:
-        """Go on from a snapshot; no checkpoint is known then."""
+        """Continue the chain from a snapshot, and forget all checkpoints."""
         self._forget()
         self._checkpoints.clear()
         self._newest = None
@@ -231,7 +231,7 @@ class StateDigests:
 
 
 class Reading:
-    """One look at some keys. ``total`` is the sum of their digests: their order does not matter."""
+    """Hashes some keys for one checkpoint. ``total`` is the sum of their digests, so their order does not matter."""
 
     __slots__ = ("_databases", "_index", "_stamp_ms", "total")
 
@@ -242,10 +242,10 @@ class Reading:
         self.total = 0
 
     def rotate(self, start: int) -> int:
-        """Read keys from a place of the rotation on; return the place where the next reading goes on.
+        """Hash keys from position ``start`` of the rotation; return the position for the next checkpoint.
 
-        The places are (slot, list within the slot, database); a reading ends behind the list with which it has
-        ``ROTATION_KEYS`` live keys. That holds for every path below, as nodes may come along different ones.
+        The order is (slot, list within the slot, database). A step ends after the list in which it reaches
+        ``ROTATION_KEYS`` live keys. Both ways to read a slot must end there, because nodes may use different ones.
         """
         first_slot, first_list = start >> LIST_BITS, start & LIST_MASK
         end_slot = first_slot + ROTATION_SLOTS
@@ -262,7 +262,7 @@ class Reading:
         return end_slot % SLOTS << LIST_BITS
 
     def take_named(self, db_index: int, key: bytes) -> None:
-        """Read one key, or that it is not there."""
+        """Hash one key, or the fact that it does not exist."""
         slot = slot_of(key)
         live = self._live(self._databases[db_index], slot, [key])
         if live:
@@ -271,8 +271,9 @@ class Reading:
             self.total += crc32(key) * FACTOR
 
     def _read_slot(self, filled: list[Database], slot: int, first_list: int, left: int) -> tuple[int, int]:
-        """Read a slot of not very many keys; return how many are left to read, and the list to go on with."""
+        """Hash a slot without an index; return how many keys are left to read, and the list to continue with."""
         live = [(db.index, self._live(db, slot, list(db.values[slot]))) for db in filled]
+        # The step does not end inside this slot, so its keys need no sorting into lists.
         if first_list == 0 and sum([len(found) for _db, found in live]) < left:
             for db_index, found in live:
                 self._take(db_index, found)
@@ -293,7 +294,7 @@ class Reading:
         return left, LISTS
 
     def _read_lists(self, filled: list[Database], slot: int, first_list: int, left: int) -> tuple[int, int]:
-        """Do what ``_read_slot`` does where a database has an index of the slot; nothing is sorted."""
+        """Like ``_read_slot``, for a slot that a database has indexed; nothing needs sorting."""
         indexes = [
             (db, db.large_slots[slot] if slot in db.large_slots else LargeSlot(db.values[slot])) for db in filled
         ]
@@ -309,7 +310,7 @@ class Reading:
         return left, LISTS
 
     def _live(self, db: Database, slot: int, keys: list[bytes]) -> list[Found]:
-        """Return those of some keys that are there and have not expired, with values and deadlines."""
+        """Return the given keys that exist and have not expired, with their values and expiry times."""
         values, deadlines = db.values[slot], db.expires[slot]
         if not deadlines:
             return [(key, values[key], 0) for key in keys if key in values]
@@ -347,13 +348,13 @@ class Reading:
 
 
 class Uncounted(list[Reply]):
-    """The reply of a command that is made of others, each of which is taken in by itself."""
+    """The reply of a transaction, which the digest skips because it has the reply of each write inside already."""
 
     __slots__ = ()
 
 
 def _sum_of(reply: Reply) -> int:
-    """Return a number that says what a write answered; 0 for OK, and for errors, which are counted."""
+    """Return the hash of a write's reply; 0 for OK, and for errors, which are counted separately."""
     if isinstance(reply, Uncounted):
         return 0
     if isinstance(reply, Status):

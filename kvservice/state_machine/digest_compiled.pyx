@@ -1,9 +1,7 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""The number that says what a write answered, for replies of many texts such as those of XREADGROUP.
+"""Hashes the reply of a write for the digest, quickly for replies with many strings such as those of XREADGROUP.
 
-The twin is ``_sum_of`` in digest.py.
-
-Guarantees: the same lowest 64 bits as the twin, which are all that the digest takes.
+Guarantees: the same lowest 64 bits as the Python fallback, ``_sum_of`` in digest.py. The digest uses no others.
 """
 
 from binascii import crc32
@@ -19,18 +17,18 @@ from kvservice.protocol.reply import MapReply
 cdef uint64_t _piece = PIECE
 
 
-cpdef uint64_t sum_of(object reply, object twin) except? 0:
-    """Return the number of a reply; ``twin`` is asked about all but texts, scores, plain lists and maps."""
+cpdef uint64_t sum_of(object reply, object fallback) except? 0:
+    """Return the hash of a reply; ``fallback`` hashes everything but strings, scores, lists and maps."""
     cdef uint64_t total = 0, place = 0
     if PyBytes_CheckExact(reply):
         return crc32(reply)
     if type(reply) is float:
         return crc32(repr(reply).encode())
     if not PyList_CheckExact(reply) and type(reply) is not MapReply:
-        return PyLong_AsUnsignedLongLongMask(twin(reply))
+        return PyLong_AsUnsignedLongLongMask(fallback(reply))
     for one in <list>reply:
         place += 1
-        total += place * sum_of(one, twin)
+        total += place * sum_of(one, fallback)
         if place % _piece == 0:
             pause()
     return total

@@ -1,4 +1,4 @@
-"""What the gateway's front shares with the loops over a database."""
+"""The part of the fast path that the compiled RESP front end calls."""
 
 from cpython.object cimport PyObject
 from libc.stdint cimport uint32_t
@@ -10,12 +10,12 @@ cdef class FastPath:
     cdef object _db
     cdef list _values
     cdef list _expires
-    cdef object _saver  # None also while only those who watch stand in its place
+    cdef object _saver  # None also if the only saver is the key watcher, which saves nothing
     cdef object _interest
     cdef object _notifications
     cdef object _add_set
-    cdef tuple _told  # with ``_add_set`` and ``_news_ms``, what ``Notifications.for_fast_sets`` says; None before the first SET
-    cdef long long _news_ms
+    cdef tuple _prefixes  # from ``Notifications.for_fast_sets``, like ``_add_set``; None before the first SET
+    cdef long long _notify_ms
     cdef long long _now_ms
     cdef long long _stamp_ms
     cdef Pending _pending
@@ -43,7 +43,7 @@ cdef class FastPath:
     cdef bint _put_value(self, PyObject* found, Buffer* out, int protocol) except -1
     cdef bint _mget(self, const Command* command, Buffer* out, int protocol) except -1
     cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1
-    cdef bint _is_news(self, object key, PyObject* deadline) except -1
+    cdef bint _needs_notification(self, object key, PyObject* expiry) except -1
     cdef int _set(self, unsigned slot, object key, object value) except -1
     cdef void _touch_all(self, const Command* command) noexcept
     cdef void _touch(self, const char* key, Py_ssize_t size) noexcept

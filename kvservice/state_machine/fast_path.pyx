@@ -1,17 +1,15 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""GET, MGET, DEL and SET without options on a database, without a Python call for a command or a key.
+"""Runs GET, MGET, DEL and SET without options on a database, with no Python call per command or key.
 
-Other short commands run by their own functions (``spec_table``), one Python call each, and have all else in common with
-these.
+Other short commands take one call of their Python function each (``SpecTable.call``). The Python fallbacks are
+get_group, mget and set_group (commands/strings), Database.set_all and Database.delete_all.
 
-The Python twins are get_group, mget and set_group (types/strings), Database.set_all and delete_all.
+Commands are parsed 64 at a time. Their slots, hash tables and values are then prefetched in separate passes, so that
+the cache misses overlap, which saves a third of the time.
 
-Commands are cut 64 at a time, then their slots, tables and values are asked for one after the other, so that the
-processor waits for several of them at once: a third less time.
-
-Guarantees: the same replies, the same state and the same accounts as the twins. What is unusual is left to them: a
-caller is told where it stopped, or `Database.set` is called (the first key of a slot, crowded slots, deadlines).
-Leaves to the caller: reads whose deadline has passed on the wall clock alone, and all that is not plain.
+Guarantees: the same replies, state and accounting as the Python fallbacks. Unusual cases are left to Python: the caller
+learns where the fast path stopped, or `Database.set` is called (the first key of a slot, large slots, expiry times).
+Leaves to the caller: reads of a key that has expired by the wall clock but not yet in the log, and all other commands.
 """
 
 from cpython.buffer cimport PyBUF_WRITABLE, PyBuffer_Release, PyObject_GetBuffer
@@ -63,7 +61,7 @@ from kvservice.state_machine.spec_table cimport (
 cdef extern from *:
     """
     #define redan_prefetch(place) __builtin_prefetch(place)
-    /* Where the table of a dict lies; asked for ahead, never read here. */
+    /* Where the table of a dict lies; only prefetched, never read here. */
     #define redan_table_of(dict) ((const char *)((PyDictObject *)(dict))->ma_keys)
     """
     void redan_prefetch(const void* place) noexcept nogil
@@ -71,10 +69,10 @@ cdef extern from *:
 
 cdef enum:
     GROUP = 64
-    NO_USE = -1  # in place of the time: the use of keys is not noted
+    NO_USE = -1  # instead of the wall clock time: do not update LRU or LFU data
 
 cdef size_t OUT_BYTES_MAX = 1024 * 1024
-"""More replies than this are left to the twin, which keeps values and not their copies."""
+"""Beyond this size, replies are left to Python, which refers to the stored values and does not copy them."""
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
 
 
@@ -82,7 +80,7 @@ cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
 
 
 cdef object _value_of(const char* text, Py_ssize_t size):
-    """Return the stored form of a text."""
+    """Return a string as it is stored: as an int if it spells one."""
     cdef long long number
     if spells_integer(text, size, &number):
         return number
@@ -105,20 +103,20 @@ cdef int _put_integer(Buffer* out, long long value) except -1:
 # -- the loops over a database -------------------------------------------------------------------------------------
 
 
-cdef uint64_t _chance = 0x9E3779B97F4A7C15
+cdef uint64_t _random_state = 0x9E3779B97F4A7C15
 
 
 cdef double _fraction() noexcept:
-    """Return a number in [0, 1). Only the counters of LFU go by it, which are a node's own."""
-    global _chance
-    _chance ^= _chance << 13
-    _chance ^= _chance >> 7
-    _chance ^= _chance << 17
-    return <double>(_chance >> 11) / 9007199254740992.0
+    """Return a random number in [0, 1). Only the LFU counters use it, and they are not replicated."""
+    global _random_state
+    _random_state ^= _random_state << 13
+    _random_state ^= _random_state >> 7
+    _random_state ^= _random_state << 17
+    return <double>(_random_state >> 11) / 9007199254740992.0
 
 
 cdef class FastPath:
-    """Runs plain commands on one database between ``begin`` and ``finish``, while nothing else does."""
+    """Runs commands on one database. Between ``begin`` and ``finish`` nothing else may use that database."""
 
     cdef int begin(self, object db, long long now_ms, long long stamp_ms, long long wall_clock_ms) except -1:
         self._db = db
@@ -132,7 +130,7 @@ cdef class FastPath:
         return self._take_lists()
 
     cdef void _ask_for_tables(self, const unsigned* slots, Py_ssize_t count) noexcept:
-        """Let the processor fetch the tables of slots, whose dicts it has."""
+        """Prefetch the hash tables of slots whose dict objects have been prefetched."""
         cdef const char* table
         cdef Py_ssize_t at, line
         for at in range(count):
@@ -141,7 +139,7 @@ cdef class FastPath:
                 redan_prefetch(table + 64 * line)
 
     cdef int _take_lists(self) except -1:
-        """Take what a call of Python may have replaced."""
+        """Reload the cached attributes of the database, which a call into Python may have replaced."""
         db = self._db
         self._values = db.values
         self._expires = db.expires
@@ -150,6 +148,7 @@ cdef class FastPath:
         if self._saver is not None and db.watches is not None:
             self._interest = db.watches.interest
             self._notifications = db.notifications
+            # Watchers save no slots. They only need the changes of keys that ``_interest`` covers.
             if self._saver is db.watches:
                 self._saver = None
         self._pending.unindexed_max = -1
@@ -176,6 +175,7 @@ cdef class FastPath:
         return True
 
     cdef int _follow_use(self, long long wall_clock_ms) except -1:
+        """Prepare ``_touch``: borrow the buffer of the LRU or LFU table, and compute the current time step."""
         access = self._access
         cdef Py_ssize_t key_count = self._db.key_count
         if access.is_short_of(key_count):
@@ -197,15 +197,16 @@ cdef class FastPath:
             PyBuffer_Release(&self._cells)
             self._access = None
         self._db = self._saver = self._interest = self._notifications = self._values = self._expires = None
-        self._add_set = self._told = None
+        self._add_set = self._prefixes = None
         return 0
 
     cdef int run(self, const Command* commands, int count, Buffer* out, int protocol) except -1:
-        """Run commands and append their replies; return how many, fewer if one is not plain after all."""
+        """Run commands and append their replies; return how many ran. The caller runs the others in Python."""
         cdef unsigned[GROUP] slots
         cdef int at = 0, first, done
         cdef const char* table
         cdef bint is_done = True
+        # Prefetch the dict of each key's slot, and then its hash table. MGET has no single key.
         for at in range(count):
             if commands[at].kind != MGET:
                 slots[at] = slot_at(commands[at].key, commands[at].key_size)
@@ -234,6 +235,7 @@ cdef class FastPath:
                     return at
                 at += 1
             elif commands[at].kind == CALL:
+                # Consecutive Python calls run in one loop, so that the cached attributes are reloaded only once.
                 while is_done and at < count and commands[at].kind == CALL and out.size <= OUT_BYTES_MAX:
                     if self._access is not None:
                         self._touch_all(&commands[at])
@@ -243,6 +245,7 @@ cdef class FastPath:
                 if not is_done:
                     return at
             else:
+                # Consecutive GETs are looked up together, so that their values can be prefetched too.
                 first = at
                 while at < count and commands[at].kind == GET:
                     at += 1
@@ -267,7 +270,7 @@ cdef class FastPath:
         return looked_up
 
     cdef bint _put_value(self, PyObject* found, Buffer* out, int protocol) except -1:
-        """Append a value, borrowed from its dict; False if it is no plain one."""
+        """Append a value borrowed from its dict; False if it is large or not bytes or int, or the output is full."""
         if found == NULL:
             self.misses += 1
             put_null(out, protocol)
@@ -300,44 +303,46 @@ cdef class FastPath:
         for _ in range(command.key_size):
             read_bulk(&place, command.end, INT64_MAX, &key, &size)
             if not self._find(key, size, slot_at(key, size), &found) or not self._put_value(found, out, protocol):
+                # Python runs the whole MGET again, so undo the partial reply and its statistics.
                 out.size = size_before
                 self.hits, self.misses = hits, misses
                 return False
         return True
 
     cdef bint _find(self, const char* key, Py_ssize_t size, unsigned slot, PyObject** found) except -1:
-        """Look a key up; False if its deadline has passed on the wall clock and not in the log."""
-        cdef PyObject* deadlines = list_item(<PyObject*>self._expires, slot)
-        cdef PyObject* deadline
-        cdef long long deadline_ms
+        """Look a key up; False if it has expired by the wall clock but not yet by the log's timestamp."""
+        cdef PyObject* expiry_times = list_item(<PyObject*>self._expires, slot)
+        cdef PyObject* expiry
+        cdef long long expiry_ms
         name = PyBytes_FromStringAndSize(key, size)
         found[0] = NULL
-        if deadlines != <PyObject*>None:
-            deadline = dict_item(deadlines, <PyObject*>name)
-            if deadline != NULL:
-                deadline_ms = PyLong_AsLongLong(<object>deadline)
-                if deadline_ms <= self._now_ms:
-                    return deadline_ms <= self._stamp_ms
+        if expiry_times != <PyObject*>None:
+            expiry = dict_item(expiry_times, <PyObject*>name)
+            if expiry != NULL:
+                expiry_ms = PyLong_AsLongLong(<object>expiry)
+                if expiry_ms <= self._now_ms:
+                    # A miss may be reported only once the log agrees, or a new leader could bring the key back.
+                    return expiry_ms <= self._stamp_ms
         found[0] = dict_item(list_item(<PyObject*>self._values, slot), <PyObject*>name)
         if self._access is not None:
             self._touch(key, size)
         return True
 
-    cdef bint _is_news(self, object key, PyObject* deadline) except -1:
-        """Tell whether a subscriber may hear of a SET, or the key has expired, which is an event of its own."""
-        if self._told is None:
-            self._add_set, self._told = self._notifications.for_fast_sets(self._db)
-            self._news_ms = self._db.clock.stamp_ms
-        if deadline != NULL and PyLong_AsLongLong(<object>deadline) <= self._news_ms:
+    cdef bint _needs_notification(self, object key, PyObject* expiry) except -1:
+        """Return whether a subscriber may want this SET, or the old value has expired, which is an event too."""
+        if self._prefixes is None:
+            self._add_set, self._prefixes = self._notifications.for_fast_sets(self._db)
+            self._notify_ms = self._db.clock.stamp_ms
+        if expiry != NULL and PyLong_AsLongLong(<object>expiry) <= self._notify_ms:
             return True
-        return has_prefix(self._told, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
+        return has_prefix(self._prefixes, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key))
 
     cdef int _set(self, unsigned slot, object key, object value) except -1:
-        """Do what Database.set does."""
+        """Mirror ``Database.set``, and call it for a key that is watched, notified or not a simple string."""
         cdef Found found
         look_up(self._values, self._expires, slot, key, &found)
         cdef bint is_fast = not (
-            self._is_watched(key) or (self._notifications is not None and self._is_news(key, found.expiry))
+            self._is_watched(key) or (self._notifications is not None and self._needs_notification(key, found.expiry))
         )
         if is_fast:
             if found.expiry != NULL:
@@ -362,20 +367,21 @@ cdef class FastPath:
         return 0
 
     cdef void _touch_all(self, const Command* command) noexcept:
-        """Note the use of the keys of a command of the table of rows."""
+        """Update the LRU or LFU data of all keys of a command in the spec table."""
         cdef Keys keys
         begin_keys(&keys, command, &self.calls.specs)
         while next_key(&keys):
             self._touch(keys.key, keys.key_size)
 
     cdef void _touch(self, const char* key, Py_ssize_t size) noexcept:
-        """Note the use of a key as keyspace/access does."""
+        """Update the LRU or LFU data of a key, as keyspace/access does."""
         cdef uint32_t cell, counter, idle_minutes
         cdef uint32_t place = crc32_at(key, size) & self._mask
         cdef uint32_t* cells = <uint32_t*>self._cells.buf
         if not self._counts_use:
             cells[place] = self._step
             return
+        # LFU as in Redis: a logarithmic 8-bit counter that starts at 5 and decays, below the minute of the last use.
         cell = cells[place]
         counter = 5
         if cell:
@@ -397,105 +403,105 @@ def slot_of(bytes key) -> int:
 
 
 def store(db, bytes payload, Py_ssize_t start):
-    """Run the plain SETs that a payload has from ``start`` on; return where the first other command begins."""
-    cdef FastPath plain = FastPath.__new__(FastPath)
+    """Run the SETs without options from offset ``start`` of a payload; return the offset of the first other command."""
+    cdef FastPath path = FastPath.__new__(FastPath)
     cdef Command[GROUP] commands
     cdef Bounds bounds = Bounds(INT64_MAX >> 8, INT64_MAX >> 8, NULL)
     cdef const char* at = PyBytes_AS_STRING(payload) + start
     cdef const char* end = PyBytes_AS_STRING(payload) + PyBytes_GET_SIZE(payload)
     cdef int count, place
     cdef unsigned[GROUP] slots
-    plain.begin(db, 0, 0, NO_USE)
+    path.begin(db, 0, 0, NO_USE)
     try:
         while True:
             count = 0
             while count < GROUP and at < end and cut(at, end, &bounds, &commands[count]) == SET:
                 slots[count] = slot_at(commands[count].key, commands[count].key_size)
-                redan_prefetch(<const char*>list_item(<PyObject*>plain._values, slots[count]) + 16)
+                redan_prefetch(<const char*>list_item(<PyObject*>path._values, slots[count]) + 16)
                 at = commands[count].end
                 count += 1
             if not count:
                 break
             for place in range(count):
-                redan_prefetch(redan_table_of(list_item(<PyObject*>plain._values, slots[place])))
+                redan_prefetch(redan_table_of(list_item(<PyObject*>path._values, slots[place])))
             for place in range(count):
-                plain._set(
+                path._set(
                     slots[place],
                     PyBytes_FromStringAndSize(commands[place].key, commands[place].key_size),
                     _value_of(commands[place].text, commands[place].text_size),
                 )
     finally:
-        plain.finish()
+        path.finish()
     return at - PyBytes_AS_STRING(payload)
 
 
 def set_all(db, list commands) -> None:
-    """Store the text of each command ``SET key text`` in turn, as Database.set_all does."""
-    cdef FastPath plain = FastPath.__new__(FastPath)
+    """Run each ``SET key value`` in order, as Database.set_all does."""
+    cdef FastPath path = FastPath.__new__(FastPath)
     cdef unsigned[GROUP] slots
     cdef Py_ssize_t start, at, count
     cdef bytes key, text
     cdef long long number
-    plain.begin(db, 0, 0, NO_USE)
+    path.begin(db, 0, 0, NO_USE)
     try:
         for start in range(0, len(commands), GROUP):
             count = min(<Py_ssize_t>GROUP, len(commands) - start)
             for at in range(count):
                 key = commands[start + at][1]
                 slots[at] = slot_at(key, PyBytes_GET_SIZE(key))
-                redan_prefetch(<const char*>list_item(<PyObject*>plain._values, slots[at]) + 16)
-            plain._ask_for_tables(slots, count)
+                redan_prefetch(<const char*>list_item(<PyObject*>path._values, slots[at]) + 16)
+            path._ask_for_tables(slots, count)
             for at in range(count):
                 args = commands[start + at]
                 key = args[1]
                 text = args[2]
                 if spells_integer(text, PyBytes_GET_SIZE(text), &number):
-                    plain._set(slots[at], key, number)
+                    path._set(slots[at], key, number)
                 else:
-                    plain._set(slots[at], key, text)
+                    path._set(slots[at], key, text)
     finally:
-        plain.finish()
+        path.finish()
 
 
 def delete_all(db, list keys) -> int:
     """Remove keys, as Database.delete_all does; return how many were live."""
-    cdef FastPath plain = FastPath.__new__(FastPath)
+    cdef FastPath path = FastPath.__new__(FastPath)
     cdef unsigned[GROUP] slots
     cdef Py_ssize_t start, at, count, live = 0
     cdef PyObject* found
     cdef bytes key
-    plain.begin(db, 0, db.clock.stamp_ms, NO_USE)
+    path.begin(db, 0, db.clock.stamp_ms, NO_USE)
     try:
         for start in range(0, len(keys), GROUP):
             count = min(<Py_ssize_t>GROUP, len(keys) - start)
             for at in range(count):
                 key = keys[start + at]
                 slots[at] = slot_at(key, PyBytes_GET_SIZE(key))
-                redan_prefetch(<const char*>list_item(<PyObject*>plain._values, slots[at]) + 16)
-            plain._ask_for_tables(slots, count)
+                redan_prefetch(<const char*>list_item(<PyObject*>path._values, slots[at]) + 16)
+            path._ask_for_tables(slots, count)
             for at in range(count):
-                found = dict_item(list_item(<PyObject*>plain._values, slots[at]), list_item(<PyObject*>keys, start + at))
+                found = dict_item(list_item(<PyObject*>path._values, slots[at]), list_item(<PyObject*>keys, start + at))
                 if found != NULL:
                     redan_prefetch(found)
             for at in range(count):
-                live += plain._delete(slots[at], keys[start + at])
+                live += path._delete(slots[at], keys[start + at])
     finally:
-        plain.finish()
+        path.finish()
     return live
 
 
 def get_all(db, list commands, long long now_ms):
-    """Return the strings at the keys of commands ``GET key`` and how many there are; None if one is not plain."""
-    cdef FastPath plain = FastPath.__new__(FastPath)
+    """Return the replies to ``GET key`` commands and the number of hits; None if one of them needs Python."""
+    cdef FastPath path = FastPath.__new__(FastPath)
     cdef bytes key
     cdef PyObject* found
     cdef list replies = []
     cdef Py_ssize_t hits = 0
-    plain.begin(db, now_ms, 0, NO_USE)
+    path.begin(db, now_ms, 0, NO_USE)
     try:
         for args in commands:
             key = args[1]
-            if not plain._find(key, PyBytes_GET_SIZE(key), slot_at(key, PyBytes_GET_SIZE(key)), &found):
+            if not path._find(key, PyBytes_GET_SIZE(key), slot_at(key, PyBytes_GET_SIZE(key)), &found):
                 return None
             if found == NULL:
                 replies.append(None)
@@ -508,5 +514,5 @@ def get_all(db, list commands, long long now_ms):
                 return None
             hits += 1
     finally:
-        plain.finish()
+        path.finish()
     return replies, hits

@@ -1,13 +1,13 @@
-"""The keyspace as it would be: commands change a fork, and the databases that it was made of stay as they are.
+"""A copy-on-write view of the keyspace: commands change the fork, and the underlying databases stay as they are.
 
-Scripts run so: their writes are tried on a fork, then proposed as an entry, then applied (dispatch/scripts/runs). A
-fork shares the dicts of all slots with its database, and takes a copy of a slot before it changes it; 16,384 slots are
-small: some 60 keys each where there are a million.
+Scripts run on a fork. Their writes are then proposed as an entry and applied (dispatch/scripts/runs). A fork shares the
+dict of each slot with its database, and copies it before the first change. Slots are small: a million keys make about
+60 in each of the 16,384.
 
-Guarantees: commands find the same on a fork as on the databases after the same commands. Nothing that a fork does is
-seen outside it: not by snapshots, digests, or the use of keys.
+Guarantees: a command gets the same result on a fork as it would on the databases after the same commands. Nothing done
+on a fork is visible outside it, not to snapshots, digests or the LRU and LFU data.
 Leaves to the caller: the databases must not change while the fork is in use.
-Cost: a key that is changed costs a copy of its slot, a millisecond for each 100,000 keys of one hash tag.
+Cost: changing a key copies its slot, which takes 1 ms per 100,000 keys with the same hash tag.
 """
 
 from __future__ import annotations
@@ -30,10 +30,7 @@ Slot = TypeVar("Slot")
 
 
 class ForkedSlots(dict[int, Slot], Generic[Slot]):
-    """The slots that the fork has for itself, by number; all others are those of the database.
-
-    It stands where a database has a list of all slots.
-    """
+    """Replaces a database's list of slots. It holds the fork's own slots, and looks up all others in that list."""
 
     __slots__ = ("shared",)
 
@@ -51,13 +48,13 @@ class ForkedSlots(dict[int, Slot], Generic[Slot]):
 
 
 def to_read(slots: list[Slot]) -> list[Slot]:
-    """Return slots for many looks: while a fork has none of its own, the list of its database is quicker."""
+    """Return the slots for many lookups: the database's list, which is faster, if the fork has copied no slot."""
     forked: object = slots
     return forked.shared if isinstance(forked, ForkedSlots) and not forked.keys() else slots
 
 
 class NoIndex(ExpiryIndex):
-    """Stands in for the index behind active expiry: nobody removes what is due from a fork."""
+    """An expiry index that stores nothing, because active expiry does not run on a fork."""
 
     __slots__ = ()
 
@@ -94,7 +91,7 @@ class ForkedDatabase(Database):
         self.saver = self
         self.watches = self.blocked_clients = self.notifications = None
         self._own: set[int] = set()
-        """Slots whose dicts are the fork's."""
+        """The slots that the fork has copied."""
         self._copies: dict[int, Value] = {}
         """The values that may be changed in place, by id."""
 
@@ -107,11 +104,11 @@ class ForkedDatabase(Database):
             self.values[slot] = dict(values)
         if (deadlines := self.expires[slot]) is not None:
             self.expires[slot] = dict(deadlines)
-        # The index of a crowded slot stays with the database; SCAN sorts the slot instead.
+        # The index of a large slot stays with the database; SCAN sorts the slot instead.
         self.large_slots.pop(slot, None)
 
     def index_large_slot(self, slot: int, key: bytes) -> None:
-        """Do without an index."""
+        """Build no index for a large slot."""
 
     def swap(self, other: Database) -> None:
         """Exchange the keys of two databases of one fork."""
@@ -129,19 +126,19 @@ class ForkedDatabase(Database):
 
 
 class ForkedRequestIds(RequestIdTable):
-    """The answers to request ids that a fork adds, before those of the state."""
+    """The request-id replies that a fork adds, on top of those of the state."""
 
     def __init__(self, base: RequestIdTable) -> None:
         super().__init__()
         self._base = base
 
     def first_reply(self, request_id: bytes, arguments: bytes) -> tuple[Reply] | None:
-        """Return the reply that a request got first, here or in the state."""
+        """Return the first reply to a request, from the fork or from the state."""
         return super().first_reply(request_id, arguments) or self._base.first_reply(request_id, arguments)
 
 
 class ForkedTables(StateTables):
-    """What is beside the keys. A table is copied when a write first asks for it, and the others cost nothing."""
+    """The tables of a fork. A table is copied when a write first asks for it; the others are shared."""
 
     def __init__(self, base: StateTables, databases: Sequence[Database]) -> None:
         self._tables = dict(base._tables)
@@ -149,7 +146,7 @@ class ForkedTables(StateTables):
         self._databases = databases
         self._own: set[type] = set()
         self.is_writing = False
-        """Whether the command that runs may change what it asks for."""
+        """Whether the running command may change the tables that it asks for."""
 
     def of(self, table_class: type[Table]) -> Table:
         """Return the table of a class; hot."""
@@ -158,7 +155,7 @@ class ForkedTables(StateTables):
         return self._tables[table_class]  # type: ignore[return-value]  # each stands under its class
 
     def take_copy(self, table_class: type) -> None:
-        """Let a table change on the fork alone. Watches hear of the fork's keys from then on."""
+        """Give the fork its own copy of a table. A copied WATCH table is notified of changes to the fork's keys."""
         if table_class in self._own:
             return
         self._own.add(table_class)
@@ -174,7 +171,7 @@ class ForkedTables(StateTables):
 
 
 def clock_at(stamp_ms: int) -> Clock:
-    """Return a clock that stands still."""
+    """Return a clock that is frozen at a timestamp."""
     clock = Clock()
     clock.stamp_ms = clock.now_ms = stamp_ms
     return clock
@@ -183,7 +180,7 @@ def clock_at(stamp_ms: int) -> Clock:
 def fork(
     databases: Sequence[Database], index: int, stamp_ms: int, random_source_for: Callable[[int], RandomSource]
 ) -> Context:
-    """Return the world of commands that change nothing, behind an entry and at a time that stands still."""
+    """Return a context with forks of ``databases``, at log position ``index`` and with a frozen clock."""
     clock = clock_at(stamp_ms)
     forked = Context(clock, [ForkedDatabase(database, clock) for database in databases], random_source_for)
     forked.index = index

@@ -1,10 +1,10 @@
 """A digest of each key, to find the keys in which two nodes differ (cluster/comparison).
 
-Keys are spread over BUCKETS by their names. A first walk adds up each bucket; a second one describes the keys of the
-buckets whose sums differ. So neither side ever holds or sends a list of all keys.
+Keys are hashed into BUCKETS by name. A first walk sums the digests in each bucket; a second one lists the keys of
+the buckets whose sums differ. So neither side ever holds or sends a list of all keys.
 
-Guarantees: a key's digest covers its database, name, type, deadline and content, the groups of a stream included. It
-does not depend on how a walk cuts a collection into pieces. Expired keys do not count.
+Guarantees: a key's digest covers its database, name, type, expiry time and content, including a stream's consumer
+groups. It does not depend on how a walk cuts a collection into pieces. Expired keys do not count.
 Leaves to the caller: the walk (state_machine/snapshot), which has to begin at the same entry on every node.
 """
 
@@ -36,12 +36,12 @@ class KeyDigest(NamedTuple):
     key: bytes
     """Its first KEY_BYTES_SHOWN bytes."""
     key_crc: int
-    """Of the whole name."""
+    """CRC-32 of the whole key."""
     type_name: bytes
     length: int
     """Bytes of a string; elements of a collection; of a stream its entries, groups, consumers and pending entries."""
     beginning: bytes
-    """Of a string."""
+    """The first VALUE_BYTES_SHOWN bytes of a string."""
     deadline_ms: int
     digest: int
 
@@ -51,10 +51,10 @@ def _number(*parts: Any) -> int:
 
 
 class KeyDigests:
-    """Takes in the chunks of one walk."""
+    """Computes the digests of keys from the chunks of one snapshot walk."""
 
     def __init__(self, stamp_ms: int, buckets: Collection[int] = ()) -> None:
-        # buckets: only their keys are looked at, and are described. Without any, all keys are added up.
+        # buckets: if given, only their keys are hashed, and listed in ``keys``. Otherwise all keys are summed.
         self.sums = [0] * BUCKETS
         self._stamp_ms = stamp_ms
         self._buckets = frozenset(buckets)
@@ -62,7 +62,7 @@ class KeyDigests:
         self._last: tuple[int, bytes] | None = None
         """The key that came last: the pieces of a large collection come one after the other."""
         self._deadline_ms = self._length = 0
-        """Of that key, and its elements so far."""
+        """The expiry time of that key, and the number of its elements so far."""
 
     @property
     def keys(self) -> list[KeyDigest]:
@@ -70,7 +70,7 @@ class KeyDigests:
         return list(self._described.values())
 
     def add(self, chunk: bytes) -> None:
-        """Take in a chunk of a walk."""
+        """Hash the keys in the next chunk of the walk."""
         for database, _slot, plain, deadlines, others in parts_and_records_of(chunk)[0]:
             frozen = {key: (VALUE_TYPES_BY_CODE[code].type_name, content) for key, code, content in others or ()}
             for (key, value), due_ms in zip(plain.items(), deadlines or [None] * len(plain), strict=True):

@@ -1,7 +1,7 @@
-"""A database of a fork (state_machine/fork) that notes which of its keys were changed there.
+"""A database of a fork (state_machine/fork) that records which of its keys were changed.
 
 A fork shares the table of versions with the state, because a copy would cost time for every key in it. A transaction
-with a script compares versions on the fork, behind the writes of other scripts, so it has to ask here too.
+with a script compares versions on the fork, after the writes of other scripts, so it has to check this record too.
 
 Guarantees: ``has_changed`` is true of every key that will lose its version when the fork's writes are applied.
 """
@@ -23,7 +23,7 @@ class NotingDatabase(ForkedDatabase):
         self._is_replaced = False
 
     def has_changed(self, key: bytes) -> bool:
-        """Tell whether a key was changed on the fork."""
+        """Return whether a key was changed on the fork."""
         return self._is_replaced or key in self._changed
 
     def signal_modified(self, key: bytes) -> None:

@@ -1,9 +1,9 @@
-"""How much memory the replies of one caller's commands may take while these commands run together.
+"""Limits the memory for the replies to the commands of one client that run together.
 
 A pipeline or a transaction of a few kilobytes can ask for gigabytes. Once its replies have used up the budget, its
 reads are refused without being run. Its writes still run, because the log has them, and their long replies are dropped.
 
-An entry whose replies nobody waits for, as on a follower or at a restart, is applied with no budget at all. So its
+An entry whose replies nobody waits for, as on a follower or at a restart, is applied with a budget that is used up: its
 reads are not run, and none of its replies is kept.
 
 Guarantees: the keys and the digest do not depend on the budget. The replies exceed it by one reply at most.
@@ -23,7 +23,7 @@ from kvservice.protocol.reply_size import SHARED_BYTES_MIN, memory_of, size_of
 from kvservice.protocol.table import Args
 
 DEFAULT_BYTES: Final = 256 * 1024 * 1024
-"""That of ``output_buffer_bytes_max``."""
+"""The default of ``output_buffer_bytes_max``."""
 SHORT_TYPES: Final = frozenset({int, float, bool, type(None), Status, ErrorReply})
 """Replies of these types take about as much memory as their commands, and are not counted."""
 
@@ -41,7 +41,7 @@ class ReplyBudget:
         """``left`` is negative once the budget is used up."""
 
     def renew(self) -> None:
-        """Begin with the commands of another caller."""
+        """Reset the budget for the next client's commands."""
         self.left = self.bytes_max
 
     @contextmanager
@@ -54,7 +54,7 @@ class ReplyBudget:
             self.left = before
 
     def spend(self, db: Database, args: Args, reply: Reply) -> None:
-        """Count the reply of a command, unless it is the very string that the database holds; hot."""
+        """Charge a reply to the budget, unless it is the same object as the stored string; hot."""
         size = size_of(reply)
         if size >= SHARED_BYTES_MIN:
             if type(reply) is bytes and len(args) > 1 and db.peek(args[1]) is reply:

@@ -1,6 +1,6 @@
-"""Whether two states have the same in a slot, of which each may still hold keys whose deadline has passed.
+"""Compares one slot of two databases, either of which may still hold expired keys.
 
-Guarantees: a value counts as another one if only its inner form differs.
+Guarantees: values that differ only in their encoding count as different.
 Leaves to the caller: walking over the slots (snapshots/reload).
 """
 
@@ -11,14 +11,14 @@ from kvservice.keyspace.value_types import content_of, type_of
 
 
 def have_same(ours: Database, theirs: Database, slot: int, stamp_ms: int) -> bool:
-    """Tell whether the live keys of a slot have the same values, inner forms and deadlines in both."""
+    """Return whether the live keys of a slot have the same values, encodings and expiry times in both databases."""
     if not ours.values[slot] and not theirs.values[slot]:
         return True
     return _are_alike(ours, theirs, slot) or _live(ours, slot, stamp_ms) == _live(theirs, slot, stamp_ms)
 
 
 def _are_alike(ours: Database, theirs: Database, slot: int) -> bool:
-    """Tell whether all that is stored in a slot is the same, at C speed; False if it may be the same nevertheless."""
+    """Compare everything stored in a slot, at C speed. After False, the live keys may still be the same."""
     values, others = ours.values[slot], theirs.values[slot]
     return (
         values == others
@@ -28,7 +28,7 @@ def _are_alike(ours: Database, theirs: Database, slot: int) -> bool:
 
 
 def _live(db: Database, slot: int, stamp_ms: int) -> dict[bytes, tuple[int, object, int]]:
-    """Return what the live keys of a slot have: type, content, deadline in ms or 0."""
+    """Return the type, content and expiry time in ms (or 0) of each live key in a slot."""
     deadlines = db.expires[slot] or {}
     return {
         key: (type_of(value).code, content_of(value), due_ms)

@@ -1,23 +1,23 @@
-"""The keyspace as bytes, written while commands go on, and read back.
+"""Encodes the state as a snapshot while commands keep running, and loads a snapshot.
 
-A walk keeps the dicts of the moment it began and encodes them slot by slot. Before a slot that it has not reached
-changes, it keeps a shallow copy of it (state_machine/snapshot_slot). So a writer pays some microseconds for a slot of
-60 keys once in a snapshot, and the bytes are those of the moment the walk began.
+A walk encodes the keys slot by slot, copy-on-write: before a slot that it has not reached changes, it takes a shallow
+copy (state_machine/snapshot_slot). So the snapshot shows the state at the start of the walk, and the first write to a
+slot of 60 keys takes a few microseconds longer.
 
 Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, deadlines,
-others]: ``deadlines`` is nil or one deadline (ms) or nil for each key in order, ``others`` holds [key, code of its
-kind, frozen value] for each nil. A large collection comes in pieces, each alone in a part: if the part before had the
-same key, its items come behind those that are there.
-Chunks with answers (state_machine/tables/request_ids), oldest first, come behind those with parts.
-``end`` is nil but in the last chunk, where it is [{database: number of keys}, state of the digest's chain or nil].
+others]: ``deadlines`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
+frozen value] for each nil. A large collection comes in pieces, each alone in a part: if the part before had the
+same key, the items are appended to that collection.
+Chunks with answers (the replies stored for request ids, oldest first) follow those with parts.
+``end`` is nil except in the last chunk, where it is [{database: number of keys}, state of the digest's chain or nil].
 Chunks with records of tables (state_machine/tables/registry) come last and have a fourth element: [[code, record], …].
 Version 1 wrote [parts, {database: number of keys} or nil]; that is read too.
 
-Guarantees: loading gives the same keys in the same order inside each slot. A chunk has some more than 256 KiB at most,
-but for a single larger text or answer. A flush or SWAPDB meanwhile does not touch the walk.
+Guarantees: loading gives the same keys in the same order inside each slot. A chunk is at most a little over 256 KiB,
+unless a single string or answer is larger. FLUSHALL or SWAPDB during the walk does not affect it.
 Leaves to the caller: calling ``save_before`` ahead of every change; checksums and compression (persistence/snapshot).
 Cost (1 million keys of 16 bytes with values of 64, one core): 0.5 s to encode, at most 0.9 ms a slice of 1,000 keys; a
-writer pays 9 us for each slot; 0.4 s to load, 1.1 s with a deadline on every key.
+write takes 9 us longer if it copies a slot; 0.4 s to load, 1.1 s with a TTL on every key.
 """
 
 from __future__ import annotations
@@ -41,13 +41,13 @@ from kvservice.state_machine.tables.registry import CLASSES_BY_CODE, Record, Sta
 from kvservice.state_machine.tables.request_ids import Answer, RequestIdTable
 
 PASSED_MAX: Final = 256
-"""Empty slots passed at once: looking at so many together takes a microsecond, at each alone a tenth."""
+"""How many empty slots are skipped at once: that takes 1 us, against 0.1 us for each slot alone."""
 ONES: Final = b"\x01" * PASSED_MAX
 
 ARRAY: Final = b"\xdd\x00\x00\x00\x00"
 """An array whose length is filled in when the chunk is closed."""
 OPENING: Final = b"\x93" + ARRAY
-"""An array of three, and the first of them."""
+"""The msgpack header of an array of three, and that of its first element."""
 OPENING_1: Final = 0x92
 """First byte of a chunk of version 1: an array of two."""
 OPENING_TABLES: Final = 0x94
@@ -68,19 +68,19 @@ _decoder_1: Final = msgspec.msgpack.Decoder(tuple[list[Part], dict[int, int] | N
 
 
 class SnapshotDataDamaged(Exception):  # noqa: N818 - says what is the case
-    """A chunk is not what a walk writes, or chunks are missing."""
+    """A chunk is malformed, or chunks are missing."""
 
 
 class SnapshotDataTooNew(SnapshotDataDamaged):
-    """A chunk holds what only a newer version knows."""
+    """A chunk contains data that only a newer version can read."""
 
 
 def parts_of(chunk: bytes) -> Iterator[tuple[int, dict[bytes, Value], Sequence[int | None]]]:
-    """Yield (database, values by key, deadline in ms or None of each key) of a chunk that a walk gave.
+    """Yield (database, values by key, expiry time in ms or None for each key) for each part of a chunk.
 
-    A large collection comes in pieces. Each is the only key that is yielded with it. Where that is also the last key
-    before it, of the same database, in this chunk or the one before, its items continue those, and its deadline is None
-    whatever it was: the first piece has it. Nothing else comes between two pieces.
+    A large collection comes in consecutive pieces, each alone in its part. A part whose key and database are those of
+    the previous part, in this chunk or the one before, continues that collection. Only the first piece has the expiry
+    time; the others have None.
     """
     for index, _slot, plain, deadlines, others in _decoder.decode(chunk)[0]:
         for key, code, frozen in others or ():
@@ -90,7 +90,7 @@ def parts_of(chunk: bytes) -> Iterator[tuple[int, dict[bytes, Value], Sequence[i
 
 
 def parts_and_records_of(chunk: bytes) -> tuple[list[Part], list[tuple[int, Record]]]:
-    """Return the parts of a chunk that a walk gave, with frozen values, and its records of tables."""
+    """Return the parts of a chunk, with their values still frozen, and its table records."""
     if chunk[0] == OPENING_TABLES:
         parts, _answers, _end, records = _decoder_tables.decode(chunk)
         return parts, records
@@ -98,7 +98,7 @@ def parts_and_records_of(chunk: bytes) -> tuple[list[Part], list[tuple[int, Reco
 
 
 class SnapshotWalk:
-    """The state at one moment, given out in chunks: databases, remembered answers, the chain of the digest."""
+    """Encodes the state of one moment in chunks: databases, request-id replies, tables and the digest chain."""
 
     def __init__(
         self,
@@ -115,7 +115,7 @@ class SnapshotWalk:
         self._captured = [
             (db.index, list(db.values), list(db.expires)) for db in databases if db.values is not NO_VALUES
         ]
-        """Dicts of each database by slot; taken out once they are saved, so that what was flushed can be freed."""
+        """The dicts of each database by slot. Saved slots are removed, so that flushed keys can be freed."""
         self._free_lazily = {db.index: db.free_lazily for db in databases}
         self._is_saved = bytearray(SLOTS)
         self._next_slot = 0
@@ -131,7 +131,7 @@ class SnapshotWalk:
         return sum(self._key_counts.values())
 
     def save_before(self, slot: int) -> None:
-        """Keep what a slot holds, unless it is saved already; call before a key in it changes. Hot."""
+        """Copy a slot unless it is saved already; call it before a key in the slot changes. Hot."""
         if self._is_saved[slot]:
             return
         self._is_saved[slot] = 1
@@ -149,6 +149,7 @@ class SnapshotWalk:
         parts = 0
         budget = budget_keys
         while budget > 0 and len(chunk) < CHUNK_BYTES:
+            # Copied slots come first, so that their memory is freed soon.
             if self._kept:
                 added = self._encode_kept(self._kept[0], budget, chunk)
                 parts += added > 0
@@ -158,6 +159,7 @@ class SnapshotWalk:
             else:
                 break
         chunk[2:6] = parts.to_bytes(4, "big")
+        # A chunk holds parts, or else what follows the keys: the answers and then the table records.
         answers = [] if parts else self._some_answers(budget)
         has_all_keys = self._next_slot == SLOTS and not self._kept
         records = self._some_records(budget) if has_all_keys and not parts and not self._answers else b""
@@ -172,7 +174,7 @@ class SnapshotWalk:
         return encoded
 
     def _pass_slots(self, budget: int) -> int:
-        """Pass over empty slots, or keep the one that is next; return how many slots that were."""
+        """Skip empty slots, or copy the next slot if it has keys; return the number of slots passed."""
         first = self._next_slot
         end = min(first + PASSED_MAX, SLOTS)
         if self._captured:
@@ -228,7 +230,7 @@ class SnapshotWalk:
 
 
 class SnapshotLoader:
-    """Reads the chunks of a walk, in order, into databases and tables that are empty."""
+    """Loads the chunks of a snapshot, in order, into empty databases and tables."""
 
     def __init__(
         self, databases: Sequence[Database], once: RequestIdTable, tables: StateTables, overflow: Overflow | None = None
@@ -244,9 +246,9 @@ class SnapshotLoader:
         self._digest = 0
 
     def load(self, chunk: bytes) -> bool:
-        """Add what a chunk holds; tell whether it was the last.
+        """Load a chunk; return whether it was the last.
 
-        Raise SnapshotDataDamaged if it cannot be a chunk, or if keys are missing at the end; TooFewDatabases.
+        Raise SnapshotDataDamaged if it is malformed or keys are missing at the end, or TooFewDatabases.
         """
         self._digest = (self._digest + int(google_crc32c.value(chunk))) & DIGEST_MASK
         answers: list[Answer] = []
@@ -299,7 +301,7 @@ class SnapshotLoader:
                 raise SnapshotDataDamaged(f"database {index} has {found} keys of {count}")
 
     def check(self, item_count: int, digest: bytes) -> None:
-        """Raise SnapshotDataDamaged unless all was loaded that the snapshot's footer says."""
+        """Raise SnapshotDataDamaged unless the loaded data matches the snapshot's footer."""
         if not self.is_finished:
             raise SnapshotDataDamaged("the last chunk is missing")
         found = sum(db.key_count for db in self._databases)

@@ -1,10 +1,10 @@
-"""A slot as it was when a walk began (state_machine/snapshot), given out in parts.
+"""A copy of one slot as it was at the start of a snapshot (state_machine/snapshot), handed out in parts.
 
-Values that cannot change are shared, the others are copied; the copy of a collection shares its blocks, so that of a
-million elements takes two milliseconds.
+Immutable values are shared and the others are copied. The copy of a collection shares its blocks, so copying a million
+elements takes 2 ms.
 
-Guarantees: parts have about as many keys and elements as asked for, and some more than 256 KiB at most, but for a
-single larger text.
+Guarantees: a part has about as many keys and elements as requested. It is at most a little over 256 KiB, unless a
+single string is larger.
 Leaves to the caller: freeing the copies of large collections (``done``) in slices.
 """
 
@@ -28,7 +28,7 @@ SCORE_BYTES: Final = 9
 PLAIN: Final = frozenset({bytes, int})
 
 Other = tuple[bytes, int, Any]
-"""Key, code of the kind, and frozen value of what is neither ``bytes`` nor ``int``."""
+"""Key, type code and frozen value, for a value that is neither ``bytes`` nor ``int``."""
 Plain = dict[bytes, int | bytes | None]
 
 
@@ -45,7 +45,7 @@ class Part(NamedTuple):
 
 
 class SnapshotSlot:
-    """What one slot of one database held."""
+    """The copied content of one slot of one database."""
 
     __slots__ = ("_copies", "_is_plain", "_items", "_open", "db", "deadlines", "done", "slot", "values")
 
@@ -55,7 +55,7 @@ class SnapshotSlot:
         self.deadlines = dict(deadlines) if deadlines else None
         self.values: dict[bytes, Any] = dict(values)
         self._copies: dict[bytes, Value] = {}
-        """Of the values that can change."""
+        """Copies of the mutable values."""
         self._is_plain = PLAIN.issuperset(map(type, values.values()))
         if not self._is_plain:
             for key, value in values.items():
@@ -63,14 +63,14 @@ class SnapshotSlot:
                     self._copies[key] = type_of(value).copied(value)
                     self.values[key] = None
         self._items: Iterator[tuple[bytes, Any]] = iter(self.values.items())
-        """What of ``values`` is not given out yet, if that is done in parts."""
+        """The items of ``values`` that ``next_part`` has not returned yet."""
         self._open: tuple[bytes, Collection, int] | None = None
-        """The large collection that is being given out, and from which element on."""
+        """The key and copy of the large collection in progress, and the position of its next element."""
         self.done: list[Collection] = []
-        """Copies of large collections that were given out."""
+        """Copies of large collections that are completely handed out."""
 
     def is_small(self) -> bool:
-        """Tell whether the slot fits into one part and has plain values only."""
+        """Return whether the slot fits into one part and has only ``bytes`` and ``int`` values."""
         if len(self.values) > SLOT_KEYS_MAX or not self._is_plain:
             return False
         return sum(map(getsizeof, self.values.values())) <= CHUNK_BYTES
@@ -114,7 +114,7 @@ class SnapshotSlot:
 
 
 def _bytes_of(items: list[Any]) -> int:
-    """Return the bytes of texts, of pairs of texts, or of texts with scores."""
+    """Return the size of a list of strings, of field-value pairs, or of member-score pairs."""
     if type(items[0]) is bytes:
         return sum(map(len, items))
     if type(items[0][1]) is bytes:

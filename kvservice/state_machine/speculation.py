@@ -1,13 +1,13 @@
-"""A long write that runs before its entry is in the log, beside all other commands.
+"""Speculative execution of a long write, before its entry is in the log and while other commands keep running.
 
-It runs on stand-ins for the context and the database. They read the real keys and only note what is to change. When
-the entry is applied and none of these keys has changed since, the noted changes are made in place of the command: a
-few assignments. Otherwise the command runs as if nothing had been tried. The log has the command itself, so other
-nodes know nothing of this.
+The command runs on stand-ins for the context and the database, which read the real keys and only record changes. If
+none of the keys it read has changed by the time the entry is applied, the recorded changes are made instead of running
+the command: a few assignments. Otherwise the command runs normally. The log holds the command itself, so other nodes
+are not affected.
 
-Guarantees: ``Speculations.commit`` gives the reply and the state that the command's own function gives. A command that
-asks for what only its entry knows (time, chance, deadlines) is given up.
-Leaves to the caller: slices, and that the machine tells a speculation of changes from its first pause on
+Guarantees: ``Speculations.commit`` gives the same reply and state as the command's function. A speculation is given up
+if the command needs what only its entry provides: the time, random numbers or expiry times.
+Leaves to the caller: slicing, and registering the speculation for key changes from its first pause on
 (dispatch/slicing/speculator).
 Reference: Kung and Robinson, "On optimistic methods for concurrency control", 1981.
 """
@@ -26,17 +26,17 @@ from kvservice.state_machine.context import LONG_ELEMENTS, Context
 from kvservice.structures import COLLECTIONS, Collection, Stream
 
 KEYS_MAX: Final = 1000
-"""So many keys are compared in one step when the entry is applied."""
+"""The most keys that a speculation may read. They are all validated in one step when the entry is applied."""
 
 Change = Callable[[Context], object]
 
 
 class GivenUp(Exception):  # noqa: N818 - not an error: the command runs when its entry is applied
-    """The command cannot run ahead, or is too short to gain by it."""
+    """The command cannot run speculatively, or is too short to benefit."""
 
 
 class _StandIn:
-    """Has only what long writes need."""
+    """Implements only what long writes need. Using any other attribute gives the speculation up."""
 
     __slots__ = ()
 
@@ -53,19 +53,19 @@ class _NotingDatabase(_StandIn):
         self._base = base
         self._noted = noted
         self.seen: dict[bytes, tuple[Value | None, int]] = {}
-        """What the keys held when they were first read, with its form."""
+        """The read set: the value and encoding of each key when it was first read."""
         self.own: dict[bytes, Value | None] = {}
-        """What the command has put in their place."""
+        """The write set: the new value of each key, or None if it is deleted."""
 
     def get(self, key: bytes) -> Value | None:
         if key in self.own:
             return self.own[key]
         if key not in self.seen:
             value = self._base.get(key)
-            # Nobody is told when the groups of a stream change.
+            # Changes to a stream's consumer groups are not signalled, so a read of a stream cannot be validated.
             if len(self.seen) == KEYS_MAX or type(value) is Stream:
                 raise GivenUp
-            self.seen[key] = value, _form_of(value)
+            self.seen[key] = value, _encoding_of(value)
         return self.seen[key][0]
 
     def set(self, key: bytes, value: Value) -> None:
@@ -115,13 +115,13 @@ class _NotingContext(_StandIn):
         self._noted.append(lambda context: context.on_event is not None and context.on_event(kind, name, key))
 
 
-def _form_of(value: Value | None) -> int:
-    """Return the encoding of a collection. A command that adds nothing may change it, and tell nobody."""
+def _encoding_of(value: Value | None) -> int:
+    """Return the encoding of a collection, which a command can change without signalling a modification."""
     return cast("Collection", value).encoding if type(value) in COLLECTIONS else 0
 
 
 class Speculation:
-    """One command. It hears of changes as those do who watch keys (keyspace/listeners)."""
+    """One speculative command. It is notified of key changes like WATCH is (keyspace/listeners)."""
 
     def __init__(self, context: Context, db: int, spec: CommandSpec, args: Args, caller: int) -> None:
         self.db, self.spec, self.args, self.caller = db, spec, args, caller
@@ -140,25 +140,25 @@ class Speculation:
         except Exception:
             self.is_valid = False
 
-    def holds_in(self, context: Context) -> bool:
-        """Tell whether the command would find now what it has found. A key may have expired without a word."""
+    def is_valid_in(self, context: Context) -> bool:
+        """Return whether the read set is still valid. It is read again, because a key can expire without a signal."""
         get = context.db.get
         seen = self._context.db.seen.items()
-        is_same = all(get(key) is value and _form_of(value) == form for key, (value, form) in seen)
+        is_same = all(get(key) is value and _encoding_of(value) == encoding for key, (value, encoding) in seen)
         return self.is_valid and is_same and context.thresholds is self._context.thresholds
 
-    def carry_out(self, context: Context) -> Reply:
-        """Make the changes, and return the reply, which may be a long one."""
+    def apply(self, context: Context) -> Reply:
+        """Make the recorded changes and return the reply, which may be long."""
         context.expect(LONG_ELEMENTS)
         for change in self._noted:
             change(context)
         context.hits += self._context.hits
         return self._reply
 
-    def let_go(self) -> None:
-        """Hand all collections to the reaper, which frees in slices those that nobody else has."""
+    def free(self) -> None:
+        """Pass all collections to lazy free, which frees in slices those that nothing else refers to."""
         database = self._context.db
-        values: list[Any] = [*database.own.values(), *[value for value, _form in database.seen.values()]]
+        values: list[Any] = [*database.own.values(), *[value for value, _encoding in database.seen.values()]]
         self._base.free_lazily([value for value in values if type(value) in COLLECTIONS])
         for held in (database.own, database.seen, self._noted):
             held.clear()
@@ -168,23 +168,23 @@ class Speculation:
         """Keep nothing."""
 
     def changed(self, index: int, key: bytes) -> None:
-        """Learn that a key changes."""
+        """Invalidate the speculation if it has read this key."""
         if index == self.db and key in self._context.db.seen:
             self.is_valid = False
 
     expired_removed = changed
 
     def emptied(self, db: Database) -> None:
-        """Learn that a database loses all keys."""
+        """Invalidate the speculation if its database is flushed."""
         self.is_valid &= db.index != self.db
 
     def swapped(self, left: Database, right: Database) -> None:
-        """Learn that two databases exchange their keys."""
+        """Invalidate the speculation if its database is swapped."""
         self.is_valid &= self.db not in (left.index, right.index)
 
 
 class Speculations(list[Speculation]):
-    """Those of one machine that have ended and wait for their entries."""
+    """The finished speculations of one machine that wait for their entries."""
 
     def __init__(self, unfollow: Callable[[Speculation], None]) -> None:
         super().__init__()
@@ -194,22 +194,22 @@ class Speculations(list[Speculation]):
         """Apply the result of a valid speculation of this command and return ``[reply]``; ``[]`` if there is none."""
         for speculation in self:
             if speculation.spec is spec and speculation.db == context.db.index and speculation.args == args:
-                result = [speculation.carry_out(context)] if speculation.holds_in(context) else []
+                result = [speculation.apply(context)] if speculation.is_valid_in(context) else []
                 self.drop(speculation)
                 return result
         return []
 
     def keep(self, speculation: Speculation) -> None:
-        """Let one wait for its entry. One that has failed stays too, so that its command is not tried again."""
+        """Keep a speculation until its entry. An invalid one is kept too, so that its command is not tried again."""
         self.append(speculation)
         if not speculation.is_valid:
             self._unfollow(speculation)
-            speculation.let_go()
+            speculation.free()
 
     def drop(self, speculation: Speculation) -> None:
-        """Forget one, if it is still there."""
+        """Remove a speculation, if it is still kept."""
         if speculation in self:
             self.remove(speculation)
             self._unfollow(speculation)
-            speculation.let_go()
+            speculation.free()
             speculation.args = ()
