@@ -1,11 +1,11 @@
-"""Every error a client can be told, sorted by what the client may conclude.
+"""Every error that a client can get, sorted by what the client may conclude.
 
 Tree::
 
     RedanError
-    ├── RequestError            the same bytes fail again
+    ├── RequestError            the same request fails again
     │   ├── WrongType           the key holds a value of another type
-    │   ├── DamagedValue        the string at the key begins as a HyperLogLog and is none
+    │   ├── DamagedValue        the string at the key is a corrupt HyperLogLog
     │   ├── NoAuthentication    the connection has not authenticated yet
     │   ├── WrongPassword       user name or password do not match
     │   ├── NoPermission        this user may not do this
@@ -13,23 +13,23 @@ Tree::
     │   ├── BusyKey             the target key exists
     │   ├── GroupExists         the stream has a group of that name
     │   ├── NoGroup             no stream at the key, or no group of that name
-    │   ├── TransactionAborted  EXEC of a transaction that nothing of was run
-    │   ├── LeaseNotFound       the lease has ended, or there never was one of that number
-    │   ├── LeaseFull           the lease has as many keys or locks as it may have
+    │   ├── TransactionAborted  EXEC of a transaction that was discarded
+    │   ├── LeaseNotFound       the lease has ended, or never existed
+    │   ├── LeaseFull           the lease has the maximum number of keys or locks
     │   └── ScriptMissing       no script with this digest
     ├── NotAppliedError         nothing was done, nothing will happen later: a retry is safe
-    │   ├── NotLeader           another node leads; the hint names it
+    │   ├── NotLeader           another node is the leader; the hint names it
     │   ├── NoLeader            an election is under way
-    │   ├── Loading             the node replays its log
-    │   ├── ShuttingDown        the node drains
+    │   ├── Loading             the node is loading its data
+    │   ├── ShuttingDown        the node is shutting down
     │   ├── Overloaded          a bound on queued work is reached
     │   ├── OutOfMemory         maxmemory is reached and nothing may be evicted
-    │   ├── RepliesTooLarge     a read behind too many bytes of replies was not run
+    │   ├── RepliesTooLarge     a read was not run, because earlier replies were too large
     │   ├── Unblocked           CLIENT UNBLOCK has ended a wait
     │   ├── DeadlinePassed      the caller has given up, or is about to
     │   └── NewerVersionNeeded  not every member of the cluster could read the command
-    └── OutcomeUnknownError     may or may not be applied; no client repeats this by itself
-        ├── WriteReplyDropped   applied, but its reply came behind too many bytes of others
+    └── OutcomeUnknownError     may or may not be applied; clients must not retry automatically
+        ├── WriteReplyDropped   applied, but its reply was dropped, because earlier replies were too large
         ├── CommitTimeout       not committed before the deadline
         └── LeadershipLost      leadership moved while the write was in flight
 
@@ -53,7 +53,7 @@ class RedanError(Exception):
     reason: ClassVar[str] = "UNSPECIFIED"
     default_text: ClassVar[str] = ""
     metadata: Mapping[str, str] = MappingProxyType({})
-    """What gRPC's ``ErrorInfo`` says beside reason and outcome, such as where the leader is."""
+    """Further metadata for gRPC's ``ErrorInfo``, such as the leader's address."""
 
     def __init__(self, text: str = "") -> None:
         self.text = text or self.default_text
@@ -66,7 +66,7 @@ class RedanError(Exception):
 
 
 class RequestError(RedanError):
-    """The request itself is wrong: the same bytes fail again."""
+    """The request itself is wrong: the same request fails again."""
 
     grpc_status = "INVALID_ARGUMENT"
     reason = "INVALID_REQUEST"
@@ -82,7 +82,7 @@ class WrongType(RequestError):
 
 
 class DamagedValue(RequestError):
-    """The string at the key begins as a HyperLogLog and is none."""
+    """The string at the key is a corrupt HyperLogLog."""
 
     resp_prefix = "INVALIDOBJ"
     grpc_status = "FAILED_PRECONDITION"
@@ -107,7 +107,7 @@ class WrongPassword(RequestError):
     reason = "WRONG_PASSWORD"
     default_text = "invalid username-password pair or user is disabled."
     delay_seconds = 0.0
-    """How much later the caller is to be told, because it was wrong before."""
+    """How long to delay the reply, because the client has failed before."""
 
 
 class NoPermission(RequestError):
@@ -154,7 +154,7 @@ class NoGroup(RequestError):
 
 
 class TransactionAborted(RequestError):
-    """EXEC ends a transaction of which nothing was run."""
+    """The transaction was discarded, and none of its commands ran."""
 
     resp_prefix = "EXECABORT"
     grpc_status = "FAILED_PRECONDITION"
@@ -163,7 +163,7 @@ class TransactionAborted(RequestError):
 
 
 class LeaseNotFound(RequestError):
-    """The lease has ended, or there never was one of that number."""
+    """The lease has ended, or never existed."""
 
     grpc_status = "NOT_FOUND"
     reason = "LEASE_NOT_FOUND"
@@ -171,7 +171,7 @@ class LeaseNotFound(RequestError):
 
 
 class LeaseFull(RequestError):
-    """The lease has as many keys or locks as it may have."""
+    """The lease has the maximum number of keys or locks."""
 
     grpc_status = "FAILED_PRECONDITION"
     reason = "LEASE_FULL"
@@ -187,7 +187,7 @@ class ScriptMissing(RequestError):
 
 
 class ScriptStopped(RequestError):
-    """A script was ended from outside, and nothing of it was done."""
+    """The script was stopped from outside, and none of its writes took effect."""
 
     reason = "SCRIPT_STOPPED"
     default_text = "the script was stopped; nothing of it was done"
@@ -211,7 +211,7 @@ class NotAppliedError(RedanError):
 
 
 class NotLeader(NotAppliedError):
-    """Another node leads."""
+    """Another node is the leader."""
 
     resp_prefix = "MOVED"
     grpc_status = "FAILED_PRECONDITION"
@@ -228,7 +228,7 @@ class NoLeader(NotAppliedError):
 
 
 class Loading(NotAppliedError):
-    """The node still loads its snapshot or replays its log."""
+    """The node is loading a snapshot or replaying its log."""
 
     resp_prefix = "LOADING"
     grpc_status = "UNAVAILABLE"
@@ -237,7 +237,7 @@ class Loading(NotAppliedError):
 
 
 class Busy(NotAppliedError):
-    """A script takes long."""
+    """A long-running script is blocking commands."""
 
     resp_prefix = "BUSY"
     grpc_status = "UNAVAILABLE"
@@ -246,7 +246,7 @@ class Busy(NotAppliedError):
 
 
 class ShuttingDown(NotAppliedError):
-    """The node drains and takes no new work."""
+    """The node is shutting down and accepts no new work."""
 
     resp_prefix = "CLUSTERDOWN"
     grpc_status = "UNAVAILABLE"
@@ -264,7 +264,7 @@ class Overloaded(NotAppliedError):
 
 
 class RepliesTooLarge(NotAppliedError):
-    """The earlier replies of a pipeline or transaction take all memory that it may have, so a read was not run."""
+    """A read was not run, because earlier replies of the pipeline or transaction reached the output limit."""
 
     resp_prefix = "ERR"
     grpc_status = "RESOURCE_EXHAUSTED"
@@ -282,7 +282,7 @@ class OutOfMemory(NotAppliedError):
 
 
 class Unblocked(NotAppliedError):
-    """CLIENT UNBLOCK has ended the wait of a client that found nothing."""
+    """CLIENT UNBLOCK ended the blocking command before it got any data."""
 
     resp_prefix = "UNBLOCKED"
     grpc_status = "CANCELLED"
@@ -291,7 +291,7 @@ class Unblocked(NotAppliedError):
 
 
 class DeadlinePassed(NotAppliedError):
-    """The caller has given up, or is about to, and nothing was done for it."""
+    """The caller's deadline has passed, or is about to, and nothing was done."""
 
     grpc_status = "DEADLINE_EXCEEDED"
     reason = "DEADLINE_PASSED"
@@ -316,7 +316,7 @@ class OutcomeUnknownError(RedanError):
 
 
 class WriteReplyDropped(OutcomeUnknownError):
-    """The earlier replies of a pipeline or transaction take all memory that it may have; the write was applied."""
+    """The write was applied, but earlier replies of the pipeline or transaction reached the output limit."""
 
     grpc_status = "RESOURCE_EXHAUSTED"
     reason = "WRITE_REPLY_DROPPED"

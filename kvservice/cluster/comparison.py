@@ -136,7 +136,7 @@ class Comparison:
         with suppress(grpc.aio.AioRpcError, OSError, DecodeError):
             if member == self._node.raft.name:
                 return msgpack.decode(await self._answer(question), type=Answer)
-            if self._peers.hearing.hears(member):
+            if self._peers.liveness.is_up(member):
                 return msgpack.decode(
                     await self._peers.peers.inspect(member, TOPIC, WALK_SECONDS, question), type=Answer
                 )

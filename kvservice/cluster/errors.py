@@ -1,19 +1,19 @@
-"""What administration of a cluster may be told, beside the errors of kvservice.errors.
+"""The errors of cluster administration, in addition to those of kvservice.errors.
 
 Tree::
 
     RequestError
     ├── UnknownMember        no member has this name
-    ├── ChangeRefused        the configuration does not admit the change
-    ├── NotCaughtUp          a learner lacks too much of the log to be given a vote
+    ├── ChangeRefused        the change is not valid for the current configuration
+    ├── NotCaughtUp          a learner is too far behind to be promoted
     ├── RepairRefused        a member that a repair or a comparison needs does not answer, or is too old
     └── QuorumAtRisk         after the removal no majority would answer
     NotAppliedError
-    ├── NotTheLeader         another node carries this out; ``metadata`` say which and where
-    ├── TransferFailed       the voter that was to lead did not take over
-    ├── Removed              this node belongs to the cluster no more: data commands go to another one
-    ├── Diverged             this node's data differs from that of the others: data commands go to another one
-    └── ChangeInProgress     another change of the members, or a hand-over, is under way
+    ├── NotTheLeader         only the leader can do this; ``metadata`` has its name and address
+    ├── TransferFailed       the target of a leadership transfer did not become leader
+    ├── Removed              this node was removed from the cluster: use another node
+    ├── Diverged             this node's data differs from that of the others: use another node
+    └── ChangeInProgress     another membership change, or a leadership transfer, is in progress
 
 Guarantees: as those of kvservice.errors; ``metadata`` go into the ErrorInfo of the status.
 """
@@ -33,14 +33,14 @@ class UnknownMember(RequestError):
 
 
 class ChangeRefused(RequestError):
-    """The configuration does not admit the change."""
+    """The change is not valid for the current configuration."""
 
     grpc_status = "FAILED_PRECONDITION"
     reason = "CHANGE_REFUSED"
 
 
 class NotCaughtUp(RequestError):
-    """The learner lacks too much of the log."""
+    """The learner is too far behind to be promoted."""
 
     grpc_status = "FAILED_PRECONDITION"
     reason = "NOT_CAUGHT_UP"
@@ -61,7 +61,7 @@ class RepairRefused(RequestError):
 
 
 class NotTheLeader(NotLeader):
-    """Another node carries this out."""
+    """Only the leader can do this, and this node is not the leader."""
 
     def __init__(self, leader: str, leader_grpc_address: str) -> None:
         where = f" at {leader_grpc_address}" if leader_grpc_address else ""
@@ -74,7 +74,7 @@ class NotTheLeader(NotLeader):
 
 
 class Removed(NotAppliedError):
-    """This node belongs to the cluster no more."""
+    """This node was removed from the cluster."""
 
     resp_prefix = "CLUSTERDOWN"
     reason = "REMOVED"
@@ -82,7 +82,7 @@ class Removed(NotAppliedError):
 
 
 class Diverged(NotAppliedError):
-    """This node's data differs from that of the other members, so it serves nobody until it is repaired."""
+    """This node's data differs from that of the other members, so it refuses clients until it is repaired."""
 
     resp_prefix = "CLUSTERDOWN"
     reason = "DIVERGED"
@@ -90,13 +90,13 @@ class Diverged(NotAppliedError):
 
 
 class TransferFailed(NotAppliedError):
-    """The voter that was to lead did not take over."""
+    """The target of a leadership transfer did not become leader."""
 
     reason = "TRANSFER_FAILED"
 
 
 class ChangeInProgress(NotAppliedError):
-    """Another change of the members, or a hand-over, is under way."""
+    """Another membership change, or a leadership transfer, is in progress."""
 
     reason = "CHANGE_IN_PROGRESS"
     default_text = "another change of the members is under way; try again"

@@ -319,7 +319,7 @@ class RaftGroup:
     def _digest_received(self, peer: str, digest: StateDigest) -> None:
         """Take a checkpoint of a peer's state."""
         if peer in self._members and self.repairs is not None:
-            self._peers.hearing.told(peer, digest.covered_index)
+            self._peers.liveness.digest_received(peer, digest.covered_index)
             containment = self._loader.containment
             status = containment.status
             containment.digest_received(peer, digest)

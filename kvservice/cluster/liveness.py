@@ -40,7 +40,7 @@ class PeerLiveness:
         """Record a new stream from a peer. The peer may have restarted with less data, so forget its index."""
         self._last_digests.pop(peer, None)
 
-    def told(self, peer: str, covered_index: int) -> None:
+    def digest_received(self, peer: str, covered_index: int) -> None:
         """Record a member's digest of its state at ``covered_index``; 0 if it has no digest yet."""
         self._last_digests[peer] = _LastDigest(covered_index, self._now_s())
 
@@ -49,7 +49,7 @@ class PeerLiveness:
         for peer in [peer for peer in self._last_digests if peer not in members]:
             del self._last_digests[peer]
 
-    def hears(self, peer: str) -> bool:
+    def is_up(self, peer: str) -> bool:
         """Return whether a member is up. Before its first digest, an open stream in either direction is enough."""
         told = self._last_digests.get(peer)
         is_silent = told is not None and self._now_s() - told.at_s >= SILENT_SECONDS

@@ -127,7 +127,7 @@ class PeerPlane:
         self.peers = Peers(
             self.identity, self.dialer, sender, has_stream_from=self.servicer.has_stream_from, on_event=self._happened
         )
-        self.hearing = PeerLiveness(self._has_stream)
+        self.liveness = PeerLiveness(self._has_stream)
 
     # -- lifecycle -----------------------------------------------------------------------------------------------------
 
@@ -190,7 +190,7 @@ class PeerPlane:
         """Adopt a new configuration."""
         before = self._members.configuration
         self._members.configuration_changed(configuration, index)
-        self.hearing.keep(configuration.members)
+        self.liveness.keep(configuration.members)
         for introduction in self.peers.introductions.values():
             self._meet(introduction)
         if configuration != before:
@@ -236,7 +236,7 @@ class PeerPlane:
             response.leader = node.leader_id or ""
             progress = node.raft.progress.get(request.name)
             # The highest index that the caller is known to have had, which exposes a stale copy (cluster/copies).
-            response.asker_index = max(progress.match if progress else 0, self.hearing.index_of(request.name))
+            response.asker_index = max(progress.match if progress else 0, self.liveness.index_of(request.name))
         return response
 
     async def _join(self, request: raft_pb2.JoinRequest) -> raft_pb2.JoinResponse:
@@ -333,7 +333,7 @@ class PeerPlane:
         self._meet(introduction)
         if isinstance(self._node, LeasedNode):
             self._note_lease_promise(self._node, introduction)
-        self.hearing.greeted(introduction.name)
+        self.liveness.greeted(introduction.name)
         self.peers.greeted(introduction)
         self.on_met(introduction)
 

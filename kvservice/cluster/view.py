@@ -18,10 +18,10 @@ from kvservice.node.starting import StartingNode
 class GroupView:
     """The cluster as one node sees it."""
 
-    def __init__(self, replica: Replica, members: Members, hearing: PeerLiveness) -> None:
+    def __init__(self, replica: Replica, members: Members, liveness: PeerLiveness) -> None:
         self._replica = replica
         self._members = members
-        self._hearing = hearing
+        self._liveness = liveness
 
     @property
     def cluster_id(self) -> str:
@@ -88,10 +88,10 @@ class GroupView:
         if node.is_leader:
             progress = node.raft.progress.get(name)
             return Sighting(False, 0) if progress is None else Sighting(progress.is_heard, progress.match)
-        index = self._hearing.index_of(name)
+        index = self._liveness.index_of(name)
         if name == node.leader_id:
             return Sighting(node.hears_leader, max(index, node.raft.leader_committed or 0))
-        return Sighting(self._hearing.hears(name), index)
+        return Sighting(self._liveness.is_up(name), index)
 
     def peers(self) -> list[PeerView]:
         """Return the replication progress of the other members, sorted by name; empty except on the leader."""

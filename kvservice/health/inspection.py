@@ -87,7 +87,7 @@ class Inspection:
             async with asyncio.timeout(ASK_SECONDS):
                 if name == self._members.name:
                     return await self._topics[topic](b"")
-                is_there = self._peers.hearing.hears(name)
+                is_there = self._peers.liveness.is_up(name)
                 return await self._peers.peers.inspect(name, topic, ASK_SECONDS) if is_there else b""
         except (grpc.aio.AioRpcError, OSError):
             return b""

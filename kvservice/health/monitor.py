@@ -72,8 +72,8 @@ class Vitals:
     ) -> None:
         self._node = node
         self._members = members
-        self._hears = peers.hearing.hears
-        self._roster = Roster(members.name, node.started_s, peers.hearing.hears)
+        self._hears = peers.liveness.is_up
+        self._roster = Roster(members.name, node.started_s, peers.liveness.is_up)
         self.repairs: Callable[[], Repairs | None] = lambda: None
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
         self._reporter = Reporter(node, health, members, lag, snapshots)

@@ -161,7 +161,7 @@ class Server:
         incarnation = directory.count_start(time_ns())
         self.replica.begin_incarnation(config.name, incarnation)
         self.peers = PeerPlane(config, self.members, directory.snapshots, self.disk, directory.salt.hex(), incarnation)
-        self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.hearing)
+        self.replica.this_node.group = GroupView(self.replica, self.members, self.peers.liveness)
         vitals = Vitals(
             self.replica.this_node, self, self.members, self.peers, self.lag, directory.snapshots, self.disk
         )

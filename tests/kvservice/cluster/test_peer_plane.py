@@ -74,11 +74,11 @@ def test_a_peer_that_does_not_honour_leases_is_named_with_both_settings_once(
 async def test_what_a_member_told_is_kept_until_it_greets_again_or_leaves(tmp_path: Path) -> None:
     plane = PeerPlane(Config(), Members("n1", Addresses("")), tmp_path, RealDisk(), "d1", 1)
     for name in ("n2", "n3", "n4"):
-        plane.hearing.told(name, 7)
+        plane.liveness.digest_received(name, 7)
     plane._greeted(Introduction("n2", 1, "", "", "", 0))
     plane.configuration_changed(Configuration(("n1", "n2", "n3")), 1)
-    assert [plane.hearing.index_of(name) for name in ("n2", "n3", "n4")] == [0, 7, 0]
-    assert not plane.hearing.hears("n3"), "there is no stream"
+    assert [plane.liveness.index_of(name) for name in ("n2", "n3", "n4")] == [0, 7, 0]
+    assert not plane.liveness.is_up("n3"), "there is no stream"
 
 
 async def test_a_node_whose_version_is_too_old_for_the_cluster_is_not_added(tmp_path: Path) -> None:
