@@ -26,26 +26,26 @@ from kvservice.protocol.reply import ErrorReply, Reply
 from kvservice.protocol.session import Session
 from kvservice.simulation.answers import answers_of
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
-from kvservice.simulation.workloads import chore_on_collections
+from kvservice.simulation.workloads import unchecked_collection_command
 from kvservice.state_machine.tables.history import Change, Position
 
 TIMEOUT_US: Final = 8_000_000
 LATENCY_US: Final = 400
 DEPTH_MAX: Final = 3
 """The maximum pipeline depth."""
-CHORE_SHARE: Final = 0.15
+UNCHECKED_SHARE: Final = 0.15
 """The share of commands whose replies are not checked; only the nodes' states are compared afterwards."""
 LATE_US: Final = (20_000, 700_000, 3_000_000)
 """A reply counts as late after a random time of up to one of these."""
 UNANSWERED_MAX: Final = 12
 
-Plan = list[tuple[Asked | None, list[bytes]]]
+Plan = list[tuple[OpenOperation | None, list[bytes]]]
 """Commands to send, each with the history operation that its reply completes, if any."""
 
 
-class Door(Protocol):
+class Server(Protocol):
     """A host as its clients see it."""
 
     name: str
@@ -87,7 +87,7 @@ class ClientSession(Session):
         super().__init__(session_id, client.name, "", 0.0)
         self.client = client
         self.incarnation = incarnation
-        self.sent: deque[Asked | None] = deque()
+        self.sent: deque[OpenOperation | None] = deque()
         self.parser = Parser(Limits())
         self.received_us = 0
         """When the newest bytes arrive at the server."""
@@ -97,7 +97,7 @@ class ClientSession(Session):
     def deliver(self, replies: list[Reply]) -> None:
         """Send replies to the client."""
         if not self.is_closed:
-            self.client.replies_left(self, replies)
+            self.client.on_replies_sent(self, replies)
 
     def push(self, encoded: bytes) -> None:
         """Send messages to the client."""
@@ -112,7 +112,7 @@ class ClientSession(Session):
         """End the session."""
         if not self.is_closed:
             self.is_closed = True
-            self.client.reset_left(self)
+            self.client.on_reset_sent(self)
 
 
 class Client:
@@ -126,7 +126,7 @@ class Client:
         clock: VirtualClock,
         random: Random,
         ledger: Ledger,
-        doors: Callable[[], list[Door]],
+        servers: Callable[[], list[Server]],
         pause_us: int,
         *,
         only_reads: bool = False,
@@ -139,20 +139,20 @@ class Client:
         self._clock = clock
         self._random = random
         self._ledger = ledger
-        self._doors = doors
+        self._servers = servers
         self._pause_us = self._usual_pause_us = pause_us
-        self._door: Door | None = None
+        self._server: Server | None = None
         self._session: ClientSession | None = None
-        self._turn = 0
+        self._request_number = 0
         self._is_waiting = False
-        self._chores = 0
+        self._value_counter = 0
         self._asks = 0
         """Numbers the scheduled requests, so that only the newest one is sent."""
         self._later()
 
     # ---- sending
 
-    def hurry(self, pause_us: int) -> None:
+    def set_pause(self, pause_us: int) -> None:
         """Set the mean pause between requests; 0 restores the default."""
         self._pause_us = pause_us or self._usual_pause_us
         if not self._is_waiting:
@@ -173,9 +173,9 @@ class Client:
             self._later()
             return
         self._is_waiting = True
-        self._turn += 1
+        self._request_number += 1
         self._send(plan)
-        self._clock.after(self.timeout_us, self._timed_out, self._turn)
+        self._clock.after(self.timeout_us, self._timed_out, self._request_number)
 
     def _send(self, plan: Plan) -> None:
         session, clock = self._session, self._clock
@@ -187,73 +187,73 @@ class Client:
             clock.at(arrives_us, self._arrive, session, data)
             session.received_us = arrives_us
             arrives_us += self._random.randrange(LATENCY_US)
-        clock.after(self._random.randrange(self._random.choice(LATE_US)), self._send_more, self._turn)
+        clock.after(self._random.randrange(self._random.choice(LATE_US)), self._send_more, self._request_number)
 
     def _reads_of(self, commands: list[bytes]) -> list[bytes]:
         """Split encoded commands into socket reads: all in one, one per command, or at random offsets."""
-        data, chance = b"".join(commands), self._random.random()
-        if chance < 0.4:
+        data, draw = b"".join(commands), self._random.random()
+        if draw < 0.4:
             return [data]
-        if chance < 0.7:
+        if draw < 0.7:
             cuts = list(accumulate(map(len, commands)))
         else:
             cuts = [self._random.randrange(len(data)) for _ in range(self._random.randint(1, 4))]
         return [data[start:end] for start, end in pairwise(sorted({0, *cuts, len(data)}))]
 
-    def _send_more(self, turn: int) -> None:
+    def _send_more(self, number: int) -> None:
         """Send more if replies are late."""
         session = self._session
-        if session is None or not self._is_waiting or turn != self._turn or self.is_closing:
+        if session is None or not self._is_waiting or number != self._request_number or self.is_closing:
             return
         if len(session.sent) < UNANSWERED_MAX and (plan := self._plan_while_waiting()):
             self._send(plan)
 
     def _plan_while_waiting(self) -> Plan:
         """Choose commands to send while replies are late. Most subclasses need those replies first, and send none."""
-        return self._plain_while_waiting() if type(self) is Client else []
+        return self._single_command_while_waiting() if type(self) is Client else []
 
-    def _plain_while_waiting(self) -> Plan:
+    def _single_command_while_waiting(self) -> Plan:
         """Choose one command, usually a read: after an unanswered write it takes a different path than alone."""
         asked = self._ledger.next(self.name, only_reads=self._only_reads or self._random.random() < 0.8)
         return [(asked, asked.args)]
 
     def _plan(self) -> Plan:
         """Choose the next commands, each with the history operation that its reply completes."""
-        sent: list[Asked | None] = []
+        sent: list[OpenOperation | None] = []
         while len(sent) < 1 + self._random.randrange(DEPTH_MAX):
             asked = self._ledger.last_read(self.name)
             if asked is None:
                 if self.is_closing:
                     break
-                if self._only_reads or self._random.random() >= CHORE_SHARE:
+                if self._only_reads or self._random.random() >= UNCHECKED_SHARE:
                     asked = self._ledger.next(self.name, only_reads=self._only_reads)
             sent.append(asked)
-        return [(asked, asked.args if asked is not None else self._chore()) for asked in sent]
+        return [(asked, asked.args if asked is not None else self._unchecked_write()) for asked in sent]
 
     def _connects(self) -> bool:
-        doors = self._doors()
-        if not doors:
+        servers = self._servers()
+        if not servers:
             return False
-        self._door = self._random.choice(doors)
-        if not self._door.is_listening:
+        self._server = self._random.choice(servers)
+        if not self._server.is_listening:
             return False
-        self._session = self._door.connect(self)
+        self._session = self._server.connect(self)
         return True
 
     def _arrive(self, session: ClientSession, data: bytes) -> None:
-        if not session.is_closed and self._door is not None:
-            self._door.receive(session, data)
+        if not session.is_closed and self._server is not None:
+            self._server.receive(session, data)
 
     def _latency(self) -> int:
         return LATENCY_US + self._random.randrange(LATENCY_US)
 
-    def _chore(self) -> list[bytes]:
+    def _unchecked_write(self) -> list[bytes]:
         """Return a write on keys that have no checked history: expiry times, renames, bit operations."""
         choose = self._random.randrange
-        self._chores += 1
-        if self._ledger.has_collections and self._chores % 2:
-            return chore_on_collections(self._random, self._chores)
-        key, other, text = b"{c}%d" % choose(8), b"{c}%d" % choose(8), b"%d" % self._chores
+        self._value_counter += 1
+        if self._ledger.has_collections and self._value_counter % 2:
+            return unchecked_collection_command(self._random, self._value_counter)
+        key, other, text = b"{c}%d" % choose(8), b"{c}%d" % choose(8), b"%d" % self._value_counter
         return self._random.choice(
             [
                 [b"SET", key, text, b"PX", b"%d" % (1 + choose(5000))],
@@ -272,7 +272,7 @@ class Client:
 
     # ---- receiving
 
-    def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
+    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
         """Schedule the arrival of replies at the client."""
         # A connection keeps the order.
         arrives_us = max(self._clock.now_us + self._latency(), session.replied_us + 1)
@@ -283,7 +283,7 @@ class Client:
         """Handle push messages from a server, which this client never expects."""
         raise RuleBroken("nothing unasked", f"{self.name} gets {encoded!r}")
 
-    def reset_left(self, session: ClientSession) -> None:
+    def on_reset_sent(self, session: ClientSession) -> None:
         """Schedule the arrival of a connection reset at the client."""
         arrives_us = max(self._clock.now_us + self._latency(), session.replied_us + 1)
         self._clock.after(arrives_us - self._clock.now_us, self._reset, session)
@@ -302,7 +302,7 @@ class Client:
                 self._leave()
             self._later()
 
-    def _take(self, asked: Asked | None, reply: Reply) -> bool:
+    def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
         """Record a reply; return False if the client should try another node."""
         if isinstance(reply, ErrorReply):
             cause = reply.cause
@@ -324,8 +324,8 @@ class Client:
         if session is self._session:
             self._give_up()
 
-    def _timed_out(self, turn: int) -> None:
-        if self._is_waiting and turn == self._turn:
+    def _timed_out(self, number: int) -> None:
+        if self._is_waiting and number == self._request_number:
             self._give_up()
 
     def _give_up(self) -> None:
@@ -343,9 +343,9 @@ class Client:
 
     def _leave(self) -> None:
         session, self._session = self._session, None
-        if session is not None and self._door is not None:
+        if session is not None and self._server is not None:
             session.is_closed = True
-            self._clock.after(LATENCY_US, self._door.disconnect, session)
+            self._clock.after(LATENCY_US, self._server.disconnect, session)
 
 
 def _encoded(args: list[bytes]) -> bytes:

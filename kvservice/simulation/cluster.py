@@ -74,7 +74,7 @@ class Cluster(Environment[NodeHost]):
 
     # ---- helpers for faults
 
-    def clear_up(self) -> None:
+    def end_storm(self) -> None:
         """Restore the run's normal network behaviour."""
         self.network.weather = self.weather
 

@@ -15,9 +15,9 @@ from random import Random
 from typing import Final, cast
 
 from kvservice.protocol.reply import Reply
-from kvservice.simulation.clients import Client, ClientSession, Door, Plan
+from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.machine import Machine
@@ -47,7 +47,7 @@ class Shared:
         """How often XACK was sent for each id."""
         self.confirmed: set[bytes] = set()
 
-    def judge(self, machine: Machine) -> str:
+    def check(self, machine: Machine) -> str:
         """Check the stream in the converged state; return the problem, or ""."""
         stream = machine.databases[0].get(KEY)
         group = stream.groups.get(GROUP) if isinstance(stream, Stream) else None
@@ -82,7 +82,7 @@ class Adder(Client):
             return [(None, [b"XGROUP", b"CREATE", KEY, GROUP, b"0", b"MKSTREAM"])]
         return [(None, [b"XADD", KEY, b"*", b"by", self.name.encode()])]
 
-    def _take(self, asked: Asked | None, reply: Reply) -> bool:
+    def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
         is_well = super()._take(asked, reply)
         if type(reply) is bytes:
             self.shared.added.add(reply)
@@ -110,26 +110,26 @@ class Consumer(Client):
         return [(None, command)]
 
     def _command(self) -> list[bytes]:
-        chance, name = self._random, self.name.encode()
+        random, name = self._random, self.name.encode()
         if self._unconfirmed:
             entry_id = self._unconfirmed.pop()
             self.shared.asked[entry_id] += 1
             return [b"XACK", KEY, GROUP, entry_id]
-        if chance.random() < CLAIM_SHARE:
+        if random.random() < CLAIM_SHARE:
             return [b"XAUTOCLAIM", KEY, GROUP, name, IDLE_MS, b"0", b"COUNT", b"3"]
-        if chance.random() < IMPATIENT_SHARE:
-            self._clock.after(chance.randrange(PATIENCE_US), self._timed_out, self._turn + 1)
-        count, block_ms = b"%d" % chance.randrange(1, 4), chance.choice(BLOCK_MS)
+        if random.random() < IMPATIENT_SHARE:
+            self._clock.after(random.randrange(PATIENCE_US), self._timed_out, self._request_number + 1)
+        count, block_ms = b"%d" % random.randrange(1, 4), random.choice(BLOCK_MS)
         return [b"XREADGROUP", b"GROUP", GROUP, name, b"COUNT", count, b"BLOCK", block_ms, b"STREAMS", KEY, b">"]
 
-    def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
+    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
         """Check and record the replies that a server has sent."""
         for reply in replies:
             if type(reply) is int:
                 self._note_confirmed(self._asked[3], reply)
             elif isinstance(reply, list):
                 self._note_got(reply)
-        super().replies_left(session, replies)
+        super().on_replies_sent(session, replies)
 
     def _note_confirmed(self, entry_id: bytes, count: int) -> None:
         shared = self.shared
@@ -153,21 +153,24 @@ class Consumer(Client):
 
 
 def consumer_clients(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
 ) -> list[Client]:
     """Return ``count`` consumers and, unless that is 0, two producers."""
     shared = Shared()
     clients: list[Adder | Consumer] = [
-        *(Adder(f"a{at}", clock, Random(f"{seed} a{at}"), ledger, doors, pause_us) for at in range(2 if count else 0)),
-        *(Consumer(f"g{at}", clock, Random(f"{seed} g{at}"), ledger, doors, pause_us) for at in range(count)),
+        *(
+            Adder(f"a{at}", clock, Random(f"{seed} a{at}"), ledger, servers, pause_us)
+            for at in range(2 if count else 0)
+        ),
+        *(Consumer(f"g{at}", clock, Random(f"{seed} g{at}"), ledger, servers, pause_us) for at in range(count)),
     ]
     for client in clients:
         client.shared = shared
     return [*clients]
 
 
-def judge_stream(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
+def check_stream(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if the stream's state stays wrong although all faults have healed."""
     shared = next((client.shared for client in clients if isinstance(client, Consumer)), None)
     if shared is not None:
-        settle("stream", shared.judge, clock, machine)
+        settle("stream", shared.check, clock, machine)

@@ -155,7 +155,7 @@ class DivergingWorld(World):
             self._trust(trusted)
             self.clock.run_until(self.clock.now_us + 5 * SECOND_US)
         else:
-            raise RuleBroken("liveness", f"trusting {trusted} does not make all alike and serve; {self._standing()}")
+            raise RuleBroken("liveness", f"trusting {trusted} does not make all alike and serve; {self._status_text()}")
         super()._liveness()
 
     def _check_containment(self) -> None:
@@ -179,5 +179,5 @@ class DivergingWorld(World):
     def _compare(self) -> None:
         machines = [process.state.machine for process in self._settled()]
         if len({(each.digests.value, digest_of(each.databases, each.clock.stamp_ms)) for each in machines}) > 1:
-            raise RuleBroken("equal states", f"the members differ after their repair; {self._standing()}")
+            raise RuleBroken("equal states", f"the members differ after their repair; {self._status_text()}")
         self.count("convergences")

@@ -9,15 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvservice.simulation.clients import Client, Door
+from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.conditions import ANY, Conditions
-from kvservice.simulation.consumers import consumer_clients, judge_stream
+from kvservice.simulation.consumers import check_stream, consumer_clients
 from kvservice.simulation.ledger import Ledger
-from kvservice.simulation.lockers import judge_locks, locking_clients
+from kvservice.simulation.lockers import check_locks, locking_clients
 from kvservice.simulation.messages import messaging_clients
 from kvservice.simulation.mixers import mixing_clients
-from kvservice.simulation.queues import judge_queue, queue_clients, working_clients
+from kvservice.simulation.queues import check_queue, queue_clients, working_clients
 from kvservice.simulation.range_clients import range_clients
 from kvservice.simulation.watchers import watching_clients
 from kvservice.state_machine.machine import Machine
@@ -45,11 +45,11 @@ def extra_clients(
     seed: int,
     clock: VirtualClock,
     ledger: Ledger,
-    doors: Callable[[], list[Door]],
+    servers: Callable[[], list[Server]],
     pause_us: int,
 ) -> list[Client]:
     """Return the clients that the conditions ask for or, without conditions, that the seed selects."""
-    of_run = (seed, clock, ledger, doors, pause_us)
+    of_run = (seed, clock, ledger, servers, pause_us)
     has_lockers = conditions == ANY and seed % SEEDS == LOCKERS_AT
     has_rangers = conditions == ANY and seed % SEEDS == RANGERS_AT
     has_mixers = conditions == ANY and seed % SEEDS in MIXERS_AT
@@ -66,7 +66,7 @@ def extra_clients(
     ]
 
 
-def judge_extras(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
+def check_extras(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if the state stays wrong. Clients must not send new commands meanwhile."""
-    for judge in (judge_queue, judge_stream, judge_locks):
-        judge(clients, clock, machine)
+    for check in (check_queue, check_stream, check_locks):
+        check(clients, clock, machine)

@@ -178,7 +178,7 @@ def slow_link(world: Cluster) -> bool:
 def storm(world: Cluster) -> bool:
     """Make the network drop, duplicate, delay and reorder messages for a while."""
     world.network.weather = STORM
-    world.clock.after(_length_us(world), world.clear_up)
+    world.clock.after(_length_us(world), world.end_storm)
     return True
 
 
@@ -245,10 +245,10 @@ def transfer(world: Cluster) -> bool:
 
 def rot(world: Cluster) -> bool:
     """Change bytes of the log or of a snapshot, after the process has ended."""
-    host = _spoilt(world)
+    host = _victim(world)
     if host is None:
         return False
-    limits = _rotten_places(host, _frames(host))
+    limits = _corruptible_ranges(host, _frames(host))
     if not limits:
         return False
     path, end = world.random.choice(limits)
@@ -260,7 +260,7 @@ def rot(world: Cluster) -> bool:
 
 def lose_write(world: Cluster) -> bool:
     """Simulate a lost write: the sectors of a log frame that the disk had confirmed are zeroed."""
-    host = _spoilt(world)
+    host = _victim(world)
     written = _written(world, host, _frames(host)) if host is not None else None
     if host is None or written is None:
         return False
@@ -270,7 +270,7 @@ def lose_write(world: Cluster) -> bool:
 
 def misdirect_write(world: Cluster) -> bool:
     """Simulate a misdirected write: a log frame's sectors land elsewhere, in the same file or another."""
-    host = _spoilt(world)
+    host = _victim(world)
     frames = _frames(host) if host is not None else []
     written = _written(world, host, frames) if host is not None else None
     if host is None or written is None:
@@ -281,7 +281,7 @@ def misdirect_write(world: Cluster) -> bool:
     sectors = host.disk.content(path)[first : start + len(content)]
     places = [
         (other, offset)
-        for other, end in _rotten_places(host, frames)
+        for other, end in _corruptible_ranges(host, frames)
         for offset in range(0, end - len(sectors) + 1, SECTOR_BYTES)
         if other != path or abs(offset - first) >= len(sectors)
     ]
@@ -292,7 +292,7 @@ def misdirect_write(world: Cluster) -> bool:
     return _put(world, host, "has it written instead", other, offset, sectors) or is_lost
 
 
-def _spoilt(world: Cluster) -> NodeHost | None:
+def _victim(world: Cluster) -> NodeHost | None:
     """Pick a voter whose disk may lose data, and kill its process."""
     host = world.may_lose_bytes()
     if host is not None and host.is_running:
@@ -334,7 +334,7 @@ def _written(world: Cluster, host: NodeHost, frames: list[tuple[Path, int]]) -> 
     return path, start, host.disk.content(path)[start:end]
 
 
-def _rotten_places(host: NodeHost, frames: list[tuple[Path, int]]) -> list[tuple[Path, int]]:
+def _corruptible_ranges(host: NodeHost, frames: list[tuple[Path, int]]) -> list[tuple[Path, int]]:
     """Return each file that may be corrupted, with the length of its eligible prefix; none if the log is empty.
 
     The last frame is excluded: unless a later frame vouches for it, damage to it looks the same as a torn write.

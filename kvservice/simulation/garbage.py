@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-LIVES_MAX: Final = 100
+STARTS_MAX: Final = 100
 """Process starts between collections. They leave about 30 MiB, and collecting takes 1 % of their run time."""
 
 
@@ -39,6 +39,6 @@ class Garbage:
 
     def after(self, lives: int) -> None:
         """Collect if enough processes have started since the last collection; ``lives`` is the run's total."""
-        if lives - self._collected >= LIVES_MAX and not gc.isenabled():
+        if lives - self._collected >= STARTS_MAX and not gc.isenabled():
             self._collected = lives
             gc.collect()

@@ -215,10 +215,10 @@ class Host(Generic[P]):
         process = self.process
         if process is not None and not is_off:
             self._tear(process)
-        chance = self.random.random
+        draw = self.random.random
         self._end(resets=False)
         share = self.random.choice((0.0, 0.5, 0.9, 1.0))
-        self.disk.power_returns(lambda: chance() < share, self.random.randrange(self.disk.names_pending + 1))
+        self.disk.power_returns(lambda: draw() < share, self.random.randrange(self.disk.names_pending + 1))
         self.world.trace("%s loses power", self.name)
         self.start_later(self._pause_us())
 

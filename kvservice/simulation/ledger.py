@@ -55,7 +55,7 @@ class Cell:
         return self.taken >= OPERATIONS
 
 
-class Asked:
+class OpenOperation:
     """An operation that a client waits for."""
 
     __slots__ = ("args", "cell", "commands", "is_last", "number")
@@ -116,7 +116,7 @@ class Ledger:
 
     # ---- starting operations
 
-    def next(self, client: str, *, only_reads: bool = False) -> Asked:
+    def next(self, client: str, *, only_reads: bool = False) -> OpenOperation:
         """Choose an operation and record its call."""
         cell = self.choose()
         commands = cell.reads[cell.taken % len(cell.reads)] if only_reads else self._commands(cell)
@@ -130,12 +130,12 @@ class Ledger:
         """Return whether a cell is still open."""
         return cell in self._open
 
-    def transaction(self, client: str) -> Asked:
+    def transaction(self, client: str) -> OpenOperation:
         """Choose three commands on one cell and record their call as one atomic operation."""
         cell = self.choose()
         return self.ask(cell, client, [self._command(cell) for _ in range(3)])
 
-    def ask(self, cell: Cell, client: str, commands: list[list[bytes]]) -> Asked:
+    def ask(self, cell: Cell, client: str, commands: list[list[bytes]]) -> OpenOperation:
         """Record the call of an atomic operation on an open cell, and replace the cell if it is now full."""
         asked = self._asked(cell, client, commands, is_last=False)
         cell.uncertain += not asked.is_read
@@ -146,7 +146,7 @@ class Ledger:
             self._open[self._open.index(cell)] = self._new_cell()
         return asked
 
-    def last_read(self, client: str) -> Asked | None:
+    def last_read(self, client: str) -> OpenOperation | None:
         """Start the next final read of a full cell that has no open operation, or return None."""
         for position, cell in enumerate(self._full):
             if not cell.waiting:
@@ -167,11 +167,11 @@ class Ledger:
         """Whether every used cell has been checked."""
         return not self._full and not any(cell.taken for cell in self._open)
 
-    def _asked(self, cell: Cell, client: str, commands: list[list[bytes]], *, is_last: bool) -> Asked:
+    def _asked(self, cell: Cell, client: str, commands: list[list[bytes]], *, is_last: bool) -> OpenOperation:
         cell.waiting += 1
         cell.taken += 1
         number = cell.history.called(client, commands, self._now())
-        return Asked(cell, number, self._joined(commands), commands, is_last)
+        return OpenOperation(cell, number, self._joined(commands), commands, is_last)
 
     def _joined(self, commands: list[list[bytes]]) -> list[bytes]:
         if len(commands) == 1:
@@ -181,9 +181,9 @@ class Ledger:
         return [b"MSET", *(part for args in commands for part in args[1:])]
 
     def _commands(self, cell: Cell) -> list[list[bytes]]:
-        chance = self._random.random()
-        if len(cell.keys) > 1 and cell.workload.reads_at_once and chance < 0.5:
-            if chance < 0.25:
+        draw = self._random.random()
+        if len(cell.keys) > 1 and cell.workload.reads_at_once and draw < 0.5:
+            if draw < 0.25:
                 return cell.reads[0]
             return [cell.workload.put(key, self._value()) for key in cell.keys]
         return [self._command(cell)]
@@ -197,7 +197,7 @@ class Ledger:
 
     # ---- outcomes
 
-    def answered(self, asked: Asked, answers: Sequence[Answer]) -> None:
+    def answered(self, asked: OpenOperation, answers: Sequence[Answer]) -> None:
         """Record an operation's results, and check its cell after the last final read."""
         cell = asked.cell
         cell.history.answered(asked.number, answers, self._now())
@@ -213,7 +213,7 @@ class Ledger:
             else:
                 self._full.append(cell)
 
-    def not_applied(self, asked: Asked) -> None:
+    def not_applied(self, asked: OpenOperation) -> None:
         """Record that an operation was refused and certainly had no effect."""
         cell = asked.cell
         cell.history.not_applied(asked.number)
@@ -222,13 +222,13 @@ class Ledger:
         cell.taken -= not cell.is_full
         self._failed(asked)
 
-    def lost(self, asked: Asked) -> None:
+    def lost(self, asked: OpenOperation) -> None:
         """Record that an operation's outcome is unknown."""
         self.unknown += 1
         asked.cell.history.unknown(asked.number)
         self._failed(asked)
 
-    def _failed(self, asked: Asked) -> None:
+    def _failed(self, asked: OpenOperation) -> None:
         asked.cell.waiting -= 1
         if asked.is_last:
             self._full.append(asked.cell)

@@ -22,7 +22,7 @@ from kvservice.commands.internal.txn import GROWING, HELD
 from kvservice.errors import LeaseNotFound
 from kvservice.node.commands.lock_waits import WAIT
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.simulation.clients import Client, ClientSession, Door, Plan
+from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.queues import IMPATIENT_SHARE, PATIENCE_US, settle
@@ -56,7 +56,7 @@ class Register:
             raise RuleBroken("tokens only grow", f"{who} gets {token}, and somebody had {floor} before it asked")
         self.newest[name] = max(self.newest[name], token)
 
-    def judge(self, machine: Machine) -> str:
+    def check(self, machine: Machine) -> str:
         """Check that no lease or lock remains in the converged state; return the problem, or ""."""
         table = machine.tables.of(LeaseTable)
         left = [lease.number for lease in table.behind(0)]
@@ -91,18 +91,18 @@ class Locker(Client):
         return [(None, command)]
 
     def _command(self) -> list[bytes]:
-        chance = self._random
+        random = self._random
         if not self._lease:
-            return [leases.GRANT, b"%d" % chance.randrange(*TTL_MS)]
-        lease, name, (held, token) = b"%d" % self._lease, chance.choice(NAMES), self._last
-        kind = chance.random()
+            return [leases.GRANT, b"%d" % random.randrange(*TTL_MS)]
+        lease, name, (held, token) = b"%d" % self._lease, random.choice(NAMES), self._last
+        kind = random.random()
         if kind < 0.3 and token:
             text = b"%d" % token
             return [GROWING, b"1", HELD, held, text, b"1", b"3", b"GETSET", b"by " + held, text]
         if kind < 0.55:
             return [leases.KEEP, lease]
         if kind < 0.65:
-            return [leases.SET, lease, b"{c}%d" % chance.randrange(8), self.name.encode()]
+            return [leases.SET, lease, b"{c}%d" % random.randrange(8), self.name.encode()]
         if kind < 0.75 and token:
             return [locks.UNLOCK, held, lease]
         if kind < 0.77:
@@ -110,11 +110,11 @@ class Locker(Client):
         self._floor = self.register.newest[name]
         if kind < 0.85:
             return [locks.LOCK, name, lease, b""]
-        if chance.random() < IMPATIENT_SHARE:
-            self._clock.after(chance.randrange(PATIENCE_US), self._timed_out, self._turn + 1)
+        if random.random() < IMPATIENT_SHARE:
+            self._clock.after(random.randrange(PATIENCE_US), self._timed_out, self._request_number + 1)
         return [WAIT, name, lease]
 
-    def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
+    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
         """Check and record the replies that a server has sent."""
         for reply in replies:
             name = self._asked[0]
@@ -130,7 +130,7 @@ class Locker(Client):
                 self._last = self._asked[1], reply
             elif name == GROWING and isinstance(reply, list):
                 self._note_write(reply)
-        super().replies_left(session, replies)
+        super().on_replies_sent(session, replies)
 
     def _note_write(self, reply: list[Reply]) -> None:
         has_held, answers = reply
@@ -145,11 +145,11 @@ class Locker(Client):
 
 
 def locking_clients(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
 ) -> list[Client]:
     """Return ``count`` clients that take locks."""
     register = Register()
-    lockers = [Locker(f"k{at}", clock, Random(f"{seed} k{at}"), ledger, doors, pause_us) for at in range(count)]
+    lockers = [Locker(f"k{at}", clock, Random(f"{seed} k{at}"), ledger, servers, pause_us) for at in range(count)]
     for locker in lockers:
         locker.register = register
     return [*lockers]
@@ -160,8 +160,8 @@ def register_of(clients: Sequence[Client]) -> Register | None:
     return next((client.register for client in clients if isinstance(client, Locker)), None)
 
 
-def judge_locks(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
+def check_locks(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if a lease does not expire although no client renews it."""
     register = register_of(clients)
     if register is not None:
-        settle("leases end", register.judge, clock, machine)
+        settle("leases end", register.check, clock, machine)

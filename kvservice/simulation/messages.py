@@ -15,7 +15,7 @@ from typing import Final
 
 import hiredis
 
-from kvservice.simulation.clients import Client, ClientSession, Door, Plan
+from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.rules import RuleBroken
@@ -30,7 +30,7 @@ class Feed:
     def __init__(self) -> None:
         self._next: dict[bytes, bytes] = {}
 
-    def hear(self, who: str, before: bytes, message: bytes) -> None:
+    def receive(self, who: str, before: bytes, message: bytes) -> None:
         """Check and record that ``message`` followed ``before``, which is empty for the first. Raise RuleBroken."""
         publisher, _, number = message.partition(b" ")
         if before.startswith(publisher + b" ") and int(before[len(publisher) + 1 :]) >= int(number):
@@ -74,29 +74,29 @@ class Subscriber(Client):
 
     def pushed(self, session: ClientSession, encoded: bytes) -> None:
         """Check the messages that a server has sent."""
-        if session is not self._listening or self._door is None:
+        if session is not self._listening or self._server is None:
             return
         reader = hiredis.Reader()
         reader.feed(encoded)
         while (message := reader.gets()) is not False:
             _kind, _channel, text = message
-            if self._restores != self._door.restores:
-                self._restores, self._before = self._door.restores, b""
-            self.feed.hear(self.name, self._before, text)
+            if self._restores != self._server.restores:
+                self._restores, self._before = self._server.restores, b""
+            self.feed.receive(self.name, self._before, text)
             self._before = text
             self.heard += 1
             key, _, number = text.partition(b" ")
-            if (stored := self._door.number_at(key)) < int(number):
+            if (stored := self._server.number_at(key)) < int(number):
                 raise RuleBroken("writes come first", f"{self.name} hears {text!r}, and its node has {stored}")
 
 
 def messaging_clients(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
 ) -> list[Client]:
     """Return ``count`` publishers and, unless that is 0, SUBSCRIBERS subscribers."""
     feed = Feed()
     subscribers = [
-        Subscriber(f"l{at}", clock, Random(f"{seed} l{at}"), ledger, doors, pause_us)
+        Subscriber(f"l{at}", clock, Random(f"{seed} l{at}"), ledger, servers, pause_us)
         for at in range(SUBSCRIBERS if count else 0)
     ]
     for subscriber in subscribers:
@@ -104,10 +104,10 @@ def messaging_clients(
     names = [f"m{at}" for at in range(count)]
     return [
         *subscribers,
-        *(Publisher(name, clock, Random(f"{seed} {name}"), ledger, doors, pause_us) for name in names),
+        *(Publisher(name, clock, Random(f"{seed} {name}"), ledger, servers, pause_us) for name in names),
     ]
 
 
-def messages_heard(clients: list[Client]) -> int:
+def messages_received(clients: list[Client]) -> int:
     """Return the total number of messages received."""
     return sum(client.heard for client in clients if isinstance(client, Subscriber))

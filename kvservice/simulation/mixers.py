@@ -26,9 +26,9 @@ from kvservice.commands.internal import leases, txn, versions
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import OK, ErrorReply, NullArray, Reply, Status
 from kvservice.simulation.answers import answer_of
-from kvservice.simulation.clients import Client, Door, Plan
+from kvservice.simulation.clients import Client, Plan, Server
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.scripters import COMMANDS, arguments_for
 from replication.feature_level import CORRECTED_LEVEL
@@ -70,16 +70,16 @@ class Mixer(Client):
         clock: VirtualClock,
         random: Random,
         ledger: Ledger,
-        doors: Callable[[], list[Door]],
+        servers: Callable[[], list[Server]],
         pause: int,
     ) -> None:
-        super().__init__(name, clock, random, ledger, doors, pause)
+        super().__init__(name, clock, random, ledger, servers, pause)
         self.checked: set[str] = set()
         """The names of the conversation checks that this client has made."""
         self._conversation: Conversation | None = None
         self._next: Commands = []
         """What the conversation sends with the next pipeline."""
-        self._heard: list[Reply] = []
+        self._received: list[Reply] = []
         self._kinds: deque[str] = deque()
         """For each command of the last pipeline: "conversation", "several" for a transaction or script, or ""."""
         self._silent_until_us = 0
@@ -119,23 +119,23 @@ class Mixer(Client):
         count = 0 if self._next[0][0] == versions.GIVE else self._random.randint(1, PARTS_MAX)
         parts = [self._part() for _ in range(count)]
         others = [(kind, asked, args) for kind, plan in parts for asked, args in plan]
-        own: list[tuple[str, Asked | None, list[bytes]]] = [("conversation", None, args) for args in self._next]
+        own: list[tuple[str, OpenOperation | None, list[bytes]]] = [("conversation", None, args) for args in self._next]
         # No other EXEC may come between the WATCH of a conversation and its own.
         pipeline = others + own if is_new else own + others
-        self._heard = []
+        self._received = []
         self._kinds.extend(kind for kind, _asked, _args in pipeline)
         return [(asked, args) for _kind, asked, args in pipeline]
 
     def _plan_while_waiting(self) -> Plan:
-        return self._plain_while_waiting()
+        return self._single_command_while_waiting()
 
     def _part(self) -> tuple[str, Plan]:
         """Choose one part of a pipeline."""
-        chance = self._random.random()
-        if chance < 0.25:
+        draw = self._random.random()
+        if draw < 0.25:
             return "", super()._plan()
-        if chance < 0.55:
-            return "", [(None, args) for args in self._unjudged()]
+        if draw < 0.55:
+            return "", [(None, args) for args in self._unchecked()]
         asked = self._ledger.transaction(self.name)
         commands = [*asked.commands]
         if self._random.random() < 0.5:
@@ -143,13 +143,13 @@ class Mixer(Client):
             commands += self._random.choice(
                 ([[b"SADD", b"pool", b"a", b"b", b"c"], [b"SPOP", b"pool"]], [[b"BLPOP", b"waited", b"0"]])
             )
-        if chance < 0.8:
+        if draw < 0.8:
             return "several", [(None, [b"MULTI"]), *((None, args) for args in commands), (asked, [b"EXEC"])]
         call = self._random.choice(([b"EVAL", COMMANDS], [b"EVALSHA", COMMANDS_SHA], [b"FCALL", b"commands"]))
         keys = self._random.choice(((), asked.cell.keys))
         return "several", [(asked, [*call, b"%d" % len(keys), *keys, *arguments_for(commands)])]
 
-    def _unjudged(self) -> Commands:
+    def _unchecked(self) -> Commands:
         """Choose commands whose replies are not checked; only the nodes' states are compared afterwards."""
         if self.has_ballast and self._random.random() < 0.5:
             return self._ballast()
@@ -173,14 +173,14 @@ class Mixer(Client):
         return [[b"MULTI"], [b"SETRANGE", key, b"%d" % BALLAST_BYTES, b"x"], [b"EXPIRE", key, b"600"], [b"EXEC"]]
 
     def _new_value(self) -> bytes:
-        self._chores += 1
-        return b"%b.%d" % (self.name.encode(), self._chores)
+        self._value_counter += 1
+        return b"%b.%d" % (self.name.encode(), self._value_counter)
 
-    def _take(self, asked: Asked | None, reply: Reply) -> bool:
+    def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
         """Record a reply; return False if the client should try another node."""
         kind = self._kinds.popleft() if self._kinds else ""
         if kind == "conversation":
-            self._hear(reply)
+            self._receive(reply)
         elif kind == "several" and asked is not None:
             if isinstance(reply, list):
                 self._ledger.answered(asked, list(map(answer_of, asked.commands, reply)))
@@ -205,20 +205,20 @@ class Mixer(Client):
     @property
     def _is_corrected(self) -> bool:
         """Whether the cluster's feature level includes the fixes for a second WATCH and for eviction."""
-        return self._door is not None and self._door.cluster_level >= CORRECTED_LEVEL
+        return self._server is not None and self._server.cluster_level >= CORRECTED_LEVEL
 
-    def _hear(self, reply: Reply) -> None:
-        self._heard.append(reply)
-        if self._conversation is not None and len(self._heard) == len(self._next):
+    def _receive(self, reply: Reply) -> None:
+        self._received.append(reply)
+        if self._conversation is not None and len(self._received) == len(self._next):
             try:
-                self._next = self._conversation.send(self._heard)
+                self._next = self._conversation.send(self._received)
             except StopIteration:
                 self._conversation = None
 
     def _expect(self, rule: str, got: Reply, expected: Reply) -> None:
         self.checked.add(rule)
         if got != expected:
-            raise RuleBroken(rule, f"{self.name} gets {got!r} and not {expected!r}, in the replies {self._heard!r}")
+            raise RuleBroken(rule, f"{self.name} gets {got!r} and not {expected!r}, in the replies {self._received!r}")
 
     def _account(self) -> bytes:
         """Return one of the keys that all these clients overwrite, each time with a new value."""
@@ -288,11 +288,11 @@ def mixing_clients(
     seed: int,
     clock: VirtualClock,
     ledger: Ledger,
-    doors: Callable[[], list[Door]],
+    servers: Callable[[], list[Server]],
     pause_us: int,
 ) -> list[Client]:
     """Return ``count`` clients with mixed pipelines; every third one is slow."""
-    mixers = [Mixer(f"x{at}", clock, Random(f"{seed} x{at}"), ledger, doors, pause_us) for at in range(count)]
+    mixers = [Mixer(f"x{at}", clock, Random(f"{seed} x{at}"), ledger, servers, pause_us) for at in range(count)]
     for at, mixer in enumerate(mixers):
         mixer.has_ballast, mixer.is_slow = has_ballast, at % 3 == 2
     return [*mixers]

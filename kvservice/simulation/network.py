@@ -160,12 +160,12 @@ class Network:
         if target is None or connection.cut or clock.now_us < connection.opens_us:
             self.lost += len(messages)
             return
-        chance = self._random.random
-        if weather.loss and chance() < weather.loss:
+        draw = self._random.random
+        if weather.loss and draw() < weather.loss:
             self.lost += len(messages)
             return
         arrives_us = clock.now_us + self._latency(connection)
-        if weather.reorder and chance() < weather.reorder:
+        if weather.reorder and draw() < weather.reorder:
             arrives_us += self._latency(connection) * 4
         elif arrives_us < connection.last_arrival_us:
             arrives_us = connection.last_arrival_us
@@ -173,7 +173,7 @@ class Network:
             connection.last_arrival_us = arrives_us
         epoch, life = connection.epoch, target.incarnation
         clock.at(arrives_us, self._arrive, connection, epoch, life, incarnation, messages)
-        if weather.repeat and chance() < weather.repeat:
+        if weather.repeat and draw() < weather.repeat:
             self.repeated += len(messages)
             again_us = arrives_us + self._latency(connection)
             clock.at(again_us, self._arrive, connection, epoch, life, incarnation, messages)
@@ -203,6 +203,6 @@ class Network:
 
     def _latency(self, connection: Connection) -> int:
         weather = self.weather
-        chance = self._random.random()
-        latency_us = (weather.latency_us + int(weather.spread_us * chance * chance * chance)) * connection.factor
+        draw = self._random.random()
+        latency_us = (weather.latency_us + int(weather.spread_us * draw * draw * draw)) * connection.factor
         return min(LATENCY_US_MAX, latency_us)

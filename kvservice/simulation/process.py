@@ -289,8 +289,8 @@ class Process:
                 self._clock.after(disk_us, self.host.enter, self, self._write)
 
     def _disk_us(self) -> int:
-        chance = self.host.random.random()
-        return (60 + int(500 * chance * chance * chance)) * self.host.disk_factor
+        draw = self.host.random.random()
+        return (60 + int(500 * draw * draw * draw)) * self.host.disk_factor
 
     def _write(self) -> None:
         token = self.write_queued() or 0

@@ -20,9 +20,9 @@ from typing import Final, cast
 
 from kvservice.errors import OutcomeUnknownError
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.simulation.clients import Client, ClientSession, Door, Plan
+from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.state_machine.machine import Machine
 from kvservice.state_machine.tables.blocked_clients import BlockedClientTable
@@ -48,7 +48,7 @@ class Queue:
         self.excused = 0
         """How many elements may be lost, because of pops whose outcome is unknown."""
 
-    def judge(self, machine: Machine) -> str:
+    def check(self, machine: Machine) -> str:
         """Check the list in the converged state; return the problem, or ""."""
         value = machine.databases[0].get(self.key)
         left = value.items() if isinstance(value, List) else []
@@ -76,7 +76,7 @@ class Pusher(Client):
         self._pushing = b"%d" % self.queue.last
         return [(None, [b"RPUSH", self.queue.key, self._pushing])]
 
-    def _take(self, asked: Asked | None, reply: Reply) -> bool:
+    def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
         if type(reply) is int:
             self.queue.pushed.add(self._pushing)
         return super()._take(asked, reply)
@@ -91,10 +91,10 @@ class Taker(Client):
         if self.is_closing:
             return []
         if self._random.random() < IMPATIENT_SHARE:
-            self._clock.after(self._random.randrange(PATIENCE_US), self._timed_out, self._turn + 1)
+            self._clock.after(self._random.randrange(PATIENCE_US), self._timed_out, self._request_number + 1)
         return [(None, [b"BLPOP", KEY, self._random.choice(TIMEOUTS)])]
 
-    def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
+    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
         """Check and record the replies that a server has sent."""
         for reply in replies:
             if isinstance(reply, list):
@@ -103,7 +103,7 @@ class Taker(Client):
                 self.queue.taken[taken] += 1
                 if self.queue.taken[taken] > 1:
                     raise RuleBroken("taken once", f"{self.name} gets {taken!r}, which another one has")
-        super().replies_left(session, replies)
+        super().on_replies_sent(session, replies)
 
     def _give_up(self) -> None:
         assert self._session is not None
@@ -121,18 +121,18 @@ class Worker(Client):
     def _plan(self) -> Plan:
         return [] if self.is_closing else [(None, [b"BLPOP", JOBS, self._random.choice((b"0.5", b"3"))])]
 
-    def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
+    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
         """Record the replies that a server has sent."""
         for reply in replies:
             if isinstance(reply, list):
                 self.queue.taken[cast("bytes", reply[1])] += 1
             elif isinstance(reply, ErrorReply) and isinstance(reply.cause, OutcomeUnknownError):
                 self.queue.excused += 1
-        super().replies_left(session, replies)
+        super().on_replies_sent(session, replies)
 
     def stop_waiting(self) -> None:
         """Give up a pop that is still not answered."""
-        self._timed_out(self._turn)
+        self._timed_out(self._request_number)
 
     def _give_up(self) -> None:
         self.queue.excused += self._is_waiting
@@ -140,13 +140,13 @@ class Worker(Client):
 
 
 def working_clients(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
 ) -> list[Client]:
     """Return ``count`` workers and as many producers."""
     queue = Queue(JOBS)
     clients: list[Pusher | Worker] = [
-        *(Pusher(f"j{at}", clock, Random(f"{seed} j{at}"), ledger, doors, pause_us) for at in range(count)),
-        *(Worker(f"b{at}", clock, Random(f"{seed} b{at}"), ledger, doors, pause_us) for at in range(count)),
+        *(Pusher(f"j{at}", clock, Random(f"{seed} j{at}"), ledger, servers, pause_us) for at in range(count)),
+        *(Worker(f"b{at}", clock, Random(f"{seed} b{at}"), ledger, servers, pause_us) for at in range(count)),
     ]
     for client in clients:
         client.queue = queue
@@ -154,39 +154,42 @@ def working_clients(
 
 
 def queue_clients(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
 ) -> list[Client]:
     """Return ``count`` takers and, unless that is 0, two producers."""
     queue = Queue(KEY)
     clients: list[Pusher | Taker] = [
-        *(Pusher(f"p{at}", clock, Random(f"{seed} p{at}"), ledger, doors, pause_us) for at in range(2 if count else 0)),
-        *(Taker(f"w{at}", clock, Random(f"{seed} w{at}"), ledger, doors, pause_us) for at in range(count)),
+        *(
+            Pusher(f"p{at}", clock, Random(f"{seed} p{at}"), ledger, servers, pause_us)
+            for at in range(2 if count else 0)
+        ),
+        *(Taker(f"w{at}", clock, Random(f"{seed} w{at}"), ledger, servers, pause_us) for at in range(count)),
     ]
     for client in clients:
         client.queue = queue
     return [*clients]
 
 
-def judge_queue(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
+def check_queue(clients: Sequence[Client], clock: VirtualClock, machine: Callable[[], Machine | None]) -> None:
     """Raise RuleBroken if a list's state stays wrong although all faults have healed."""
     queue = next((client.queue for client in clients if isinstance(client, Taker)), None)
     if queue is not None:
-        settle("queue", queue.judge, clock, machine)
+        settle("queue", queue.check, clock, machine)
     workers = [client for client in clients if isinstance(client, Worker)]
     if workers:
         for worker in workers:
             worker.stop_waiting()
-        settle("jobs", workers[0].queue.judge, clock, machine)
+        settle("jobs", workers[0].queue.check, clock, machine)
 
 
 def settle(
-    rule: str, judge: Callable[[Machine], str], clock: VirtualClock, machine: Callable[[], Machine | None]
+    rule: str, check: Callable[[Machine], str], clock: VirtualClock, machine: Callable[[], Machine | None]
 ) -> None:
-    """Run the cluster until ``judge`` finds no problem in its state. Raise RuleBroken after five virtual seconds."""
+    """Run the cluster until ``check`` finds no problem in its state. Raise RuleBroken after five virtual seconds."""
     complaint = ""
     for _ in range(50):
         state = machine()
-        complaint = judge(state) if state is not None else complaint
+        complaint = check(state) if state is not None else complaint
         if not complaint:
             return
         clock.run_until(clock.now_us + 100_000)

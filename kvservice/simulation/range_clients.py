@@ -16,7 +16,7 @@ from typing import Final
 
 from kvservice.commands.internal.key_ranges import DELETE_RANGE, DOWN, RANGE, UP, VALUES
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.simulation.clients import Client, ClientSession, Door, Plan
+from kvservice.simulation.clients import Client, ClientSession, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.ledger import Ledger
 from kvservice.simulation.rules import RuleBroken
@@ -64,7 +64,7 @@ class RangeClient(Client):
             return [b"SET", b"{c}%d" % self._random.randrange(8), b"", b"PX", b"%d" % self._random.randrange(1, 200)]
         return [RANGE, KEYS[0], END, b"10", VALUES, self._random.choice((UP, DOWN))]
 
-    def replies_left(self, session: ClientSession, replies: list[Reply]) -> None:
+    def on_replies_sent(self, session: ClientSession, replies: list[Reply]) -> None:
         """Check the replies that a server has sent."""
         for reply in replies:
             if isinstance(reply, ErrorReply):
@@ -73,7 +73,7 @@ class RangeClient(Client):
                 self._check_page(reply)
             elif self._asked[:2] == [DELETE_RANGE, KEYS[0]] and reply not in (0, len(KEYS)):
                 raise RuleBroken("ranges are removed as a whole", f"{self.name} removes {reply!r} of {len(KEYS)}")
-        super().replies_left(session, replies)
+        super().on_replies_sent(session, replies)
 
     def _check_page(self, reply: Reply) -> None:
         assert isinstance(reply, list)
@@ -86,10 +86,10 @@ class RangeClient(Client):
 
 
 def range_clients(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
 ) -> list[Client]:
     """Return ``count`` clients that use key ranges."""
-    return [RangeClient(f"g{at}", clock, Random(f"{seed} g{at}"), ledger, doors, pause_us) for at in range(count)]
+    return [RangeClient(f"g{at}", clock, Random(f"{seed} g{at}"), ledger, servers, pause_us) for at in range(count)]
 
 
 def ranges_read(clients: Sequence[Client]) -> int:

@@ -10,9 +10,9 @@ from random import Random
 from typing import Final
 
 from kvservice.protocol.reply import ErrorReply, Reply
-from kvservice.simulation.clients import Door, Plan
+from kvservice.simulation.clients import Plan, Server
 from kvservice.simulation.clock import VirtualClock
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.transactors import TRANSACTIONS_EVERY, Transactor, transactors
 
@@ -67,7 +67,7 @@ class Scripter(Transactor):
             return [(planned[-1][0], script)]
         return planned
 
-    def _take(self, asked: Asked | None, reply: Reply) -> bool:
+    def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
         """Record a reply; return False if the client should try another node."""
         if asked is None:
             if type(reply) is int and reply < 0:
@@ -88,11 +88,11 @@ def programs(
     seed: int,
     clock: VirtualClock,
     ledger: Ledger,
-    doors: Callable[[], list[Door]],
+    servers: Callable[[], list[Server]],
     pause_us: int,
 ) -> list[Transactor]:
     """Return the transaction and script clients. Each has its own random source, so other seeds are unaffected."""
     return [
-        *transactors(with_transactions, seed, clock, ledger, doors, pause_us),
-        *(Scripter(f"s{at}", clock, Random(f"{seed} s{at}"), ledger, doors, pause_us) for at in range(with_scripts)),
+        *transactors(with_transactions, seed, clock, ledger, servers, pause_us),
+        *(Scripter(f"s{at}", clock, Random(f"{seed} s{at}"), ledger, servers, pause_us) for at in range(with_scripts)),
     ]

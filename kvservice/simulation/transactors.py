@@ -13,10 +13,10 @@ from typing import Final
 from kvservice.errors import RequestError, TransactionAborted
 from kvservice.protocol.reply import ErrorReply, NullArray, Reply, Status
 from kvservice.simulation.answers import answer_of
-from kvservice.simulation.clients import Client, Door, Plan
+from kvservice.simulation.clients import Client, Plan, Server
 from kvservice.simulation.clock import VirtualClock
 from kvservice.simulation.history import Answer
-from kvservice.simulation.ledger import Asked, Cell, Ledger
+from kvservice.simulation.ledger import Cell, Ledger, OpenOperation
 
 TRANSACTIONS_EVERY: Final = 4
 """In runs without fixed conditions, one seed in this many has a transaction client."""
@@ -33,7 +33,7 @@ class Transactor(Client):
     """The values read from those keys."""
     _before: list[Answer]
     """The values that the last guarded transaction was based on."""
-    _written: Asked | None = None
+    _written: OpenOperation | None = None
     """The history operation of that transaction."""
 
     def _plan(self) -> Plan:
@@ -46,8 +46,8 @@ class Transactor(Client):
         cell, self._watched = self._watched, None
         if cell is not None and len(self._seen) == len(cell.keys) and self._ledger.takes(cell):
             seen, self._seen = self._seen, []
-            self._chores += 1
-            value = b"%b.%d" % (self.name.encode(), self._chores)
+            self._value_counter += 1
+            value = b"%b.%d" % (self.name.encode(), self._value_counter)
             writes = [cell.workload.put(key, value) for key in cell.keys]
             # Reads come first, in the order in which `_take` assembles the results.
             asked = self._written = self._ledger.ask(cell, self.name, _reads(cell) + writes)
@@ -59,7 +59,7 @@ class Transactor(Client):
         asked = self._ledger.transaction(self.name)
         return [(None, [b"MULTI"]), *((None, command) for command in asked.commands), (asked, [b"EXEC"])]
 
-    def _take(self, asked: Asked | None, reply: Reply) -> bool:
+    def _take(self, asked: OpenOperation | None, reply: Reply) -> bool:
         """Record a reply; return False if the client should try another node."""
         if asked is None:
             if isinstance(reply, ErrorReply):
@@ -90,7 +90,7 @@ def _reads(cell: Cell) -> list[list[bytes]]:
 
 
 def transactors(
-    count: int, seed: int, clock: VirtualClock, ledger: Ledger, doors: Callable[[], list[Door]], pause_us: int
+    count: int, seed: int, clock: VirtualClock, ledger: Ledger, servers: Callable[[], list[Server]], pause_us: int
 ) -> list[Transactor]:
     """Return ``count`` transaction clients. Each has its own random source, so other seeds are unaffected."""
-    return [Transactor(f"t{at}", clock, Random(f"{seed} {at}"), ledger, doors, pause_us) for at in range(count)]
+    return [Transactor(f"t{at}", clock, Random(f"{seed} {at}"), ledger, servers, pause_us) for at in range(count)]

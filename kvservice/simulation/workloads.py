@@ -40,16 +40,16 @@ class Workload(NamedTuple):
 
 
 def _of_string(random: Random, key: bytes, _keys: Keys, value: Callable[[], bytes]) -> list[bytes]:
-    chance = random.random()
-    if chance < 0.40:
+    draw = random.random()
+    if draw < 0.40:
         return [b"GET", key]
-    if chance < 0.60:
+    if draw < 0.60:
         return [b"SET", key, value()]
-    if chance < 0.75:
+    if draw < 0.75:
         return [b"INCR", key]
-    if chance < 0.87:
+    if draw < 0.87:
         return [b"APPEND", key, value()]
-    if chance < 0.93:
+    if draw < 0.93:
         return [b"DEL", key]
     return [random.choice((b"GETSET", b"SETNX")), key, value()]
 
@@ -161,7 +161,7 @@ def types_by_seed(seed: int) -> tuple[str, ...]:
     return tuple(WORKLOADS) if seed % SEEDS in EVERY_TYPE_AT else ("string",)
 
 
-def chore_on_collections(random: Random, number: int) -> list[bytes]:
+def unchecked_collection_command(random: Random, number: int) -> list[bytes]:
     """Return a collection command whose reply is not checked; only the nodes' states are compared afterwards."""
     choose = random.randrange
     key, other, text, count = b"{d}%d" % choose(9), b"{d}%d" % choose(9), b"%d" % number, b"%d" % choose(1, 9)

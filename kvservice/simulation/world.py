@@ -19,11 +19,11 @@ from random import Random
 from typing import Final
 
 from kvservice.observability.logs import Event, diverted
-from kvservice.simulation.clients import Client, Door
+from kvservice.simulation.clients import Client, Server
 from kvservice.simulation.cluster import Cluster
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import SECOND_US
-from kvservice.simulation.extras import extra_clients, judge_extras
+from kvservice.simulation.extras import check_extras, extra_clients
 from kvservice.simulation.faults import FAULTS
 from kvservice.simulation.garbage import Garbage
 from kvservice.simulation.lifetimes import check_lifetime
@@ -37,7 +37,7 @@ from replication.core.quorum import is_granted
 
 CORE_SECONDS: Final = 30
 HEAL_SECONDS: Final = 60
-WATCH_SECONDS: Final = 5
+LIVELOCK_SECONDS: Final = 5
 MESSAGES_MAX: Final = 5_000
 """Messages per second that count as a livelock. Hundreds are normal, and a client burst causes a few thousand."""
 BURST_US: Final = 1_000_000
@@ -71,19 +71,21 @@ class World(Cluster):
         for _ in range(conditions.readers):
             self._add_client(only_reads=True)
         counts = counts_by_seed(seed) if conditions == ANY else (conditions.transactors, conditions.scripters)
-        self.clients += programs(*counts, seed, self.clock, self.ledger, self._doors, self._usual_pause_us)
-        self.clients += extra_clients(conditions, seed, self.clock, self.ledger, self._doors, self._usual_pause_us)
-        self._watch()
+        self.clients += programs(*counts, seed, self.clock, self.ledger, self._servers, self._usual_pause_us)
+        self.clients += extra_clients(conditions, seed, self.clock, self.ledger, self._servers, self._usual_pause_us)
+        self._check_livelock()
         for host in self.hosts.values():
             host.was_member = True
             host.start()
 
     def _add_client(self, *, only_reads: bool) -> None:
-        name, chance = f"c{len(self.clients) + 1}", Random(self.random.random())
-        client = Client(name, self.clock, chance, self.ledger, self._doors, self._usual_pause_us, only_reads=only_reads)
+        name, random = f"c{len(self.clients) + 1}", Random(self.random.random())
+        client = Client(
+            name, self.clock, random, self.ledger, self._servers, self._usual_pause_us, only_reads=only_reads
+        )
         self.clients.append(client)
 
-    def _doors(self) -> list[Door]:
+    def _servers(self) -> list[Server]:
         return [host for host in self._healed or self.hosts.values() if not host.is_retired]
 
     # ---- running
@@ -123,7 +125,7 @@ class World(Cluster):
     def _safety(self, seconds: int) -> None:
         self.trace("-- anything may fail: %s", ", ".join(self.fault_kinds))
         self._healed = []
-        self._hurry(0)
+        self._set_pause(0)
         self._has_faults = True
         self._next_fault()
         self.clock.run_until(self.clock.now_us + seconds * SECOND_US)
@@ -140,31 +142,31 @@ class World(Cluster):
             self.counts[kind] += 1
             self.trace("fault: %s", kind)
             if self.random.random() < self._burst_share:
-                self._hurry(BURST_PAUSE_US)
+                self._set_pause(BURST_PAUSE_US)
                 self.clock.after(BURST_US, self._calm)
         self._next_fault()
 
-    def _hurry(self, pause_us: int) -> None:
+    def _set_pause(self, pause_us: int) -> None:
         for client in self.clients:
-            client.hurry(pause_us)
+            client.set_pause(pause_us)
 
     def _calm(self) -> None:
         """End a burst, unless a recovery phase has begun and set its own pace."""
         if self._has_faults:
-            self._hurry(0)
+            self._set_pause(0)
 
-    def _watch(self) -> None:
+    def _check_livelock(self) -> None:
         """Check periodically for a livelock, which shows as an endless exchange of messages."""
         sent, self._sent_before = self.network.sent - self._sent_before, self.network.sent
-        if sent > MESSAGES_MAX * WATCH_SECONDS:
-            raise RuleBroken("livelock", f"{sent} messages in {WATCH_SECONDS} s; {self._standing()}")
-        self.clock.after(WATCH_SECONDS * SECOND_US, self._watch)
+        if sent > MESSAGES_MAX * LIVELOCK_SECONDS:
+            raise RuleBroken("livelock", f"{sent} messages in {LIVELOCK_SECONDS} s; {self._status_text()}")
+        self.clock.after(LIVELOCK_SECONDS * SECOND_US, self._check_livelock)
 
     def _heal(self, hosts: list[NodeHost]) -> None:
         self._healed = hosts
-        self._hurry(HEALED_PAUSE_US)
+        self._set_pause(HEALED_PAUSE_US)
         self.network.heal()
-        self.clear_up()
+        self.end_storm()
         for host in hosts:
             host.disk.mend()
             host.disk_factor = 1
@@ -218,7 +220,7 @@ class World(Cluster):
         self._until(HEAL_SECONDS, self._has_converged, "the healed cluster does not converge")
         self._compare()
         check_lifetime(self)
-        judge_extras(self.clients, self.clock, self._leading_machine)
+        check_extras(self.clients, self.clock, self._leading_machine)
         settle("every call is answered", self._unanswered, self.clock, self._leading_machine)
         for client in self.clients:
             client.is_closing = False
@@ -227,10 +229,10 @@ class World(Cluster):
         deadline_us = self.clock.now_us + seconds * SECOND_US
         while not holds():
             if self.clock.now_us >= deadline_us:
-                raise RuleBroken("liveness", f"{complaint} within {seconds} s; {self._standing()}")
+                raise RuleBroken("liveness", f"{complaint} within {seconds} s; {self._status_text()}")
             self.clock.run_until(self.clock.now_us + 100_000)
 
-    def _standing(self) -> str:
+    def _status_text(self) -> str:
         lines = []
         for host in self.hosts.values():
             process = host.process

@@ -31,7 +31,7 @@ import hiredis
 from kvservice.errors import NotAppliedError, OutcomeUnknownError, RedanError
 from kvservice.simulation.answers import answers_of
 from kvservice.simulation.history import Answer, encode_operation
-from kvservice.simulation.ledger import Asked, Cell, Ledger
+from kvservice.simulation.ledger import Cell, Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.workloads import WORKLOADS
 from tests.harness.process import POLL_S, ROOT, TIMEOUT_S
@@ -366,7 +366,7 @@ class Caller(threading.Thread):
             self.leave()
         return answer
 
-    def run_asked(self, asked: Asked) -> None:
+    def run_asked(self, asked: OpenOperation) -> None:
         """Run an operation of the ledger and tell it the outcome."""
         ledger = self._load.ledger
         try:

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from kvservice.simulation.history import Answer
-from kvservice.simulation.ledger import Asked, Ledger
+from kvservice.simulation.ledger import Ledger, OpenOperation
 from kvservice.simulation.rules import RuleBroken
 from kvservice.simulation.workloads import STRINGS, WORKLOADS, Workload
 from tests.simulation.modelled_store import ModelledStore
@@ -18,7 +18,7 @@ TYPES = pytest.mark.parametrize("workloads", [(STRINGS,), tuple(WORKLOADS.values
 class Memory(ModelledStore):
     """A store that does what it is asked."""
 
-    def do(self, asked: Asked) -> list[Answer]:
+    def do(self, asked: OpenOperation) -> list[Answer]:
         return [self.run(tuple(args)) for args in asked.commands]
 
 

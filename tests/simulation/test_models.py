@@ -14,7 +14,7 @@ from kvservice.protocol.reply import NULL_ARRAY, ErrorReply, PairsReply, Status
 from kvservice.simulation.answers import answer_of, answers_of
 from kvservice.simulation.collection_models import ERROR
 from kvservice.simulation.models import READS, STEPS
-from kvservice.simulation.workloads import WORKLOADS, chore_on_collections, types_by_seed
+from kvservice.simulation.workloads import WORKLOADS, types_by_seed, unchecked_collection_command
 from tests.harness.oracle import REDIS_SERVER, Oracle
 from tests.simulation.modelled_store import ModelledStore
 
@@ -64,7 +64,7 @@ def test_chores_on_collections_are_commands_of_redis(oracle: Oracle) -> None:
     random = Random(1)
     refusals = {
         str(reply)
-        for raw in oracle.send([chore_on_collections(random, number) for number in range(3000)])
+        for raw in oracle.send([unchecked_collection_command(random, number) for number in range(3000)])
         if isinstance(reply := told(raw), hiredis.ReplyError)
     }
     assert refusals == {

@@ -15,7 +15,7 @@ from kvservice.keyspace import pausing
 from kvservice.simulation.conditions import ANY, Conditions
 from kvservice.simulation.environment import DRIFT
 from kvservice.simulation.lockers import register_of
-from kvservice.simulation.messages import messages_heard
+from kvservice.simulation.messages import messages_received
 from kvservice.simulation.process import Process
 from kvservice.simulation.range_clients import ranges_read
 from kvservice.simulation.report import simulate, total_line
@@ -84,7 +84,7 @@ def test_scripts_are_judged_right_where_numbers_are_too_large_for_lua() -> None:
 def test_subscribers_of_all_nodes_hear_the_same_messages_in_one_order(faults: tuple[str, ...]) -> None:
     world = World(7, MESSAGES._replace(faults=faults))
     world.run(15.0)
-    assert messages_heard(world.clients) > 100
+    assert messages_received(world.clients) > 100
 
 
 @pytest.mark.parametrize("faults", [("transfer", "partition"), ("kill", "snapshot", "pause")])
