@@ -49,6 +49,9 @@ class KeyWatches(SlotSaver, Protocol[Db]):
 class BlockedClientListener(Protocol[Db]):
     """The blocked clients (state_machine/tables/blocked_clients)."""
 
+    def is_affected_by(self, value: object) -> bool:
+        """Return whether storing or removing this value must be reported by ``filled`` and ``lost``."""
+
     def filled(self, index: int, key: bytes) -> None:
         """Handle a key in database ``index`` that is new or has a new value."""
 

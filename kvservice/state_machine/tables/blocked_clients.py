@@ -42,6 +42,7 @@ from kvservice.protocol.reply_codec import decode_replies, encode_replies
 from kvservice.state_machine.tables.registry import Record, TableFormat, register
 from kvservice.state_machine.tables.request_ids import RequestIdTable, digest_of
 from kvservice.state_machine.tables.watched_keys import SEPARATOR
+from kvservice.structures import COLLECTIONS
 
 if TYPE_CHECKING:
     from kvservice.keyspace.database import Database
@@ -148,7 +149,7 @@ class BlockedClientTable:
         self._refused: dict[bytes, None] = {}
         """Names of waits that must not start any more, oldest first."""
         self.is_order_shared: Callable[[], bool] = lambda: True
-        """Returns whether all members order awaited keys by their oldest wait. Earlier versions do not."""
+        """Returns whether all members serve blocked clients in the same order, which holds from feature level 3 on."""
         self.on_use: Callable[[], None] = lambda: None
         """Called when the table becomes empty or non-empty."""
         self.on_due: Callable[[], None] = lambda: None
@@ -273,6 +274,14 @@ class BlockedClientTable:
         return name in self._refused
 
     # -- serving ------------------------------------------------------------------------------------------------------
+
+    def is_affected_by(self, value: object) -> bool:
+        """Return whether storing or removing this value must be reported by ``filled`` and ``lost``.
+
+        No client waits for a string, and compiled code does not report them. If Python did, the order of serving would
+        depend on which of the two ran. Before feature level 3 it does, because those entries replay as released.
+        """
+        return type(value) in COLLECTIONS or not self.is_order_shared()
 
     def filled(self, index: int, key: bytes) -> None:
         """Mark a key as ready if a client is blocked on it."""
