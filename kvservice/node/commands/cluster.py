@@ -1,10 +1,12 @@
-"""CLUSTER and its companions: where cluster clients find the members.
+"""CLUSTER, ASKING, READONLY and READWRITE: how Redis Cluster clients discover the members.
 
-A node alone answers as a server that is not in cluster mode, so that clients talk to it as to one Redis, with all its
-databases. With other members, cluster clients are told of one shard with all slots: its master is the leader, and they
-follow it after a failover. No node ever answers MOVED: a command may be sent to any, also for keys of several slots.
-Whether others are there each node says by what it hears itself. Without a known leader a node shows itself as the
-master: as in Redis, that says where to send commands of a slot, and CLUSTER INFO that the slot is not served.
+A single node answers like a Redis server without cluster mode, so clients use it as one server with all its databases.
+With more members, cluster clients see one shard with all slots. Its master is the leader, and they follow it after a
+failover. No node ever answers MOVED: any command may be sent to any node, also with keys of several slots.
+
+Each node reports the other members as up or down according to its own view. Without a known leader, a node shows itself
+as the master. As in Redis, that only says where to send a slot's commands; CLUSTER INFO says that the slots are not
+served.
 
 Reference: the Redis command pages of CLUSTER; texts of redis-server 7.
 """
@@ -31,7 +33,7 @@ _REASONS: Final = {
     "COUNT-FAILURE-REPORTS": "nodes report no failures to each other, CLUSTER NODES says who is connected",
     "LINKS": "links between nodes are not listed, CLUSTER NODES says who is connected",
 }
-"""Why a subcommand is refused that would change nothing."""
+"""The reasons for refusing some read-only subcommands."""
 _CHANGE: Final = "admin stale no_async_loading"
 _OF_MEMBERS: Final = "O(N) where N is the number of members"
 HELP: Final = """
@@ -143,7 +145,7 @@ def _line(node: ThisNode, shape: Shape, member: MemberView) -> str:
 
 
 def _is_connected(node: ThisNode, member: MemberView) -> bool:
-    """Tell whether a member is there, as far as this node knows, and clients can reach it."""
+    """Tell whether a member is up, as far as this node knows, and has an address for clients."""
     return endpoint_of(member.resp_address).port > 0 and _sighting(node, member).is_heard
 
 
@@ -304,7 +306,7 @@ command.add(
 
 
 def _asked(call: ServerCall, command: Args) -> Pending:
-    """Answer what the data plane does, wherever this read has to run."""
+    """Run a data command, forwarding it if necessary, and reply with its result."""
     pending = Pending()
     call.service.ask(call.session.db, [command], lambda replies: pending.resolve(replies[0]))
     return pending
