@@ -236,6 +236,10 @@ def test_no_package_of_kvservice_imports_one_above_it() -> None:
     assert wrong == []
 
 
+def test_there_is_no_import_cycle() -> None:
+    assert cycles_in(product_graph()) == []
+
+
 def test_the_replica_does_not_import_the_connections() -> None:
     graph = product_graph()
     assert reachable(graph, "kvservice.dispatch.connections") >= CONNECTIONS_SIDE - {"kvservice.dispatch.connections"}
