@@ -111,11 +111,7 @@ class Router:
         """The unanswered batches that contain command batches."""
         self.scripts = ScriptTurns(ScriptRuns(runner.machine, runner.stats), self, timers.after)
         """Calls with scripts run separately, between two entries."""
-        runner.on_refused = self.refused
-        runner.on_applied = self.applied
-        runner.on_read = self._round_ended
-        runner.on_leader = self.switch
-        runner.wait_for_time = self._wait_behind
+        runner.subscribe(self)
 
     @property
     def calls_open(self) -> int:
@@ -262,7 +258,7 @@ class Router:
         if not self.is_forwarding:
             self.open_batch()
 
-    def _wait_behind(self, call: Call) -> None:
+    def wait_for_time(self, call: Call) -> None:
         """Let pending reads wait for an entry that advances time. The session's next commands wait for their reply."""
         call.session.pending -= 1
         self.enqueue(call, b"")
@@ -332,7 +328,7 @@ class Router:
         if reads is self._in_round and self.node.may_read_ahead:
             self._runner.read_ahead(reads)
 
-    def _round_ended(self, batch: Batch) -> None:
+    def round_ended(self, batch: Batch) -> None:
         """Note that a round is answered. The next one may wait for its clients to come back."""
         self._with_command_batches.discard(batch)
         if batch is self._in_round:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import chain
 from time import perf_counter_ns, time_ns
+from typing import Protocol
 
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call, Found, shared_out
@@ -32,6 +33,25 @@ from kvservice.state_machine.machine import Machine
 from replication.core.membership import Configuration, encode
 from replication.core.messages import Entry, EntryKind, InstallSnapshot
 from replication.errors import ReplicationError
+
+
+class BatchListener(Protocol):
+    """What the runner reports back to the router (dispatch/router), which made the batches."""
+
+    def applied(self, batch: Batch) -> None:
+        """Note that the entry of a batch was applied."""
+
+    def round_ended(self, batch: Batch) -> None:
+        """Note that a batch of reads was answered."""
+
+    def refused(self, batch: Batch, error: ReplicationError) -> None:
+        """Handle a batch that has failed, or whose outcome is unknown."""
+
+    def wait_for_time(self, call: Call) -> None:
+        """Attach the remaining reads of a call to the next entry, which advances the log's time."""
+
+    def switch(self, leader: str | None, is_leader: bool, term: int) -> None:
+        """Note a new leader or term."""
 
 
 class Runner:
@@ -68,14 +88,9 @@ class Runner:
         """Whether read_mode is stale: reads then use the last entry's timestamp, and never wait for a newer one."""
         self.wall_clock_ms: Callable[[], int] = lambda: time_ns() // 1_000_000
         """The current time for reads; replaced by the log's clock once the log is open (replication/log_time)."""
-        self.wait_for_time: Callable[[Call], None] = _unexpected
-        """Attaches the remaining reads of a call to the next entry, which advances the log's time."""
-        self.on_refused: Callable[[Batch, ReplicationError], None] = _unexpected
+        self._router: BatchListener
         self.on_answered: Callable[[], None] = lambda: None
         """Called when the replies of an entry or a ReadIndex round have been delivered."""
-        self.on_applied: Callable[[Batch], None] = lambda _batch: None
-        self.on_read: Callable[[Batch], None] = lambda _batch: None
-        self.on_leader: Callable[[str | None, bool, int], None] = lambda _leader, _is_leader, _term: None
         self.on_configuration: list[Callable[[Configuration], None]] = []
         self.on_restore: Callable[[InstallSnapshot], None] = _unexpected
         self.apply_other: Callable[[Entry], None] = self.replay
@@ -86,6 +101,10 @@ class Runner:
         self.on_skipped: Callable[[], None] = lambda: None
         self.follow: Callable[[Entry], None] | None = None
         """Called before each entry is applied, while a second keyspace is being kept up to date (snapshots/reload)."""
+
+    def subscribe(self, router: BatchListener) -> None:
+        """Report to the router from now on. It is built second, because it needs the runner."""
+        self._router = router
 
     @property
     def is_timing_each(self) -> bool:
@@ -144,9 +163,9 @@ class Runner:
             if answered:
                 session.deliver(replies)
                 call = call._replace(specs=call.specs[answered:], commands=call.commands[answered:])
-            self.wait_for_time(call)
+            self._router.wait_for_time(call)
         self.on_answered()
-        self.on_read(batch)
+        self._router.round_ended(batch)
 
     def read_ahead(self, batch: Batch) -> None:
         """Run reads during their ReadIndex round, if they can run as one group; ``read`` answers and counts them.
@@ -256,7 +275,7 @@ class Runner:
         self.on_answered()
         # Free the commands now, while the clients read their replies, so that it does not delay their next requests.
         calls.clear()
-        self.on_applied(batch)
+        self._router.applied(batch)
         for session in released:
             self._release(session)
 
@@ -271,11 +290,11 @@ class Runner:
     def refused(self, batch: object, error: ReplicationError) -> None:
         """Handle a batch that the Raft node will not run."""
         assert isinstance(batch, Batch)
-        self.on_refused(batch, error)
+        self._router.refused(batch, error)
 
     def on_leadership(self, leader: str | None, is_leader: bool, term: int) -> None:
         """Handle a change of leader."""
-        self.on_leader(leader, is_leader, term)
+        self._router.switch(leader, is_leader, term)
 
     def configuration_changed(self, configuration: Configuration) -> None:
         """Handle a change of membership."""
@@ -446,4 +465,4 @@ class Runner:
 
 
 def _unexpected(*_arguments: object) -> None:
-    raise AssertionError("the runner has no service")
+    raise AssertionError("the runner has no state loader")

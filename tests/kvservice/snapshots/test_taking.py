@@ -7,6 +7,7 @@ import random
 from errno import EIO, ENOSPC
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -41,6 +42,7 @@ class Bench:
         self.config = Config(**settings)
         self.machine = Machine(TABLE, 16, random.Random)
         self.runner = Runner(self.machine, Stats(self.config), lambda _session: None, lambda _seconds, _act: None)
+        self.runner.subscribe(Mock())
         self.wal, _ = Wal.open(DATA / "wal", self.disk, WalOptions(segment_bytes=64 * 1024), salt=b"saltsalt")
         self.storage = Storage(self.wal)
         self.loop = asyncio.get_running_loop()

@@ -1,4 +1,4 @@
-"""What the service refuses, in which words, and that it keeps its place among the replies."""
+"""What admission refuses, with which error, and that the error keeps its place among the replies."""
 
 from __future__ import annotations
 
