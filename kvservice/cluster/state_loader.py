@@ -92,7 +92,7 @@ class StateLoader:
         start_log: Callable[[Opened], None],
         until_durable: Callable[[], Awaitable[object]],
     ) -> Opened:
-        """Read the directory into the service's machine. Raises StorageError.
+        """Read the directory into the replica's state machine. Raises StorageError.
 
         ``start_log`` makes the log take appends; ``until_durable`` returns when what was just appended is durable.
         """
