@@ -1,6 +1,6 @@
-"""The compiled twin of persistence/write_slot: a thread that writes and syncs without the interpreter lock.
+"""The compiled version of persistence/write_slot: a thread that writes and syncs without the GIL.
 
-The thread is Python's own, inside ``serve``: it takes the lock only to come back from there with a job, or to end.
+It is an ordinary Python thread that stays inside ``serve``, and takes the GIL only to return a job or to stop.
 """
 
 from libc.errno cimport EINTR, EIO, errno
@@ -47,7 +47,7 @@ cdef class WriteSlot:
     """One write or one job at a time, made by the thread that calls ``serve``."""
 
     # The semaphore and the eventfd order all other fields between the two threads: each is written by one of them
-    # before it rings, and read by the other after that.
+    # before it signals, and read by the other after that.
     cdef sem_t _wanted
     cdef int _event
     cdef bint _has_frame
@@ -110,17 +110,17 @@ cdef class WriteSlot:
         return 0
 
     def call(self, job) -> None:
-        """Have ``serve`` return a job, which its caller does and then says so with ``finish``."""
+        """Submit a job. ``serve`` returns it to the thread, which runs it and then calls ``finish``."""
         self._job = job
         sem_post(&self._wanted)
 
     def stop(self) -> None:
-        """Have ``serve`` return None, after what was given in before."""
+        """Make ``serve`` return None, after the work submitted before."""
         self._is_stopping = True
         sem_post(&self._wanted)
 
     def take(self):
-        """Return how many seconds the disk took for what has ended, None if nothing has. Raises what went wrong."""
+        """Return the seconds that the finished write took; None if nothing has finished. Raises the work's error."""
         cdef uint64_t count
         if eventfd_read(self._event, &count) < 0:
             return None
@@ -157,12 +157,12 @@ cdef class WriteSlot:
         eventfd_write(self._event, 1)
 
     def close(self) -> None:
-        """Give the descriptor back. The thread has to have ended."""
+        """Close the eventfd. The thread must have ended."""
         close(self._event)
         self._event = -1
 
     cdef void _make(self) noexcept nogil:
-        """Write the whole frame, in one call of the system as a rule, and sync it if it has to be durable."""
+        """Write the whole frame, normally in one system call, and sync it if it has to be durable."""
         cdef int flags = RWF_DSYNC if self._is_durable and self._has_dsync else 0
         cdef int first = 0
         cdef ssize_t written
