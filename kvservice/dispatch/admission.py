@@ -81,7 +81,7 @@ def refusal(
     # Commands such as INFO, AUTH and SCRIPT KILL must work on a node that is loading, busy or shutting down.
     if node_refusal is not None and not {"loading", "no_auth", "allow_busy"} & spec.flags:
         return node_refusal
-    if session.is_confined and not spec.while_subscribed:
+    if session.is_in_subscriber_mode and not spec.while_subscribed:
         # In RESP2, a subscriber could not tell other replies from messages.
         return RequestError(
             f"Can't execute '{spec.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in "

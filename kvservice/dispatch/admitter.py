@@ -60,7 +60,7 @@ class Admitter:
             spec, args, error = self.transactions.admit(session, spec, args, error)
         if error is None:
             assert spec is not None
-            if session.is_confined and spec.name == "ping" and len(args) <= 2:
+            if session.is_in_subscriber_mode and spec.name == "ping" and len(args) <= 2:
                 return ANSWERED, answered(ping_of_subscriber(args))
             return spec, args
         replica.stats.rejected(spec, error)

@@ -61,8 +61,8 @@ def describe(session: Session, now_s: float, table: CommandTable, running: Args)
 
 def _subscriptions(session: Session) -> str:
     patterns = sum(name.startswith(PATTERN) for name in session.subscribed_names)
-    channels = len(session.subscribed_names) - patterns - session.shards_heard
-    return f"sub={channels} psub={patterns} ssub={session.shards_heard}"
+    channels = len(session.subscribed_names) - patterns - session.shard_channel_count
+    return f"sub={channels} psub={patterns} ssub={session.shard_channel_count}"
 
 
 def shown(name: bytes) -> str:

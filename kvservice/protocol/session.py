@@ -74,13 +74,13 @@ class Session:
         """The same without the ACL condition, because the compiled front checks ACLs itself."""
         self.subscribed_names: dict[bytes, None] = {}
         """The subscribed channels and patterns, each prefixed with a letter for its type (tables/subscriptions)."""
-        self.shards_heard = 0
+        self.shard_channel_count = 0
         """How many of those are shard channels (SSUBSCRIBE)."""
         self.tracking: TrackingMode | None = None
         """The CLIENT TRACKING options, or None if tracking is off."""
         self.is_monitor = False
         """Whether the client has run MONITOR."""
-        self.is_confined = False
+        self.is_in_subscriber_mode = False
         """Whether the client is in RESP2 subscriber mode, which allows few commands: replies look like messages there.
         """
         self.forbids: Forbids | None = None
@@ -146,8 +146,8 @@ class Session:
 
     def look_at_state(self) -> None:
         """Recompute the derived flags after a change of authentication, subscriptions, protocol or mode."""
-        self.is_confined = self.protocol == 2 and bool(self.subscribed_names)
-        is_limited = self.is_confined or self.is_monitor or self.tracking is not None
+        self.is_in_subscriber_mode = self.protocol == 2 and bool(self.subscribed_names)
+        is_limited = self.is_in_subscriber_mode or self.is_monitor or self.tracking is not None
         is_usual = self._is_authenticated and self._transaction is None
         self.takes_fast_path_but_for_rights = is_usual and not (is_limited or self.is_stale)
         self.takes_fast_path = self.takes_fast_path_but_for_rights and self.forbids is None

@@ -6,7 +6,7 @@ from __future__ import annotations
 class TrackingMode:
     """The tracking options of one client."""
 
-    __slots__ = ("asks", "is_broadcast", "is_broken", "is_marked", "prefixes", "redirect", "skips_own")
+    __slots__ = ("asks", "is_broadcast", "is_broken", "is_marked", "no_loop", "prefixes", "redirect")
 
     def __init__(self) -> None:
         self.is_broadcast = False
@@ -16,7 +16,7 @@ class TrackingMode:
         """``optin`` tracks only reads after CLIENT CACHING YES; ``optout`` all but those after CLIENT CACHING NO."""
         self.is_marked = False
         """Whether CACHING was sent for the next command."""
-        self.skips_own = False
+        self.no_loop = False
         """NOLOOP: no invalidations for the client's own writes."""
         self.redirect = 0
         """REDIRECT: the id of the connection that receives the invalidations, or 0."""

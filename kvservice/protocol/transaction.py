@@ -13,14 +13,14 @@ from kvservice.protocol.table import Args, CommandSpec
 class Transaction:
     """The commands of one caller between MULTI and EXEC."""
 
-    __slots__ = ("bytes", "commands", "is_spoilt", "specs")
+    __slots__ = ("bytes", "commands", "is_aborted", "specs")
 
     def __init__(self) -> None:
         self.specs: list[CommandSpec] = []
         """The spec of each command."""
         self.commands: list[Args] = []
         self.bytes = 0
-        self.is_spoilt = False
+        self.is_aborted = False
         """Whether a command could not be queued, in which case EXEC aborts."""
 
     def queue(self, spec: CommandSpec, args: Args) -> None:
@@ -29,9 +29,9 @@ class Transaction:
         self.commands.append(args)
         self.bytes += sum(map(len, args)) + ARGUMENT_OVERHEAD_BYTES * len(args)
 
-    def spoil(self) -> None:
+    def abort(self) -> None:
         """Mark the transaction so that EXEC aborts, and drop the queued commands."""
-        self.is_spoilt = True
+        self.is_aborted = True
         self.specs.clear()
         self.commands.clear()
         self.bytes = 0

@@ -102,7 +102,7 @@ class Transactions:
             assert spec is not None
             error = self._queue(transaction, spec, args)
         if error is not None:
-            transaction.spoil()
+            transaction.abort()
             return spec, args, error
         return ANSWERED, ANSWER_QUEUED, None
 
@@ -178,7 +178,7 @@ class Transactions:
         """Queue a command, or return the error if it is not allowed in a transaction."""
         if "no_multi" in spec.flags:
             return RequestError("Command not allowed inside a transaction")
-        if not transaction.is_spoilt:
+        if not transaction.is_aborted:
             transaction.queue(spec, args)
         return None
 
@@ -213,7 +213,7 @@ class Transactions:
         if error is None and session.forbids is not None:
             # ACL rules may have changed since the commands were queued.
             error = next(filter(None, map(session.forbids, transaction.specs, transaction.commands)), None)
-        if error is not None or transaction.is_spoilt:
+        if error is not None or transaction.is_aborted:
             self.end(session)
             return spec, args, TransactionAborted() if error is None else discarded(error)
         if not all(queued.is_data for queued in set(transaction.specs)):
@@ -307,8 +307,8 @@ class MixedTransaction:
         for spec, args in self._queued:
             if spec.is_data:
                 answer = next(self._answers)
-                is_confined = self._call.session.is_confined and spec.name == "ping"
-                self._replies.append(ping_of_subscriber(args) if is_confined else answer)
+                is_in_subscriber_mode = self._call.session.is_in_subscriber_mode and spec.name == "ping"
+                self._replies.append(ping_of_subscriber(args) if is_in_subscriber_mode else answer)
                 continue
             if self._is_valid_select(spec, args):
                 next(self._answers)

@@ -158,7 +158,7 @@ class PubSub:
     def _add(self, session: Session, kind: bytes, name: bytes) -> None:
         if kind + name not in session.subscribed_names:
             session.subscribed_names[kind + name] = None
-            session.shards_heard += kind == SHARD
+            session.shard_channel_count += kind == SHARD
             subscribers = self._subscribers.setdefault(kind + name, {})
             subscribers[session] = None
             if kind == PATTERN:
@@ -167,7 +167,7 @@ class PubSub:
     def _remove(self, session: Session, kind: bytes, name: bytes) -> None:
         if kind + name in session.subscribed_names:
             del session.subscribed_names[kind + name]
-            session.shards_heard -= kind == SHARD
+            session.shard_channel_count -= kind == SHARD
             subscribers = self._subscribers[kind + name]
             del subscribers[session]
             if not subscribers:
@@ -274,7 +274,7 @@ class PubSub:
 
 def _count(session: Session, kind: bytes) -> int:
     """Return the subscription count in a SUBSCRIBE reply. Shard channels are counted apart from the others."""
-    return session.shards_heard if kind == SHARD else len(session.subscribed_names) - session.shards_heard
+    return session.shard_channel_count if kind == SHARD else len(session.subscribed_names) - session.shard_channel_count
 
 
 def _send(subscribers: Iterable[Session], messages: list[list[bytes]]) -> None:

@@ -163,7 +163,7 @@ class Tracking:
             if self._may_get_older_answer(session):
                 self._readers.setdefault(key, {})[session] = None
             running = self._runner.running
-            if not (mode.skips_own and running is not None and running.session is session):
+            if not (mode.no_loop and running is not None and running.session is session):
                 self._invalidate(session, key)
 
     def _may_get_older_answer(self, session: Session) -> bool:
@@ -192,8 +192,8 @@ class Tracking:
         for prefix, sessions in sorted(self._prefixes.items()):
             under = [(key, author) for key, author in changed if key.startswith(prefix)]
             for session in sessions:
-                skips_own = session.tracking is not None and session.tracking.skips_own
-                changed_keys = sorted({key for key, author in under if not (skips_own and author is session)})
+                no_loop = session.tracking is not None and session.tracking.no_loop
+                changed_keys = sorted({key for key, author in under if not (no_loop and author is session)})
                 if changed_keys:
                     messages.append((session, [*changed_keys]))
         for session, keys in messages:

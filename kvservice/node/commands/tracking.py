@@ -60,7 +60,7 @@ def _mode_of(call: ServerCall, options: Args) -> TrackingMode:
                 raise RequestError("You can't specify both OPTIN mode and OPTOUT mode")
             mode.asks = option.decode().lower()
         elif option == b"NOLOOP":
-            mode.skips_own = True
+            mode.no_loop = True
         else:
             raise RequestError(SYNTAX_ERROR)
     return mode
@@ -127,7 +127,7 @@ def trackinginfo(call: ServerCall, _args: Args) -> Reply:
         (b"bcast", mode.is_broadcast),
         (mode.asks.encode(), bool(mode.asks)),
         (b"caching-yes" if mode.asks == "optin" else b"caching-no", mode.is_marked),
-        (b"noloop", mode.skips_own),
+        (b"noloop", mode.no_loop),
         (b"broken_redirect", mode.is_broken),
     ]
     return {
