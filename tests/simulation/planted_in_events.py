@@ -29,12 +29,12 @@ def begins_its_history_before_its_snapshot() -> Iterator[None]:
 @contextmanager
 def counts_places_of_changes_by_itself() -> Iterator[None]:
     """The place of a change depends on what this node was asked before."""
-    look = History.look
+    capture = History.capture
 
     def count(history, db, key):  # type: ignore[no-untyped-def]
-        look(history, db, key)
+        capture(history, db, key)
         if len(history) % 7 == 3:
             history._place += 1
 
-    with patch.object(History, "look", count):
+    with patch.object(History, "capture", count):
         yield

@@ -62,8 +62,7 @@ def test_every_command_counts_as_many_changes_as_a_real_server(oracle: Oracle) -
     differing = []
     for line in STORY.replace("\n", " | ").strip(" |").split(" | "):
         args = [word.encode() for word in shlex.split(line)]
-        spec = TABLE.find(args[0])
-        assert spec is not None
+        spec = TABLE.spec_for(args)
         counted = machine.key_changes
         machine.execute(0, [spec], [args])
         counted = machine.key_changes - counted

@@ -50,8 +50,7 @@ class Replica:
                 db = int(args[1])
                 continue
             for line in (args, [b"GETRANGE", args[1], b"no", b"number"]):
-                spec = TABLE.find(line[0])
-                assert spec is not None
+                spec = TABLE.spec_for(line)
                 machine.execute(db, spec, [line])
         machine.failures.clear()
         machine.end_entry()

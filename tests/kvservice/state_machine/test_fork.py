@@ -29,10 +29,8 @@ def new_machine() -> Machine:
 
 
 def run(context: Context, command: list[bytes]) -> object:
-    spec = TABLE.find(command[0])
-    assert spec is not None
     try:
-        reply = spec.run(context, command)
+        reply = TABLE.spec_for(command).run(context, command)
     except RedanError as error:
         return str(error)
     return sorted(reply) if command[0] == b"KEYS" else reply
