@@ -247,7 +247,7 @@ class Node:
         return self.raft.leader
 
     @property
-    def hears_leader(self) -> bool:
+    def has_recent_leader(self) -> bool:
         """Whether the leader was heard within the minimum election timeout. Always true on the leader."""
         raft = self.raft
         return raft.leader is not None and raft.election_elapsed < raft.settings.election_ticks_min
@@ -282,8 +282,8 @@ class Node:
         """Entries that the leader has committed and this node has not applied; None until the leader reports."""
         if self.is_leader:
             return 0
-        told = self.raft.leader_committed
-        return None if told is None else max(0, told - self.applied_index)
+        committed = self.raft.leader_committed
+        return None if committed is None else max(0, committed - self.applied_index)
 
     def applied_bound_if_silent(self, peer: str) -> int | None:
         """On the leader, return the highest index that an unresponsive peer can have applied; None if it responds.
@@ -293,7 +293,7 @@ class Node:
         progress = self.raft.progress.get(peer)
         if progress is None:
             return self.applied_index
-        if progress.is_heard:
+        if progress.is_active:
             return None
         return max(min(progress.match, progress.commit_sent), self.raft.term_start_index - 1)
 

@@ -98,8 +98,8 @@ def encode_request(messages: Sequence[Message], digest: StateDigest | None = Non
         if type(message) is AppendEntries and message.entries:
             payloads.append([entry.payload for entry in message.entries])
     if digest is not None:
-        told = request.state_digest
-        told.index, told.digest, told.report, told.containment = digest
+        field = request.state_digest
+        field.index, field.digest, field.report, field.containment = digest
     rest = request.SerializeToString()
     if not payloads:
         return rest
@@ -230,8 +230,8 @@ def decode_request(content: bytes) -> Batch:
         raise WireError(f"{end - position} bytes of payload belong to no entry")
     digest: StateDigest | None = None
     if request.HasField("state_digest"):
-        told = request.state_digest
-        digest = StateDigest(_checked("index", told.index), told.digest, told.report, told.containment)
+        field = request.state_digest
+        digest = StateDigest(_checked("index", field.index), field.digest, field.report, field.containment)
     return Batch(messages, digest)
 
 

@@ -196,7 +196,7 @@ class Administration:
 
     def _is_active(self, node: AdministeredNode, name: str) -> bool:
         progress = node.raft.progress.get(name)
-        return progress is not None and progress.is_heard
+        return progress is not None and progress.is_active
 
     async def _until_caught_up(self, node: AdministeredNode, name: str, seconds: float) -> None:
         """Wait until a learner has all that was committed when the wait began (one round of thesis, 4.2.1)."""
@@ -274,7 +274,7 @@ def furthest_voter(members: Members, progress: Mapping[str, Progress]) -> str:
     candidates = [
         (progress[name].match, progress[name].recent_active, name)
         for name in members.configuration.voters
-        if name != members.name and name in progress and progress[name].is_heard and not members.is_contained(name)
+        if name != members.name and name in progress and progress[name].is_active and not members.is_contained(name)
     ]
     return max(candidates)[-1] if candidates else ""
 

@@ -129,25 +129,25 @@ def decide(
     ``first`` is the configuration of the settings; ``answers`` has all other members, None for one that has not
     answered. Raises BootstrapRefused.
     """
-    heard = [answer for answer in answers.values() if answer is not None]
-    settled = [answer for answer in heard if not answer.is_fresh]
+    received = [answer for answer in answers.values() if answer is not None]
+    settled = [answer for answer in received if not answer.is_fresh]
     # One member that is in a cluster proves that the cluster exists, so this node must not found one.
     if settled:
-        is_complete = len(heard) == len(answers)
+        is_complete = len(received) == len(answers)
         return _follow(newcomer, first, settled, is_complete=is_complete, waited_seconds=waited_seconds)
     if newcomer.objection and newcomer.may_found:
         raise BootstrapRefused(newcomer.objection)
     # Founders that disagree about the members would count different majorities.
-    for answer in heard:
+    for answer in received:
         if answer.configuration != first:
             raise BootstrapRefused(
                 f"{answer.name} was started with another initial_cluster ({_members_of(answer.configuration)}) than "
                 f"this node ({_members_of(first)})"
             )
     # Any silent member may already be in a cluster, so founding needs an answer from all of them.
-    if len(heard) < len(answers) or not newcomer.may_found:
+    if len(received) < len(answers) or not newcomer.may_found:
         return None
-    founders = {answer.name: answer.directory_id for answer in heard} | {newcomer.name: newcomer.directory_id}
+    founders = {answer.name: answer.directory_id for answer in received} | {newcomer.name: newcomer.directory_id}
     return ClusterMeta(founders[min(founders)], first, 0, founders)
 
 

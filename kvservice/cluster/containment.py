@@ -86,7 +86,7 @@ class Containment:
         self._other_refusal = other_refusal
         self._on_failed = on_failed
         self._checks = 0
-        self._heard_at: dict[str, int] = {}
+        self._last_contact: dict[str, int] = {}
         """The value of ``_checks`` when each peer last sent a digest."""
         self._changed_at = 0
         """The value of ``_checks`` when ``standing`` last changed."""
@@ -128,18 +128,18 @@ class Containment:
 
     def digest_received(self, peer: str, digest: StateDigest) -> None:
         """Process the digest and status that a member has sent."""
-        self._heard_at[peer] = self._checks
+        self._last_contact[peer] = self._checks
         try:
             self.statuses[peer] = msgpack.decode(digest.containment, type=Status)
         except (DecodeError, UnicodeDecodeError):
             self.statuses.pop(peer, None)
-        self._divergence.heard(peer, digest.covered_index, digest.digest)
+        self._divergence.receive(peer, digest.covered_index, digest.digest)
         self._update_standing()
 
     def is_responsive(self, member: str) -> bool:
         """Return whether a member has sent a digest in the last few seconds. Always true of this node."""
-        heard_at = self._heard_at.get(member)
-        return member == self.name or (heard_at is not None and self._checks - heard_at <= SILENT_CHECKS)
+        last_contact = self._last_contact.get(member)
+        return member == self.name or (last_contact is not None and self._checks - last_contact <= SILENT_CHECKS)
 
     def status_of(self, member: str) -> Status | None:
         """Return a member's status; None if it is unresponsive or its version sends none."""
@@ -285,7 +285,7 @@ class Containment:
         able = [
             (progress.match, peer)
             for peer, progress in node.raft.progress.items()
-            if node.configuration.is_voter(peer) and progress.is_heard and not self.is_contained(peer)
+            if node.configuration.is_voter(peer) and progress.is_active and not self.is_contained(peer)
         ]
         if able:
             with suppress(ReplicationError):

@@ -291,7 +291,7 @@ class RaftGroup:
     def _met(self, peer: Introduction) -> None:
         """Process the greeting that a peer sends at the start of a stream."""
         machine = self._replica.machine
-        machine.level_told = max(machine.level_told, peer.cluster_level)
+        machine.reported_level = max(machine.reported_level, peer.cluster_level)
         if self.node is not None:
             self._levels.check(self.node)
 

@@ -51,11 +51,11 @@ class PeerLiveness:
 
     def is_up(self, peer: str) -> bool:
         """Return whether a member is up. Before its first digest, an open stream in either direction is enough."""
-        told = self._last_digests.get(peer)
-        is_silent = told is not None and self._now_s() - told.at_s >= SILENT_SECONDS
+        last = self._last_digests.get(peer)
+        is_silent = last is not None and self._now_s() - last.at_s >= SILENT_SECONDS
         return not is_silent and self._has_stream(peer)
 
     def index_of(self, peer: str) -> int:
         """Return a lower bound of a member's applied index; 0 if unknown."""
-        told = self._last_digests.get(peer)
-        return 0 if told is None else told.covered_index
+        last = self._last_digests.get(peer)
+        return 0 if last is None else last.covered_index

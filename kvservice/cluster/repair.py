@@ -105,8 +105,8 @@ class Repair:
 
     def _statuses(self) -> dict[str, Status]:
         """Return the status of each responsive member, including this node."""
-        told = {member: self._containment.status_of(member) for member in self._node.configuration.members}
-        return {member: status for member, status in told.items() if status is not None}
+        statuses = {member: self._containment.status_of(member) for member in self._node.configuration.members}
+        return {member: status for member, status in statuses.items() if status is not None}
 
     def _set_status(self, **fields: object) -> None:
         self._containment.status = replace(self._containment.status, **fields)

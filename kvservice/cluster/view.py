@@ -87,10 +87,10 @@ class GroupView:
             return Sighting(False, 0)
         if node.is_leader:
             progress = node.raft.progress.get(name)
-            return Sighting(False, 0) if progress is None else Sighting(progress.is_heard, progress.match)
+            return Sighting(False, 0) if progress is None else Sighting(progress.is_active, progress.match)
         index = self._liveness.index_of(name)
         if name == node.leader_id:
-            return Sighting(node.hears_leader, max(index, node.raft.leader_committed or 0))
+            return Sighting(node.has_recent_leader, max(index, node.raft.leader_committed or 0))
         return Sighting(self._liveness.is_up(name), index)
 
     def peers(self) -> list[PeerView]:
@@ -106,7 +106,7 @@ class GroupView:
                 progress.match,
                 max(0, last_index - progress.match),
                 progress.state.value,
-                progress.is_heard,
+                progress.is_active,
                 divergence.with_peer(name).agreement.value,
             )
             for name, progress in sorted(node.raft.progress.items())

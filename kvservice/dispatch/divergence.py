@@ -64,7 +64,7 @@ class Divergence:
         self.on_refusing: list[Callable[[], None]] = []
         """Called when the node begins to refuse for that reason."""
 
-    def heard(self, peer: str, index: int, digest: int) -> None:
+    def receive(self, peer: str, index: int, digest: int) -> None:
         """Compare a checkpoint received from a peer, now or when this node reaches its index."""
         if index:
             received = self._received.setdefault(peer, {})

@@ -185,13 +185,13 @@ class Router:
         batch.add(commands)
         self._with_command_batches.add(batch)
 
-    def read_behind_writes(self, commands: CommandBatch) -> None:
+    def read_after_writes(self, commands: CommandBatch) -> None:
         """Let the fast-path reads of sessions with pending writes run after those writes."""
-        batch = self._batch_behind_writes()
+        batch = self._batch_after_writes()
         batch.add(commands)
         self._with_command_batches.add(batch)
 
-    def _batch_behind_writes(self) -> Batch:
+    def _batch_after_writes(self) -> Batch:
         """Return the batch for reads whose session has pending writes.
 
         The commit of an entry proves that this node was the leader when it proposed the entry, and nothing about later
@@ -239,7 +239,7 @@ class Router:
         elif session.pending:
             # The reads must see the session's pending writes, so they run when an entry is applied, after them.
             session.pending += 1
-            self._batch_behind_writes().calls.append(call)
+            self._batch_after_writes().calls.append(call)
             return True
         session.pending += 1
         session.lane = lane + 1

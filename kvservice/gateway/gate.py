@@ -114,7 +114,7 @@ class Gate:
             if writes is not None:
                 connections.submit_command_batch(writes)
             if reads_after_writes is not None:
-                router.read_behind_writes(reads_after_writes)
+                router.read_after_writes(reads_after_writes)
             if reads is not None:
                 router.read_command_batch(reads)
             self._started_ns = perf_counter_ns()

@@ -25,7 +25,7 @@ from itertools import islice
 from secrets import token_bytes
 from typing import Final
 
-from kvservice.commands.internal.key_ranges import behind_prefix
+from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.notifications import WATCH
 from kvservice.commands.internal.request_ids import ONCE
 from kvservice.errors import Loading, RedanError, RequestError, ShuttingDown, WrongPassword
@@ -162,7 +162,7 @@ class ChangeFeedService:
                 return Scope(database, key, key + b"\0")
             case "prefix":
                 prefix = check_key(request.prefix, "prefix", config)
-                return Scope(database, prefix, behind_prefix(prefix))
+                return Scope(database, prefix, prefix_end(prefix))
             case "range":
                 return Scope(database, *check_range(request.range, config))
         raise InvalidField("keys", "has to be a key, a prefix or a range")

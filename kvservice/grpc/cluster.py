@@ -200,7 +200,7 @@ class ClusterService:
                 match_index=peer.match,
                 lag_entries=max(0, last_index - peer.match),
                 state=PEER_STATES[peer.state],
-                active=peer.is_heard,
+                active=peer.is_active,
                 digest=DIGEST_STATES[compared(name).agreement],
                 digest_index=compared(name).index,
             )

@@ -75,16 +75,16 @@ def refusals(
         if not is_suspect and not any(map(table.is_internal, names)):
             return []
     refused: list[tuple[int, RequestError]] = []
-    is_behind_multi = False
+    is_after_multi = False
     for at, args in enumerate(commands):
         error = refusal(args, config, table)
         name = args[0].upper() if args else b""
-        if is_behind_multi and error is None:
+        if is_after_multi and error is None:
             # The client meant these commands to be atomic, so they must not run individually.
             error = RequestError("not run, because the MULTI before it was refused")
         if error is not None:
             refused.append((at, error))
-        is_behind_multi = name == b"MULTI" or (is_behind_multi and name not in (b"EXEC", b"DISCARD"))
+        is_after_multi = name == b"MULTI" or (is_after_multi and name not in (b"EXEC", b"DISCARD"))
     return refused
 
 

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from kvservice.commands.internal.key_ranges import behind_prefix
+from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.grpc.changes import encoded
 from kvservice.keyspace.events import WHOLE
 from kvservice.state_machine.tables.history import Change, Keys, Position
@@ -55,7 +55,7 @@ class Scope(NamedTuple):
     @property
     def is_prefix(self) -> bool:
         """Whether the range is exactly the keys that begin with ``first``."""
-        return self.end == behind_prefix(self.first)
+        return self.end == prefix_end(self.first)
 
 
 class FeedResponse(NamedTuple):

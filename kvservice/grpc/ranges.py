@@ -24,7 +24,7 @@ from kvservice.commands.internal.key_ranges import (
     TOO_LONG,
     UP,
     VALUES,
-    behind_prefix,
+    prefix_end,
 )
 from kvservice.grpc.backend import Backend
 from kvservice.grpc.calls import CallContext
@@ -119,7 +119,7 @@ def _listing_of(request: kv_pb2.RangeRequest | kv_pb2.DeleteRangeRequest, config
     if request.WhichOneof("keys") == "range":
         return Listing(database, *check_range(request.range, config))
     prefix = check_key(request.prefix, "prefix", config)
-    return Listing(database, prefix, behind_prefix(prefix))
+    return Listing(database, prefix, prefix_end(prefix))
 
 
 def _entry_of(type_name: Any, key: Any, value: Any) -> kv_pb2.RangeEntry:

@@ -71,7 +71,7 @@ class ApiSession(CollectingSession[Future[list[Reply]]]):
     def read_as(self, read_mode: kv_pb2.ReadMode) -> None:
         """Set the read mode for later commands. No command may be pending. Raise InvalidField."""
         self.is_stale = known(IS_STALE, read_mode, "read_mode")
-        self.look_at_state()
+        self.update_flags()
 
     def run(self, commands: list[Args]) -> Future[list[Reply]]:
         """Submit a non-empty list of non-empty commands, and return the future of their replies."""

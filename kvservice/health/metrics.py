@@ -23,7 +23,7 @@ class VitalsMetrics(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield every metric family."""
-        facts, alarms = self._vitals.look()
+        facts, alarms = self._vitals.assess()
         raised = GaugeMetricFamily("redan_alarms", "Alarms of each kind that this node has raised.", labels=["alarm"])
         for kind in KINDS:
             raised.add_metric([kind], sum(alarm.kind == kind for alarm in alarms))

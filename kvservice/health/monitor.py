@@ -72,7 +72,7 @@ class Vitals:
     ) -> None:
         self._node = node
         self._members = members
-        self._hears = peers.liveness.is_up
+        self._is_peer_up = peers.liveness.is_up
         self._roster = Roster(members.name, node.started_s, peers.liveness.is_up)
         self.repairs: Callable[[], Repairs | None] = lambda: None
         """Returns the object that compares and repairs members, or None until the node has loaded its state."""
@@ -98,7 +98,7 @@ class Vitals:
 
     def cluster(self, is_tls: bool = False) -> ClusterState:
         """Return the state of the cluster. `is_tls` selects which of the members' addresses are shown."""
-        facts, alarms = self.look(is_tls)
+        facts, alarms = self.assess(is_tls)
         verdict, identity = verdict_of(facts, alarms), self._members.cluster_id
         return ClusterState(
             cluster=ClusterName(identity, self._node.config.cluster_name or identity),
@@ -120,7 +120,7 @@ class Vitals:
 
     def history(self) -> History:
         """Return the samples of the last hour."""
-        own = self.look()[0].own
+        own = self.assess()[0].own
         start, series = self._samples.series()
         return History(start, STEP_SECONDS, own.memory_bytes_max, own.policy, series)
 
@@ -130,7 +130,7 @@ class Vitals:
 
     async def survey(self) -> KeySurvey:
         """Return the largest keys and the most frequent prefixes."""
-        return await self._survey.look()
+        return await self._survey.result()
 
     async def snapshots(self) -> SnapshotList:
         """Return the snapshots of all members."""
@@ -166,7 +166,7 @@ class Vitals:
 
     # -- updates ------------------------------------------------------------------------------------------------------
 
-    def look(self, is_tls: bool = False) -> tuple[Facts, list[Alarm]]:
+    def assess(self, is_tls: bool = False) -> tuple[Facts, list[Alarm]]:
         """Update the samples, alarms and events, and return the current facts and alarms."""
         own, now_s = self._reporter.report(), time()
         self._samples.advance(now_s, own.memory_bytes)
@@ -224,7 +224,7 @@ class Vitals:
                 return self._content
             # After a stall, this node has not yet read the others' latest reports, so it must not evaluate them.
             has_stood_still = self._reported_s - before_s >= STANDSTILL_SECONDS
-            self._content = msgpack.encode(self._reporter.report() if has_stood_still else self.look()[0].own)
+            self._content = msgpack.encode(self._reporter.report() if has_stood_still else self.assess()[0].own)
         except Exception as error:
             # This runs inside a Raft tick, which must not fail.
             log.error(Event.DEFECT_FOUND, error=repr(error), exc_info=error)
@@ -234,8 +234,8 @@ class Vitals:
     def _may_rest(self) -> bool:
         """Return whether the node is idle enough to resend its last report in this tick."""
         node, consensus = self._node, self._node.consensus
-        heard = map(self._hears, self._members.configuration.members)
-        signs = (node.stats.commands_processed, consensus.applied_index, consensus.leader_id, *heard)
+        peers_up = map(self._is_peer_up, self._members.configuration.members)
+        signs = (node.stats.commands_processed, consensus.applied_index, consensus.leader_id, *peers_up)
         self._quiet_turns = self._quiet_turns + 1 if signs == self._signs and not self._alarms.is_pending else 0
         self._signs = signs
         return self._quiet_turns > REST_TURNS and self._quiet_turns % REST_TURNS != 0

@@ -34,10 +34,10 @@ class _Known:
 class Roster:
     """The liveness and the last reports of all members, as seen by one node."""
 
-    def __init__(self, name: str, started_s: float, hears: Callable[[str], bool]) -> None:
+    def __init__(self, name: str, started_s: float, is_peer_up: Callable[[str], bool]) -> None:
         self._name = name
         self._started_s = started_s
-        self._hears = hears
+        self._is_peer_up = is_peer_up
         self._known: dict[str, _Known] = {}
 
     def received(self, name: str, content: bytes, now_s: float) -> Traffic:
@@ -60,21 +60,21 @@ class Roster:
         """Return all members sorted by name, or only this node while the configuration is empty."""
         names = sorted(configuration.members) or [self._name]
         self._known = {name: self._known.get(name) or _Known(now_s) for name in names}
-        heard = {
+        reports = {
             name: known.report if now_s - known.reported_s < SILENT_SECONDS else None
             for name, known in self._known.items()
-            if self._hears(name)
+            if self._is_peer_up(name)
         }
-        of_leader = heard.get(leader or "")
-        heard[self._name] = own
+        of_leader = reports.get(leader or "")
+        reports[self._name] = own
         found = []
         for name, known in self._known.items():
-            is_up = name in heard or (of_leader is not None and name in of_leader.lags)
+            is_up = name in reports or (of_leader is not None and name in of_leader.lags)
             if is_up and now_s - known.reported_s >= 2 * SILENT_SECONDS:
                 # The member is up although its reports do not reach this node.
                 known.alive_s = now_s
             silent_s = 0.0 if is_up else now_s - known.alive_s
-            found.append(MemberFacts(name, not configuration.is_learner(name), is_up, silent_s, heard.get(name)))
+            found.append(MemberFacts(name, not configuration.is_learner(name), is_up, silent_s, reports.get(name)))
         return found
 
     def last_report(self, name: str) -> Report | None:

@@ -120,7 +120,7 @@ class Survey:
         self._task: asyncio.Task[None] | None = None
         self._looked_s = self._fresh_until_s = 0.0
 
-    async def look(self) -> KeySurvey:
+    async def result(self) -> KeySurvey:
         """Return the newest complete result, or the partial result of the first scan."""
         self._looked_s = monotonic()
         if self._walk is None or (self._walk.is_complete and self._looked_s >= self._fresh_until_s):

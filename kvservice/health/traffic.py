@@ -45,12 +45,14 @@ class Latency(NamedTuple):
 
 def traffic_of(stats: Stats) -> Traffic:
     """Return what a node has counted since its start, or since CONFIG RESETSTAT."""
-    rows = [(row, counts) for row, counts in stats.told() if row.needs_leader and row.counts_as is None]
-    timed = [counts for row, counts in rows if row.blocking is None]
+    public = [
+        (spec, counts) for spec, counts in stats.public_commands() if spec.needs_leader and spec.counts_as is None
+    ]
+    timed = [counts for spec, counts in public if spec.blocking is None]
     forwarded = _summed(counts.forwarded_buckets for counts in timed if counts.forwarded)
     return Traffic(
-        reads=sum(counts.calls - counts.forwarded for row, counts in rows if not row.is_write),
-        writes=sum(counts.calls - counts.forwarded for row, counts in rows if row.is_write),
+        reads=sum(counts.calls - counts.forwarded for spec, counts in public if not spec.is_write),
+        writes=sum(counts.calls - counts.forwarded for spec, counts in public if spec.is_write),
         evicted=stats.evicted_keys,
         refused=stats.errors.get("OOM", 0),
         ran=_less(_summed(counts.buckets for counts in timed), forwarded),

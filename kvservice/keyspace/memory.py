@@ -29,7 +29,7 @@ SHRINK_BYTES_MIN: Final = 1024
 EMPTY_ENTRY_BYTES: Final = 256
 """A dict that has just grown uses up to 110 bytes per key. One that uses this many is mostly empty."""
 SLACK_BYTES: Final = 2 * SLOTS_PER_RANGE * SHRINK_BYTES_MIN // 8
-USUAL_ENTRY_BYTES: Final = 2 * EMPTY_ENTRY_BYTES // 3
+TYPICAL_ENTRY_BYTES: Final = 2 * EMPTY_ENTRY_BYTES // 3
 """A slot range above ``SLACK_BYTES`` plus this per key has mostly empty dicts. Finding them takes 0.3 ms."""
 ROUNDS_UNSEEN: Final = 8
 """Every so many rounds, a range is measured even if the counts are unchanged: inserts may have matched deletes."""
@@ -77,7 +77,7 @@ class MemoryMeter:
                 continue
             counts[slot_range] = count
             sizes[slot_range] = range_bytes(db, slot_range)
-            if sizes[slot_range] > SLACK_BYTES and sizes[slot_range] > SLACK_BYTES + USUAL_ENTRY_BYTES * range_keys(
+            if sizes[slot_range] > SLACK_BYTES and sizes[slot_range] > SLACK_BYTES + TYPICAL_ENTRY_BYTES * range_keys(
                 db, slot_range
             ):
                 shrink(db, slot_range)

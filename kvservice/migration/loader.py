@@ -120,7 +120,7 @@ class Loader:
         except RedanError as error:
             reason = _reason_of(error)
             # With these limits no value is decoded.
-            for _deadline_ms, key, _body in keys_in(keys.records, keys.key_count, -1, 0)[1]:
+            for _expiry_ms, key, _body in keys_in(keys.records, keys.key_count, -1, 0)[1]:
                 self._refuse(Refusal(keys.database, key, reason))
 
     def _send_piece(self, piece: Piece) -> None:

@@ -171,7 +171,7 @@ class RdbReader:
     def _key(self) -> Iterator[Part]:
         offset = self._buffer.offset
         head = self._take(lambda content, at: rdb.head_at(content, at)[1])
-        (_deadline_ms, kind, key), _end = rdb.head_at(head, 0)
+        (_expiry_ms, kind, key), _end = rdb.head_at(head, 0)
         if kind in rdb.ELEMENTS:
             yield from self._collection(head, kind, key)
         elif kind in rdb.VALUES:

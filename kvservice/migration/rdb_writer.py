@@ -43,7 +43,7 @@ class RdbWriter:
     def convert(self, chunk: bytes) -> bytes:
         """Take the next chunk; return the next bytes of the file."""
         parts, records = parts_and_records_of(chunk)
-        for database, _slot, values, deadlines, others in parts:
+        for database, _slot, values, expiries, others in parts:
             for key, code, frozen in others or ():
                 if self._last is not None and self._last[:2] == (database, key):
                     _form, items = frozen
@@ -51,10 +51,10 @@ class RdbWriter:
                     del values[key]
                 else:
                     values[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
-            for (key, value), deadline_ms in zip(values.items(), deadlines or [None] * len(values), strict=True):
+            for (key, value), expiry_ms in zip(values.items(), expiries or [None] * len(values), strict=True):
                 if self._last is not None:
                     self._write_key(*self._last)
-                self._last = database, key, deadline_ms, value
+                self._last = database, key, expiry_ms, value
         for code, record in records:
             if code == TABLE_FORMATS[Libraries].code:
                 self._write(b"%c%b" % (rdb.FUNCTIONS, encoded_strings([record[0]])))
@@ -68,13 +68,13 @@ class RdbWriter:
         self._write(b"%c" % rdb.END)
         return self._take() + self._checksum.to_bytes(8, "little")
 
-    def _write_key(self, database: int, key: bytes, deadline_ms: int | None, value: Any) -> None:
+    def _write_key(self, database: int, key: bytes, expiry_ms: int | None, value: Any) -> None:
         head = b"" if database == self._database else b"%c%b" % (rdb.DATABASE, encoded_length(database))
-        if deadline_ms is not None:
-            deadline_ms = released(deadline_ms)
-            if deadline_ms <= self.stamp_ms:
+        if expiry_ms is not None:
+            expiry_ms = released(expiry_ms)
+            if expiry_ms <= self.stamp_ms:
                 return
-            head += b"%c%b" % (rdb.EXPIRY_MS, deadline_ms.to_bytes(8, "little"))
+            head += b"%c%b" % (rdb.EXPIRY_MS, expiry_ms.to_bytes(8, "little"))
         self._database = database
         self.keys += 1
         if type(value) in STRING_TYPES:

@@ -34,24 +34,24 @@ def rewritten(args: list[bytes], now_ms: int) -> list[bytes]:
         return args
 
 
-def _deadline(word: bytes, time: bytes, now_ms: int) -> bytes:
+def _expiry_time(word: bytes, time: bytes, now_ms: int) -> bytes:
     unit_ms, is_relative = TIMES[word]
     return b"%d" % held(int(time) * unit_ms + now_ms * is_relative)
 
 
 def _expire(args: list[bytes], now_ms: int) -> list[bytes]:
-    return [b"PEXPIREAT", args[1], _deadline(args[0], args[2], now_ms)]
+    return [b"PEXPIREAT", args[1], _expiry_time(args[0], args[2], now_ms)]
 
 
 def _setex(args: list[bytes], now_ms: int) -> list[bytes]:
-    return [b"SET", args[1], args[3], b"PXAT", _deadline(args[0], args[2], now_ms)]
+    return [b"SET", args[1], args[3], b"PXAT", _expiry_time(args[0], args[2], now_ms)]
 
 
 def _set(args: list[bytes], now_ms: int) -> list[bytes]:
     command, options = args[:3], iter(args[3:])
     for word in map(bytes.upper, options):
         if word in TIMES:
-            command += (b"PXAT", _deadline(word, next(options, b""), now_ms))
+            command += (b"PXAT", _expiry_time(word, next(options, b""), now_ms))
         elif word in COMPARISONS:
             next(options, b"")
         elif word != b"GET":
@@ -67,8 +67,8 @@ def _hsetex(args: list[bytes], _now_ms: int) -> list[bytes]:
 def _restore(args: list[bytes], now_ms: int) -> list[bytes]:
     options = [word for word in args[4:] if word.upper() != b"ABSTTL"]
     word = b"PX" if options == args[4:] else b"PXAT"
-    deadline = _deadline(word, args[2], now_ms) if int(args[2]) else b"0"
-    return [b"RESTORE", args[1], deadline, _with_our_version(args[3]), b"ABSTTL", *options]
+    expiry_time = _expiry_time(word, args[2], now_ms) if int(args[2]) else b"0"
+    return [b"RESTORE", args[1], expiry_time, _with_our_version(args[3]), b"ABSTTL", *options]
 
 
 def _function(args: list[bytes], _now_ms: int) -> list[bytes]:

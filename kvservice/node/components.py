@@ -113,7 +113,7 @@ class PeerView(NamedTuple):
 class Sighting(NamedTuple):
     """What any node, leader or not, knows about another member."""
 
-    is_heard: bool
+    is_active: bool
     """Whether the member seems alive.
 
     The leader notices a silent member after one to two election timeouts, and all notice a silent leader after one.

@@ -40,7 +40,7 @@ class Figure(NamedTuple):
     help: str = ""
 
 
-class Family(NamedTuple):
+class LabeledFigure(NamedTuple):
     """Values that are reported once for each database, command, error or peer."""
 
     field: str
@@ -82,7 +82,7 @@ def _processor(name: str, who: int) -> list[Figure]:
     ]
 
 
-FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
+FIGURES: Final[Mapping[str, Iterable[Figure | LabeledFigure]]] = {
     "Server": [
         Figure("redis_version", lambda _: REDIS_VERSION),
         Figure("redan_version", lambda _: REDAN_VERSION),
@@ -310,7 +310,7 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
                                  "slave_read_only": 1}.items()
         ),
         Figure("connected_slaves", lambda r: len(followers(r.node.group))),
-        Family("slave", "number", Reading.followers),
+        LabeledFigure("slave", "number", Reading.followers),
         *_always("no-failover", "master_failover_state"),
         Figure("master_replid", lambda r: shard_id(r.node.group) if r.node.group.cluster_id else r.node.run_id),
         *_always("0" * 40, "master_replid2"),
@@ -350,13 +350,13 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
         Figure("raft_digest_index", lambda r: (r.node.group.checkpoint or (0, 0))[0],
                "redan_state_digest_index", "Entry of the newest digest; it grows while there are writes."),
         Figure("raft_digest", lambda r: f"{checkpoint[1]:016x}" if (checkpoint := r.node.group.checkpoint) else ""),
-        Family("raft_peer_", "peer", Reading.peers, {
+        LabeledFigure("raft_peer_", "peer", Reading.peers, {
             "match": ("redan_raft_peer_match_index", "Last entry on a peer's disk, as the leader knows it."),
             "lag": ("redan_raft_peer_lag_entries", "Entries that a peer lacks, as the leader knows it."),
             "active": ("redan_raft_peer_active",
                        "1 for a peer that the leader heard from within the last election timeout or the one before."),
         }),
-        Family("", "peer", Reading.divergence, {
+        LabeledFigure("", "peer", Reading.divergence, {
             "diverged": ("redan_state_divergence", "1 for a peer whose state differs from this node's."),
         }),
         Figure("", lambda r: r.node.forwarder.is_linked,
@@ -378,19 +378,19 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
         *_processor("_main_thread", resource.RUSAGE_THREAD),
     ],
     "Modules": [],
-    "Commandstats": [Family("cmdstat_", "command", Reading.by_command, {
+    "Commandstats": [LabeledFigure("cmdstat_", "command", Reading.by_command, {
         "calls": ("redan_commands_total", "Commands run, failed ones included."),
         "usec": ("redan_command_execution_seconds_total", "Time in the commands, without waiting for the log."),
         "rejected_calls": ("redan_commands_rejected_total", "Commands refused before they ran."),
         "failed_calls": ("redan_commands_failed_total", "Commands that ran and answered an error."),
     })],
-    "Errorstats": [Family(
+    "Errorstats": [LabeledFigure(
         "errorstat_", "error", lambda r: {prefix: {"count": count} for prefix, count in r.stats.errors.items()},
         {"count": ("redan_error_replies_total", "Error replies by their first word.")},
     )],
-    "Latencystats": [Family("latency_percentiles_usec_", "command", Reading.latencies)],
+    "Latencystats": [LabeledFigure("latency_percentiles_usec_", "command", Reading.latencies)],
     "Cluster": [Figure("cluster_enabled", lambda r: is_clustered(r.node))],
-    "Keyspace": [Family("db", "db", Reading.by_database, {
+    "Keyspace": [LabeledFigure("db", "db", Reading.by_database, {
         "keys": ("redan_keys", "Keys, expired ones that are not yet removed included."),
         "expires": ("redan_keys_expiring", "Keys that have a time to live."),
     })],
@@ -401,20 +401,20 @@ FIGURES: Final[Mapping[str, Iterable[Figure | Family]]] = {
 def metrics() -> Iterator[tuple[str, str]]:
     """Yield the name and help text of every metric in this table."""
     for figure in chain.from_iterable(FIGURES.values()):
-        if isinstance(figure, Family):
+        if isinstance(figure, LabeledFigure):
             yield from figure.metrics.values()
         elif figure.metric:
             yield figure.metric, figure.help
 
 
-def told(section: str, reading: Reading) -> Iterator[tuple[str, Value | Parts]]:
+def section_fields(section: str, reading: Reading) -> Iterator[tuple[str, Value | Parts]]:
     """Yield the fields of an INFO section that have a value now."""
-    for row in FIGURES[section]:
-        if not row.field:
+    for figure in FIGURES[section]:
+        if not figure.field:
             continue
-        if isinstance(row, Figure):
-            if (value := row.read(reading)) is not None:
-                yield row.field, value
+        if isinstance(figure, Figure):
+            if (value := figure.read(reading)) is not None:
+                yield figure.field, value
         else:
-            for label, parts in (row.read(reading) or {}).items():
-                yield row.field + label, parts
+            for label, parts in (figure.read(reading) or {}).items():
+                yield figure.field + label, parts

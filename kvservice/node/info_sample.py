@@ -135,7 +135,9 @@ class Reading:
         """Return the names of the voters or learners, without this node if it was removed: its log may not say so."""
         group = self.node.group
         removed = self.config.name if group.is_removed else None
-        return ",".join(row.name for row in group.members() if row.is_voter == is_voter and row.name != removed)
+        return ",".join(
+            member.name for member in group.members() if member.is_voter == is_voter and member.name != removed
+        )
 
     def count_members(self, *, is_voter: bool) -> int:
         """Return the number of voters or of learners."""
@@ -163,14 +165,14 @@ class Reading:
     def by_command(self) -> Mapping[str, Parts]:
         """Return the counts of each command that was called or refused."""
         return {
-            row.name: {
+            spec.name: {
                 "calls": counted.calls,
                 "usec": counted.nanoseconds // 1000,
                 "usec_per_call": ratio(counted.nanoseconds / 1000, counted.calls),
                 "rejected_calls": counted.rejected,
                 "failed_calls": counted.failed,
             }
-            for row, counted in self.stats.told()
+            for spec, counted in self.stats.public_commands()
             if counted.calls or counted.rejected or counted.failed
         }
 
@@ -180,11 +182,11 @@ class Reading:
         if not self.config.latency_tracking:
             return {}
         return {
-            row.name: {
+            spec.name: {
                 f"p{percentile:g}": f"{end:.3f}"
                 for percentile, end in zip(wanted, percentiles_us(counted.buckets, wanted), strict=True)
             }
-            for row, counted in self.stats.told()
+            for spec, counted in self.stats.public_commands()
             if any(counted.buckets)
         }
 
@@ -204,9 +206,9 @@ class Reading:
 def average_ttl_ms(database: Database, now_ms: int) -> int:
     """Return the mean remaining TTL in ms of a sample of the keys that have one."""
     left_ms: list[int] = []
-    for deadlines in database.expires:
-        if deadlines:
-            left_ms += [max(0, deadline_ms - now_ms) for deadline_ms in deadlines.values()]
+    for expiries in database.expires:
+        if expiries:
+            left_ms += [max(0, expiry_ms - now_ms) for expiry_ms in expiries.values()]
             if len(left_ms) >= TTL_SAMPLES:
                 break
     return sum(left_ms) // len(left_ms) if left_ms else 0

@@ -19,7 +19,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
-from kvservice.node.info_fields import FIGURES, REDAN_VERSION, Family
+from kvservice.node.info_fields import FIGURES, REDAN_VERSION, LabeledFigure
 from kvservice.node.info_sample import Reading, Value
 from kvservice.node.this_node import ThisNode
 from kvservice.observability.latency_buckets import BUCKET_ENDS_US, BUCKETS
@@ -78,10 +78,10 @@ class NodeMetrics(Collector):
             "Time from the arrival of a command to its answer, with the wait for the log; the sum is an estimate.",
             labels=["command"],
         )
-        for row, counts in self._node.stats.told():
+        for spec, counts in self._node.stats.public_commands():
             if any(counts.buckets):
                 estimate = sum(map(float.__mul__, _BUCKET_MIDDLES_US, map(float, counts.buckets))) / 1e6
-                latency.add_metric([row.name], cumulated(counts.buckets), estimate)
+                latency.add_metric([spec.name], cumulated(counts.buckets), estimate)
         yield latency
         yield from figures(self._node, FIGURES.keys() - OF_THE_LOG)
 
@@ -108,7 +108,7 @@ def figures(node: ThisNode, sections: Collection[str]) -> Iterator[Metric]:
     """Yield the metrics that node/info_fields declares in the given sections."""
     reading = Reading(node)
     for figure in chain.from_iterable(FIGURES[section] for section in FIGURES if section in sections):
-        if isinstance(figure, Family):
+        if isinstance(figure, LabeledFigure):
             by_label = figure.read(reading)
             for part, (name, text) in figure.metrics.items():
                 if by_label is None:

@@ -32,8 +32,8 @@ class _Window:
 class LogLimit:
     """One rate-limit window per pair of component and event."""
 
-    def __init__(self, tell: Callable[[Kind, int], None]) -> None:
-        self._tell = tell
+    def __init__(self, report: Callable[[Kind, int], None]) -> None:
+        self._report = report
         self._windows: dict[Kind, _Window] = {}
         self._lock = threading.RLock()  # a finalizer may log in the middle of it
 
@@ -68,4 +68,4 @@ class LogLimit:
             if self._windows.get(kind) is window:
                 del self._windows[kind]
                 if window.left_out:
-                    self._tell(kind, window.left_out)
+                    self._report(kind, window.left_out)

@@ -63,7 +63,7 @@ class LogStream(io.TextIOBase):
         return passed.wait(seconds)
 
     def _pass_on(self) -> None:
-        told = 0
+        reported = 0
         while True:
             text = self._texts.get()
             if isinstance(text, threading.Event):
@@ -73,8 +73,8 @@ class LogStream(io.TextIOBase):
             self._passed_characters += len(text)
             if not is_written:
                 self.lines_dropped += text.count("\n")
-            elif self.lines_dropped > told and self._passed_characters == self._taken_characters:
-                missing, told = self.lines_dropped - told, self.lines_dropped
+            elif self.lines_dropped > reported and self._passed_characters == self._taken_characters:
+                missing, reported = self.lines_dropped - reported, self.lines_dropped
                 log.warning(Event.LOG_LINES_DROPPED, count=missing, reason="nobody read the log, or it was full")
 
     def _write_out(self, rest: bytes) -> bool:

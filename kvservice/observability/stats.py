@@ -197,7 +197,7 @@ class Stats:
             stats = self.commands[spec] = CommandStats() if spec.counts_as is None else self.of(spec.counts_as)
         return stats
 
-    def told(self) -> list[tuple[CommandSpec, CommandStats]]:
+    def public_commands(self) -> list[tuple[CommandSpec, CommandStats]]:
         """Return the stats per command, omitting specs without a summary, which are internal commands."""
         return [(spec, stats) for spec, stats in self.commands.items() if spec.summary]
 

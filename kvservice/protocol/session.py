@@ -132,7 +132,7 @@ class Session:
     @authenticated.setter
     def authenticated(self, is_so: bool) -> None:
         self._is_authenticated = is_so
-        self.look_at_state()
+        self.update_flags()
 
     @property
     def transaction(self) -> Transaction | None:
@@ -142,14 +142,14 @@ class Session:
     @transaction.setter
     def transaction(self, transaction: Transaction | None) -> None:
         self._transaction = transaction
-        self.look_at_state()
+        self.update_flags()
 
-    def look_at_state(self) -> None:
+    def update_flags(self) -> None:
         """Recompute the derived flags after a change of authentication, subscriptions, protocol or mode."""
         self.is_in_subscriber_mode = self.protocol == 2 and bool(self.subscribed_names)
         is_limited = self.is_in_subscriber_mode or self.is_monitor or self.tracking is not None
-        is_usual = self._is_authenticated and self._transaction is None
-        self.takes_fast_path_but_for_rights = is_usual and not (is_limited or self.is_stale)
+        is_ready = self._is_authenticated and self._transaction is None
+        self.takes_fast_path_but_for_rights = is_ready and not (is_limited or self.is_stale)
         self.takes_fast_path = self.takes_fast_path_but_for_rights and self.forbids is None
 
     def rights_changed(self) -> None:

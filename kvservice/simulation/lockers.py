@@ -48,7 +48,7 @@ class Register:
         self.refused = 0
         """The number of guarded writes that were refused because the token no longer held the lock."""
 
-    def tell(self, who: str, name: bytes, lease: int, token: int, floor: int) -> None:
+    def record(self, who: str, name: bytes, lease: int, token: int, floor: int) -> None:
         """Check and record a received token; ``floor`` was the newest when it was requested. Raise RuleBroken."""
         if self.holders.setdefault(token, (name, lease)) != (name, lease):
             raise RuleBroken("one holder a token", f"{who} gets {token} for {lease}, which {self.holders[token]} has")
@@ -126,7 +126,7 @@ class Locker(Client):
             elif name == leases.REVOKE:
                 self._lease = 0
             elif name in (locks.LOCK, WAIT) and isinstance(reply, int) and reply:
-                self.register.tell(self.name, self._asked[1], int(self._asked[2]), reply, self._floor)
+                self.register.record(self.name, self._asked[1], int(self._asked[2]), reply, self._floor)
                 self._last = self._asked[1], reply
             elif name == GROWING and isinstance(reply, list):
                 self._note_write(reply)

@@ -101,7 +101,7 @@ class Network:
             connection.epoch += 1
         if resets:
             for peer in list(self._endpoints):
-                self._tell_lost(peer, name)
+                self._notify_lost(peer, name)
 
     def is_attached(self, name: str) -> bool:
         """Tell whether a process of this name runs."""
@@ -110,7 +110,7 @@ class Network:
     def _of(self, name: str) -> list[Connection]:
         return [connection for pair, connection in self._connections.items() if name in pair]
 
-    def _tell_lost(self, name: str, peer: str) -> None:
+    def _notify_lost(self, name: str, peer: str) -> None:
         """Notify a process, after the link's latency, that a peer has reset or refused a connection."""
         if not self.connection(peer, name).cut and name in self._endpoints:
             incarnation = self._endpoints[name].incarnation
@@ -146,8 +146,8 @@ class Network:
         connection = self.connection(sender, receiver)
         connection.epoch += 1
         connection.opens_us = self._clock.now_us + RECONNECT_US + self._random.randrange(RECONNECT_SPREAD_US)
-        self._tell_lost(sender, receiver)
-        self._tell_lost(receiver, sender)
+        self._notify_lost(sender, receiver)
+        self._notify_lost(receiver, sender)
 
     # ---- messages
 

@@ -57,9 +57,9 @@ class SimulatedRepairs:
         for peer in self.process.node.raft.peers:
             other, delay_us = self._others.get(peer), self._world.network.stream_us(name, peer)
             if other is not None and delay_us is not None:
-                self._world.clock.after(delay_us, other.process.host.enter, other.process, other.heard, name, digest)
+                self._world.clock.after(delay_us, other.process.host.enter, other.process, other.receive, name, digest)
 
-    def heard(self, peer: str, digest: StateDigest) -> None:
+    def receive(self, peer: str, digest: StateDigest) -> None:
         """Handle a peer's digest."""
         if peer in self.process.node.configuration.members:
             self.containment.digest_received(peer, digest)

@@ -149,8 +149,8 @@ class DatasetDigest:
     def add(self, chunk: bytes) -> None:
         """Hash the keys in the next chunk of the walk."""
         stamp_ms = self._stamp_ms
-        for database, values, deadlines in parts_of(chunk):
-            for (key, value), due_ms in zip(values.items(), deadlines, strict=True):
+        for database, values, expiries in parts_of(chunk):
+            for (key, value), due_ms in zip(values.items(), expiries, strict=True):
                 is_live = due_ms is None or due_ms > stamp_ms
                 if type(value) not in STRING_TYPES:
                     self._add_piece(database, key, cast("Collection", value), due_ms is not None, is_live)

@@ -311,14 +311,14 @@ class Reading:
 
     def _live(self, db: Database, slot: int, keys: list[bytes]) -> list[Found]:
         """Return the given keys that exist and have not expired, with their values and expiry times."""
-        values, deadlines = db.values[slot], db.expires[slot]
-        if not deadlines:
+        values, expiries = db.values[slot], db.expires[slot]
+        if not expiries:
             return [(key, values[key], 0) for key in keys if key in values]
         stamp_ms = self._stamp_ms
         return [
             (key, values[key], due_ms)
             for key in keys
-            if key in values and ((due_ms := deadlines.get(key, 0)) == 0 or due_ms > stamp_ms)
+            if key in values and ((due_ms := expiries.get(key, 0)) == 0 or due_ms > stamp_ms)
         ]
 
     def _take(self, db_index: int, found: list[Found]) -> None:

@@ -58,10 +58,10 @@ class NoIndex(ExpiryIndex):
 
     __slots__ = ()
 
-    def add(self, key: bytes, deadline_ms: int) -> None:
+    def add(self, key: bytes, expiry_ms: int) -> None:
         """Do nothing."""
 
-    def discard(self, key: bytes, deadline_ms: int) -> None:
+    def discard(self, key: bytes, expiry_ms: int) -> None:
         """Do nothing."""
 
 
@@ -102,8 +102,8 @@ class ForkedDatabase(Database):
         self._own.add(slot)
         if (values := self.values[slot]) is not EMPTY_SLOT:
             self.values[slot] = dict(values)
-        if (deadlines := self.expires[slot]) is not None:
-            self.expires[slot] = dict(deadlines)
+        if (expiries := self.expires[slot]) is not None:
+            self.expires[slot] = dict(expiries)
         # The index of a large slot stays with the database; SCAN sorts the slot instead.
         self.large_slots.pop(slot, None)
 

@@ -61,7 +61,7 @@ class KeyDigests:
         self._described: dict[tuple[int, bytes], KeyDigest] = {}
         self._last: tuple[int, bytes] | None = None
         """The key that came last: the pieces of a large collection come one after the other."""
-        self._deadline_ms = self._length = 0
+        self._expiry_ms = self._length = 0
         """The expiry time of that key, and the number of its elements so far."""
 
     @property
@@ -71,17 +71,17 @@ class KeyDigests:
 
     def add(self, chunk: bytes) -> None:
         """Hash the keys in the next chunk of the walk."""
-        for database, _slot, plain, deadlines, others in parts_and_records_of(chunk)[0]:
+        for database, _slot, plain, expiries, others in parts_and_records_of(chunk)[0]:
             frozen = {key: (VALUE_TYPES_BY_CODE[code].type_name, content) for key, code, content in others or ()}
-            for (key, value), due_ms in zip(plain.items(), deadlines or [None] * len(plain), strict=True):
+            for (key, value), due_ms in zip(plain.items(), expiries or [None] * len(plain), strict=True):
                 if self._last != (database, key):
-                    self._last, self._deadline_ms, self._length = (database, key), due_ms or 0, 0
-                is_live = not 0 < self._deadline_ms <= self._stamp_ms
+                    self._last, self._expiry_ms, self._length = (database, key), due_ms or 0, 0
+                is_live = not 0 < self._expiry_ms <= self._stamp_ms
                 if is_live and (not self._buckets or crc32(key) % BUCKETS in self._buckets):
                     self._add(database, key, *frozen.get(key, (b"string", value)))
 
     def _add(self, database: int, key: bytes, type_name: bytes, content: Any) -> None:
-        about, beginning = _number(database, key, type_name, self._deadline_ms), b""
+        about, beginning = _number(database, key, type_name, self._expiry_ms), b""
         if type_name == b"string":
             text = b"%d" % content if type(content) is int else content
             digest, self._length, beginning = _number(about, text), len(text), text[:VALUE_BYTES_SHOWN]
@@ -96,5 +96,5 @@ class KeyDigests:
             before = self._described.get((database, key))
             digest = (digest + (before.digest if before is not None else 0)) & MASK
             self._described[database, key] = KeyDigest(
-                database, key[:KEY_BYTES_SHOWN], key_crc, type_name, self._length, beginning, self._deadline_ms, digest
+                database, key[:KEY_BYTES_SHOWN], key_crc, type_name, self._length, beginning, self._expiry_ms, digest
             )

@@ -82,7 +82,7 @@ class Machine:
         """Index of the last applied entry."""
         self.term = 0
         """Term of the last applied entry."""
-        self.level_told = OLDEST_LEVEL
+        self.reported_level = OLDEST_LEVEL
         """The feature level that other members have reported; this node may not have applied that entry yet."""
         self.changes = 0
         """Entries with writes applied so far; the caller of ``begin_entry`` counts them."""
@@ -101,7 +101,7 @@ class Machine:
     @property
     def level(self) -> int:
         """The cluster's feature level (replication/feature_level). Commands of a higher level are refused."""
-        return max(self.tables.level, self.level_told)
+        return max(self.tables.level, self.reported_level)
 
     @property
     def key_changes(self) -> int:

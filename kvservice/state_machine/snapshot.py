@@ -5,7 +5,7 @@ copy (state_machine/snapshot_slot). So the snapshot shows the state at the start
 slot of 60 keys takes a few microseconds longer.
 
 Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, deadlines,
-others]: ``deadlines`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
+others]: ``expiries`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
 frozen value] for each nil. A large collection comes in pieces, each alone in a part: if the part before had the
 same key, the items are appended to that collection.
 Chunks with answers (the replies stored for request ids, oldest first) follow those with parts.
@@ -82,11 +82,11 @@ def parts_of(chunk: bytes) -> Iterator[tuple[int, dict[bytes, Value], Sequence[i
     the previous part, in this chunk or the one before, continues that collection. Only the first piece has the expiry
     time; the others have None.
     """
-    for index, _slot, plain, deadlines, others in _decoder.decode(chunk)[0]:
+    for index, _slot, plain, expiries, others in _decoder.decode(chunk)[0]:
         for key, code, frozen in others or ():
             plain[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
         values: dict[bytes, Value] = plain  # type: ignore[assignment]  # no nil is left
-        yield index, values, deadlines if deadlines is not None else [None] * len(values)
+        yield index, values, expiries if expiries is not None else [None] * len(values)
 
 
 def parts_and_records_of(chunk: bytes) -> tuple[list[Part], list[tuple[int, Record]]]:
@@ -222,8 +222,8 @@ class SnapshotWalk:
             values, others, continues, elements = part
             self._free_lazily[kept.db](kept.done)
             kept.done.clear()
-        deadlines = list(map(kept.deadlines.get, values)) if kept.deadlines and not continues else None
-        _encoder.encode_into((kept.db, kept.slot, values, deadlines, others or None), chunk, -1)
+        expiries = list(map(kept.expiries.get, values)) if kept.expiries and not continues else None
+        _encoder.encode_into((kept.db, kept.slot, values, expiries, others or None), chunk, -1)
         if not continues:
             self._key_counts[kept.db] += len(values)
         return elements
@@ -285,12 +285,12 @@ class SnapshotLoader:
         return self.is_finished
 
     def _load_parts(self, parts: list[Part]) -> None:
-        for index, slot, values, deadlines, others in parts:
+        for index, slot, values, expiries, others in parts:
             if index >= len(self._databases):
                 raise TooFewDatabases(index, len(self._databases))
             if not (index >= 0 and 0 <= slot < SLOTS):
                 raise SnapshotDataDamaged(f"no place for database {index}, slot {slot}")
-            _load_part(self._databases[index], slot, values, deadlines, others)
+            _load_part(self._databases[index], slot, values, expiries, others)
             if others and self._overflow is not None and self._overflow.is_reached:
                 self._overflow.shrink(self._databases[index], [key for key, _code, _frozen in others])
 
@@ -312,7 +312,7 @@ class SnapshotLoader:
 
 
 def _load_part(
-    db: Database, slot: int, plain: Plain, deadlines: list[int | None] | None, others: list[Other] | None
+    db: Database, slot: int, plain: Plain, expiries: list[int | None] | None, others: list[Other] | None
 ) -> None:
     for key, code, frozen in others or ():
         if code not in VALUE_TYPES_BY_CODE:
@@ -324,4 +324,4 @@ def _load_part(
             plain[key] = VALUE_TYPES_BY_CODE[code].thawed(frozen)
         except (ArithmeticError, TypeError, ValueError) as error:
             raise SnapshotDataDamaged(f"no value of the kind {code}: {error}") from error
-    db.load_slot(slot, plain, deadlines)  # type: ignore[arg-type]  # every None is replaced by now
+    db.load_slot(slot, plain, expiries)  # type: ignore[arg-type]  # every None is replaced by now

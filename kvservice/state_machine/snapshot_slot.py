@@ -47,12 +47,12 @@ class Part(NamedTuple):
 class SnapshotSlot:
     """The copied content of one slot of one database."""
 
-    __slots__ = ("_copies", "_is_plain", "_items", "_open", "db", "deadlines", "done", "slot", "values")
+    __slots__ = ("_copies", "_is_plain", "_items", "_open", "db", "done", "expiries", "slot", "values")
 
-    def __init__(self, db: int, slot: int, values: dict[bytes, Value], deadlines: dict[bytes, int] | None) -> None:
+    def __init__(self, db: int, slot: int, values: dict[bytes, Value], expiries: dict[bytes, int] | None) -> None:
         self.db = db
         self.slot = slot
-        self.deadlines = dict(deadlines) if deadlines else None
+        self.expiries = dict(expiries) if expiries else None
         self.values: dict[bytes, Any] = dict(values)
         self._copies: dict[bytes, Value] = {}
         """Copies of the mutable values."""

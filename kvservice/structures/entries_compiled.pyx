@@ -205,7 +205,7 @@ def answered(list entries):
     return [answer_of(number, body) for number, body in entries]
 
 
-cdef list answered_behind(object entries, object known, Py_ssize_t count, list ids):
+cdef list replies_after(object entries, object known, Py_ssize_t count, list ids):
     """Return up to ``count`` entries after an id as replies, and append their ids to ``ids`` unless it is None."""
     cdef list blocks = entries._blocks, answer = [], numbers, bodies
     cdef Py_ssize_t at = max(0, <Py_ssize_t>bisect_right(entries._firsts, known) - 1), start, place
@@ -222,4 +222,4 @@ cdef list answered_behind(object entries, object known, Py_ssize_t count, list i
 
 def answered_after(entries, known, Py_ssize_t count):
     """Return up to ``count`` entries after an id as replies."""
-    return answered_behind(entries, known, count, None)
+    return replies_after(entries, known, count, None)

@@ -56,7 +56,7 @@ def become_leader(raft: RaftState) -> None:
     raft.reads = ReadRounds()
     raft.lost_peers = {}
     raft.progress = {}
-    add_progress(raft, is_heard=False)
+    add_progress(raft, is_active=False)
     # The unapplied entries may include an earlier leader's membership change, so allow no new one before them.
     raft.pending_configuration_index = log.last_index
     raft.term_start_index = log.last_index + 1
@@ -70,8 +70,8 @@ def append(raft: RaftState, kind: EntryKind, payload: bytes) -> int:
     return entry.index
 
 
-def add_progress(raft: RaftState, *, is_heard: bool) -> None:
-    """Track the progress of exactly the configured peers. ``is_heard``: count new peers as recently active."""
+def add_progress(raft: RaftState, *, is_active: bool) -> None:
+    """Track the progress of exactly the configured peers. ``is_active``: count new peers as recently active."""
     settings = raft.settings
     configuration = raft.configuration
     progress: dict[str, Progress] = {}
@@ -79,7 +79,7 @@ def add_progress(raft: RaftState, *, is_heard: bool) -> None:
         known = raft.progress.get(peer)
         if known is None:
             known = Progress(raft.log.last_index + 1, settings.inflight_messages_max, settings.inflight_bytes_max)
-            known.recent_active = is_heard
+            known.recent_active = is_active
         known.is_learner = configuration.is_learner(peer)
         progress[peer] = known
     raft.progress = progress
@@ -313,7 +313,7 @@ def configuration_applied(raft: RaftState) -> None:
     for peer, progress in raft.progress.items():
         if peer not in raft.peers:
             send_heartbeat(raft, peer, progress)
-    add_progress(raft, is_heard=True)
+    add_progress(raft, is_active=True)
     if raft.configuration.is_voter(raft.name):
         # The new quorum may be smaller, and satisfied already.
         maybe_commit(raft)

@@ -125,7 +125,7 @@ class Progress:
         return f"{self.state.value} match={self.match} next={self.next}{inflight}{flags}"
 
     @property
-    def is_heard(self) -> bool:
+    def is_active(self) -> bool:
         """Whether the peer has responded in this or the previous election timeout."""
         return self.recent_active or self.was_active
 

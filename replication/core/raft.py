@@ -183,7 +183,7 @@ class Raft(RaftState):
             return False
         if isinstance(message, RequestVote):
             # Ignore candidates while the leader is alive, so that a removed or partitioned node cannot depose it.
-            if not message.leadership_transfer and self._hears_leader():
+            if not message.leadership_transfer and self._has_recent_leader():
                 return False
             # A pre-vote, and a reply that grants one, name a term that has not begun, so they do not change ours.
             if message.pre_vote:
@@ -193,7 +193,7 @@ class Raft(RaftState):
         follower.become_follower(self, message.term, sender if isinstance(message, LEADERS_MESSAGES) else None)
         return True
 
-    def _hears_leader(self) -> bool:
+    def _has_recent_leader(self) -> bool:
         """Return whether the leader was heard within the minimum election timeout. No votes are granted then."""
         settings = self.settings
         return settings.check_quorum and self.leader is not None and self.election_elapsed < settings.election_ticks_min

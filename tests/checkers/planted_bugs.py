@@ -50,8 +50,8 @@ def reads_join_proposed_entries() -> None:
     """A read behind a write is answered with that write's entry, although it arrived after the entry was proposed."""
     from kvservice.dispatch.router import Router
 
-    assert hasattr(Router, "_batch_behind_writes")
-    Router._batch_behind_writes = lambda router: router._last
+    assert hasattr(Router, "_batch_after_writes")
+    Router._batch_after_writes = lambda router: router._last
 
 
 def watch_sees_no_changes() -> None:
@@ -62,9 +62,10 @@ def watch_sees_no_changes() -> None:
 
 def snapshots_lose_deadlines() -> None:
     """All nodes are equal until they are restarted."""
-    from kvservice.state_machine import snapshot as image
+    from kvservice.state_machine import snapshot
 
-    image._load_deadlines = lambda _database, _slot, _deadlines: None
+    load_part = snapshot._load_part
+    snapshot._load_part = lambda db, slot, values, _expiries, others: load_part(db, slot, values, None, others)
 
 
 def coordination_goes_wrong() -> None:

@@ -138,7 +138,7 @@ class Bench:
         self.timers: list[tuple[float, Callable[[], object]]] = []
         self.config = Config(**settings)
         self.machine = Machine(TABLE, self.config.databases, random.Random)
-        self.machine.level_told = NEWEST_LEVEL
+        self.machine.reported_level = NEWEST_LEVEL
         self.stats = Stats(self.config)
         self.replica = Replica(
             self.config, TABLE, self.machine, self.stats, self.soon.append, self._call_later, lambda: self.now_s

@@ -110,7 +110,7 @@ def counts_a_removed_leader() -> Planted:
         _maybe_commit(raft, _match(raft), voters, raft.term_start_index)
 
     def configuration_applied(raft: Raft) -> None:
-        leader.add_progress(raft, is_heard=True)
+        leader.add_progress(raft, is_active=True)
         maybe_commit(raft)
 
     with (

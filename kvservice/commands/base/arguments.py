@@ -63,10 +63,10 @@ def check_length(size: int, added: int, bytes_max: int | None = None) -> None:
 def expiry_of_option(word: bytes, text: bytes, now_ms: int, command: str) -> int:
     """Return the expiry time in ms that an option such as ``EX 10`` means at ``now_ms``. Raise RequestError."""
     amount_ms = integer(text) * UNIT_MS[word]
-    deadline_ms = amount_ms + now_ms if word in RELATIVE else amount_ms
-    if amount_ms <= 0 or deadline_ms > INT64_MAX:
+    expiry_ms = amount_ms + now_ms if word in RELATIVE else amount_ms
+    if amount_ms <= 0 or expiry_ms > INT64_MAX:
         raise RequestError(f"invalid expire time in '{command}' command")
-    return deadline_ms
+    return expiry_ms
 
 
 class StringOptions:
@@ -80,7 +80,7 @@ class StringOptions:
         """One of ``UNIT_MS``, or empty."""
         self.expire_text = b""
 
-    def deadline(self, now_ms: int, command: str) -> int | None:
+    def expiry_time(self, now_ms: int, command: str) -> int | None:
         """Return the requested expiry time in ms, or None if there is none. Raise RequestError."""
         if not self.expire_word:
             return None

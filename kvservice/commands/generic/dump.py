@@ -211,18 +211,18 @@ def restore(ctx: Context, args: Args) -> Reply:
     if not options.replaces and db.get(key) is not None:
         raise BusyKey
     ttl_ms = integer(args[2])
-    deadline_ms = ttl_ms if options.absolute or not ttl_ms else ttl_ms + now_ms
-    if ttl_ms < 0 or deadline_ms > INT64_MAX:
+    expiry_ms = ttl_ms if options.absolute or not ttl_ms else ttl_ms + now_ms
+    if ttl_ms < 0 or expiry_ms > INT64_MAX:
         raise RequestError("Invalid TTL value, must be >= 0")
     if level_of(args) > ctx.tables.level:
         # The entry was written by a release without collections, which gave this error. Replay must give it too.
         body_of_payload(args[3])
         raise RequestError(BAD_FORMAT)
     value = restored(args[3], ctx.thresholds)
-    if deadline_ms and deadline_ms <= now_ms:
+    if expiry_ms and expiry_ms <= now_ms:
         dropped(ctx, key)
         return OK
-    db.replace(key, value, deadline_ms or None)
+    db.replace(key, value, expiry_ms or None)
     _restore_lru_and_lfu(ctx, key, options)
     if ctx.on_event is not None:
         ctx.on_event(GENERIC, b"restore", key)

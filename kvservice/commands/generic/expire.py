@@ -32,23 +32,23 @@ def expirer(name: str, unit_ms: int, relative: bool) -> Handler:
 
     def expire(ctx: Context, args: Args) -> Reply:
         conditions = _conditions(args) if len(args) > 3 else frozenset()
-        deadline_ms = integer(args[2]) * unit_ms
+        expiry_ms = integer(args[2]) * unit_ms
         now_ms = ctx.clock.now_ms
-        if not INT64_MIN <= deadline_ms <= INT64_MAX or (relative and deadline_ms > INT64_MAX - now_ms):
+        if not INT64_MIN <= expiry_ms <= INT64_MAX or (relative and expiry_ms > INT64_MAX - now_ms):
             raise RequestError(f"invalid expire time in '{name}' command")
         if relative:
-            deadline_ms += now_ms
+            expiry_ms += now_ms
         key = args[1]
         if ctx.db.get(key) is None:
             return 0
-        if conditions and not _allowed(conditions, ctx.db.expiry_of(key), deadline_ms):
+        if conditions and not _allowed(conditions, ctx.db.expiry_of(key), expiry_ms):
             return 0
-        if deadline_ms <= now_ms:
+        if expiry_ms <= now_ms:
             ctx.db.delete(key)
         else:
-            ctx.db.set_expiry(key, deadline_ms)
+            ctx.db.set_expiry(key, expiry_ms)
         if ctx.on_event is not None:
-            ctx.on_event(GENERIC, b"expire" if deadline_ms > now_ms else b"del", key)
+            ctx.on_event(GENERIC, b"expire" if expiry_ms > now_ms else b"del", key)
         return 1
 
     return expire
@@ -68,15 +68,15 @@ def _conditions(args: Args) -> frozenset[bytes]:
     return frozenset(conditions)
 
 
-def _allowed(conditions: frozenset[bytes], current_ms: int | None, deadline_ms: int) -> bool:
+def _allowed(conditions: frozenset[bytes], current_ms: int | None, expiry_ms: int) -> bool:
     """Return whether the conditions allow the new expiry time. A key without one has an infinite TTL."""
     if b"NX" in conditions and current_ms is not None:
         return False
     if b"XX" in conditions and current_ms is None:
         return False
-    if b"GT" in conditions and (current_ms is None or deadline_ms <= current_ms):
+    if b"GT" in conditions and (current_ms is None or expiry_ms <= current_ms):
         return False
-    return not (b"LT" in conditions and current_ms is not None and deadline_ms >= current_ms)
+    return not (b"LT" in conditions and current_ms is not None and expiry_ms >= current_ms)
 
 
 command.add(
@@ -116,10 +116,10 @@ def expiry_reader(unit: Callable[[int], int], relative: bool) -> Handler:
             ctx.missed(args[1])
             return MISSING
         ctx.hits += 1
-        deadline_ms = ctx.db.expiry_of(args[1])
-        if deadline_ms is None:
+        expiry_ms = ctx.db.expiry_of(args[1])
+        if expiry_ms is None:
             return PERSISTENT
-        return unit(deadline_ms - ctx.clock.now_ms if relative else deadline_ms)
+        return unit(expiry_ms - ctx.clock.now_ms if relative else expiry_ms)
 
     return read_expiry
 

@@ -235,12 +235,12 @@ def _existing(ctx: Context, key: bytes) -> Value:
 
 
 def _move(source: Database, key: bytes, target: Database, new_key: bytes, value: Value) -> None:
-    deadline_ms = source.expiry_of(key)
+    expiry_ms = source.expiry_of(key)
     source.signal_modified(key)
     source.remove(slot_of(key), key)
     if source.blocked_clients is not None:
         source.blocked_clients.lost(source.index, key)
-    target.replace(new_key, value, deadline_ms)
+    target.replace(new_key, value, expiry_ms)
 
 
 def database_number(ctx: Context, text: bytes, message: str = "") -> int:

@@ -20,7 +20,7 @@ class ManyKeys:
 
     def __init__(self, ctx: Context, args: Args) -> None:
         self._ctx, self._args = ctx, args
-        self._values, self._deadlines = list(ctx.db.values), list(ctx.db.expires)
+        self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
         self._now_ms = ctx.clock.now_ms
         self._kept: set[int] = set()
         """The slots that were copied because they changed after the read began."""
@@ -33,8 +33,8 @@ class ManyKeys:
         if slot in self._kept:
             return
         self._kept.add(slot)
-        deadlines = self._deadlines[slot]
-        self._deadlines[slot] = deadlines and dict(deadlines)
+        expiries = self._expires[slot]
+        self._expires[slot] = expiries and dict(expiries)
         self._values[slot] = {
             key: bytes(value) if type(value) is bytearray else value for key, value in self._values[slot].items()
         }
@@ -43,12 +43,12 @@ class ManyKeys:
         """Look up the next keys."""
         self.used = keys = self._args[self._next : self._next + budget_keys]
         self._next += len(keys)
-        values, expires, now_ms = self._values, self._deadlines, self._now_ms
+        values, expires, now_ms = self._values, self._expires, self._now_ms
         found: list[Value | None] = []
         for key in keys:
             slot = slot_of(key)
-            deadlines = expires[slot]
-            is_due = deadlines is not None and deadlines.get(key, now_ms + 1) <= now_ms
+            expiries = expires[slot]
+            is_due = expiries is not None and expiries.get(key, now_ms + 1) <= now_ms
             found.append(None if is_due else values[slot].get(key))
         missing = [key for key, value in zip(keys, found, strict=True) if value is None]
         for key in missing:

@@ -168,7 +168,7 @@ class Listing:
     """KEYS in steps. The reply has the keys that existed at the start."""
 
     def __init__(self, ctx: Context, pattern: bytes) -> None:
-        self._values, self._deadlines = list(ctx.db.values), list(ctx.db.expires)
+        self._values, self._expires = list(ctx.db.values), list(ctx.db.expires)
         self._now_ms = ctx.clock.now_ms
         self._matches = None if pattern == b"*" else matcher(pattern)
         self._slot = 0
@@ -199,10 +199,10 @@ class Listing:
         return list(self._found)
 
     def _matching(self, slot: int) -> list[bytes]:
-        found, deadlines, now_ms = list(self._values[slot]), self._deadlines[slot], self._now_ms
+        found, expiries, now_ms = list(self._values[slot]), self._expires[slot], self._now_ms
         if self._matches is not None:
             found = list(filter(self._matches, found))
-        return [key for key in found if deadlines.get(key, now_ms + 1) > now_ms] if deadlines else found
+        return [key for key in found if expiries.get(key, now_ms + 1) > now_ms] if expiries else found
 
 
 class LongScan:

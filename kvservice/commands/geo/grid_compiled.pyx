@@ -1,9 +1,10 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Which members lie in a circle or a box: a search may have to look at very many.
+"""Compiled test of which members lie in a circle or a box, since a search may have to check very many.
 
-The Python twins are ``found_in`` and ``place_of`` in grid, and ``Shape.distance_m`` with the quick functions in shapes.
+The Python fallbacks are ``found_in`` and ``place_of`` in grid, and ``Shape.distance_m`` with the quick functions in
+shapes.
 
-Guarantees: the same answers as the twins, which use the same C library.
+Guarantees: the same answers as the fallbacks, which use the same C library.
 """
 
 from libc.math cimport asin, cos, fabs, sin, sqrt
@@ -49,7 +50,7 @@ cdef double _distance(double longitude, double latitude, double other_longitude,
 
 
 def found_in(shape, list members) -> list:
-    """Return those of some members that lie in a shape; their scores are those of places."""
+    """Return the members that lie in a shape. Their scores are geohashes."""
     cdef bint is_box = shape.is_box
     cdef double middle_longitude = shape.longitude, middle_latitude = shape.latitude
     cdef double half_width_m = shape.half_width_m, half_height_m = shape.half_height_m, reach_m = shape.reach_m

@@ -49,12 +49,12 @@ def unit_in(word: bytes) -> float:
     return unit_m
 
 
-def told_place(place: tuple[float, float]) -> Reply:
+def position_reply(place: tuple[float, float]) -> Reply:
     """Return a longitude and a latitude as a reply."""
     return [Coordinate(place[0]), Coordinate(place[1])]
 
 
-def told_distance(distance: float) -> bytes:
+def distance_reply(distance: float) -> bytes:
     """Return a distance as a reply: a string with four decimals, also in RESP3."""
     return b"%d.%04d" % divmod(round(distance * 10_000), 10_000)
 
@@ -88,7 +88,7 @@ def geopos(ctx: Context, args: Args) -> Reply:
 
 
 def _places_of(members: SortedSet, names: Args) -> list[Reply]:
-    return [NULL_ARRAY if score is None else told_place(place_of(score)) for score in scores_of(members, names)]
+    return [NULL_ARRAY if score is None else position_reply(place_of(score)) for score in scores_of(members, names)]
 
 
 @command(
@@ -113,4 +113,4 @@ def geodist(ctx: Context, args: Args) -> Reply:
     one, other = scores_of(read(ctx, args[1], SortedSet) or SortedSet(), args[2:4])
     if one is None or other is None:
         return None
-    return told_distance(distance_m(*place_of(one), *place_of(other), QUICK) / unit_m)
+    return distance_reply(distance_m(*place_of(one), *place_of(other), QUICK) / unit_m)

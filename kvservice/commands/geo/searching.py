@@ -20,7 +20,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM, free, is_long_part, later, part_of
 from kvservice.commands.base.sliced_sort import Merger
 from kvservice.commands.geo.grid import Found, found_in, place_of, ranges_around
-from kvservice.commands.geo.places import place_in, told_distance, told_place, unit_in
+from kvservice.commands.geo.places import distance_reply, place_in, position_reply, unit_in
 from kvservice.commands.geo.shapes import EXACT, QUICK, Shape, box, circle
 from kvservice.commands.sorted_sets.encodings import gathered, store
 from kvservice.commands.sorted_sets.scores import score_of as number_of
@@ -214,7 +214,7 @@ def _found_later(members: SortedSet, near: Iterable[range], query: _Query) -> Re
 
     def pieces_of(copy: SortedSet) -> Pieces:
         for piece in _found_in_pieces(_inside(copy, query.shape(), near, is_exact=False), query, merger):
-            yield [_told(each, query) for each in piece]
+            yield [_match_reply(each, query) for each in piece]
 
     reply = later(list, members, pieces_of)
     reply.copies.append(merger)
@@ -247,7 +247,7 @@ def _answer(ctx: Context, members: SortedSet | None, query: _Query) -> Reply:
 def _settled(ctx: Context, parts: Iterable[Sequence[Found]], query: _Query) -> Reply:
     """Return the result as a reply, or store it."""
     if query.store_key is None:
-        return [_told(each, query) for found in parts for each in found]
+        return [_match_reply(each, query) for found in parts for each in found]
     scored = (
         [
             (member, distance_m / query.unit_m if query.stores_distances else score)
@@ -259,19 +259,19 @@ def _settled(ctx: Context, parts: Iterable[Sequence[Found]], query: _Query) -> R
     return store(ctx, query.store_key, gathered(scored), event)
 
 
-def _told(found: Found, query: _Query) -> Reply:
+def _match_reply(found: Found, query: _Query) -> Reply:
     """Return the reply for one member, with the details that the WITH… options ask for."""
     distance_m, member, score, place = found
     if not query.words - {b"ANY"}:
         return member
-    told: list[Reply] = [member]
+    reply: list[Reply] = [member]
     if b"WITHDIST" in query.words:
-        told.append(told_distance(distance_m / query.unit_m))
+        reply.append(distance_reply(distance_m / query.unit_m))
     if b"WITHHASH" in query.words:
-        told.append(int(score))
+        reply.append(int(score))
     if b"WITHCOORD" in query.words:
-        told.append(told_place(place))
-    return told
+        reply.append(position_reply(place))
+    return reply
 
 
 @command(

@@ -1,9 +1,9 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
 """Registers of HyperLogLogs: hashing elements, raising registers, and counting them.
 
-The Python twin is in registers, which has the layout and says what the functions do.
+The Python fallback is in registers, which has the layout and says what the functions do.
 
-Guarantees: the same strings and numbers as the twin.
+Guarantees: the same strings and numbers as the fallback.
 """
 
 from cpython.bytearray cimport PyByteArray_AS_STRING, PyByteArray_Resize
@@ -14,9 +14,9 @@ from libc.string cimport memcpy, memmove, memset
 
 cdef extern from *:
     """
-    #define redan_zeros_behind(word) __builtin_ctzll(word)
+    #define redan_trailing_zeros(word) __builtin_ctzll(word)
     """
-    int redan_zeros_behind(uint64_t word) noexcept nogil
+    int redan_trailing_zeros(uint64_t word) noexcept nogil
 
 cdef enum:
     REGISTERS = 1 << 14
@@ -51,7 +51,7 @@ cdef int _register_of(const uint8_t* text, size_t size, int* value) noexcept nog
         hashed = (hashed ^ word) * FACTOR
     hashed = (hashed ^ (hashed >> 47)) * FACTOR
     hashed ^= hashed >> 47
-    value[0] = redan_zeros_behind(hashed >> 14 | <uint64_t>1 << 50) + 1
+    value[0] = redan_trailing_zeros(hashed >> 14 | <uint64_t>1 << 50) + 1
     return hashed & (REGISTERS - 1)
 
 
@@ -63,7 +63,7 @@ cdef inline bint _is_value(uint8_t byte) noexcept nogil:
 
 
 cdef inline bint _is_long(uint8_t byte) noexcept nogil:
-    """Tell whether a run of zeros has two bytes."""
+    """Return whether a run of zeros has two bytes."""
     return byte >> 6 == 1
 
 
@@ -149,7 +149,7 @@ cdef int _raise_in_runs(uint8_t* text, Py_ssize_t* size, int register, int value
 
 
 cdef inline bint _raise_in_bits(uint8_t* text, int register, int value) noexcept nogil:
-    """Raise a register of a dense string; tell whether it was lower."""
+    """Raise a register of a dense string; return whether it was lower."""
     cdef uint8_t* at = text + HEAD_BYTES + register * 6 // 8
     cdef int shift = register * 6 & 7
     cdef bint is_split = shift > 2

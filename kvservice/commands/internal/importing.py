@@ -62,14 +62,14 @@ _compiled: Final[Any] = load("kvservice.rdb.compiled")
 command = CommandGroup()
 
 
-def held(deadline_ms: int) -> int:
+def held(expiry_ms: int) -> int:
     """Return the expiry time that a key has while commands are replayed."""
-    return HOLD_MS + max(0, deadline_ms) if deadline_ms < HELD_SPAN_MS else deadline_ms
+    return HOLD_MS + max(0, expiry_ms) if expiry_ms < HELD_SPAN_MS else expiry_ms
 
 
-def released(deadline_ms: int) -> int:
+def released(expiry_ms: int) -> int:
     """Return the real expiry time for one that may be held."""
-    return deadline_ms - HOLD_MS if 0 <= deadline_ms - HOLD_MS < HELD_SPAN_MS else deadline_ms
+    return expiry_ms - HOLD_MS if 0 <= expiry_ms - HOLD_MS < HELD_SPAN_MS else expiry_ms
 
 
 class _Import:
@@ -88,9 +88,9 @@ class _Import:
     def refuse(self, key: bytes, reason: str) -> None:
         self._refusals.append([key, reason.encode()])
 
-    def is_live(self, deadline_ms: int | None) -> bool:
+    def is_live(self, expiry_ms: int | None) -> bool:
         """Return whether a key is unexpired; an expired key is counted."""
-        if deadline_ms is None or self.flags & HOLD or deadline_ms > self._ctx.clock.now_ms:
+        if expiry_ms is None or self.flags & HOLD or expiry_ms > self._ctx.clock.now_ms:
             return True
         self._expired += 1
         return False
@@ -105,30 +105,30 @@ class _Import:
             return True
         return False
 
-    def add_string(self, deadline_ms: int | None, key: bytes, text: bytes) -> None:
-        if self.is_live(deadline_ms) and self.admits(key):
-            self._store(key, compact(text), deadline_ms)
+    def add_string(self, expiry_ms: int | None, key: bytes, text: bytes) -> None:
+        if self.is_live(expiry_ms) and self.admits(key):
+            self._store(key, compact(text), expiry_ms)
 
-    def add_other(self, deadline_ms: int | None, key: bytes, body: bytes) -> None:
+    def add_other(self, expiry_ms: int | None, key: bytes, body: bytes) -> None:
         """Store a collection, or refuse a string that exceeds the limits."""
-        if not (self.is_live(deadline_ms) and self.admits(key)):
+        if not (self.is_live(expiry_ms) and self.admits(key)):
             return
         if body[0] == STRING:
             size = string_bytes(body, 1)
             self.refuse(key, f"the string has {size} bytes, allowed are {self.value_bytes_max} (value-bytes-max)")
             return
         try:
-            self._store(key, collection_of(body, self._ctx.thresholds), deadline_ms)
+            self._store(key, collection_of(body, self._ctx.thresholds), expiry_ms)
         except BadPayload:
             self.refuse(key, DAMAGED)
 
-    def _store(self, key: bytes, value: Value, deadline_ms: int | None) -> None:
+    def _store(self, key: bytes, value: Value, expiry_ms: int | None) -> None:
         self._ctx.db.set(key, value)
-        self.complete(key, deadline_ms)
+        self.complete(key, expiry_ms)
 
-    def complete(self, key: bytes, deadline_ms: int | None) -> None:
-        if deadline_ms is not None:
-            self._ctx.db.set_expiry(key, held(deadline_ms) if self.flags & HOLD else deadline_ms)
+    def complete(self, key: bytes, expiry_ms: int | None) -> None:
+        if expiry_ms is not None:
+            self._ctx.db.set_expiry(key, held(expiry_ms) if self.flags & HOLD else expiry_ms)
         if self._ctx.on_event is not None:
             self._ctx.on_event(GENERIC, b"restore", key)
 
@@ -168,12 +168,12 @@ def import_piece(ctx: Context, args: Args) -> Reply:
     """Begin, continue or complete a large collection."""
     run = _Import(ctx, args)
     try:
-        (deadline_ms, kind, key), at = head_at(args[4], 0)
+        (expiry_ms, kind, key), at = head_at(args[4], 0)
         wanted = Stream if kind in STREAMS else CLASSES[READERS[kind].type_name]
     except (BadPayload, KeyError):
         raise RequestError(BAD_FORMAT) from None
     if run.flags & FIRST:
-        if not (run.is_live(deadline_ms) and run.admits(key)):
+        if not (run.is_live(expiry_ms) and run.admits(key)):
             return run.reply
         ctx.db.delete(key)
     elif type(ctx.db.get(key)) is not wanted:
@@ -185,10 +185,10 @@ def import_piece(ctx: Context, args: Args) -> Reply:
     closed(ctx, key, value, cost)
     if not is_valid:
         run.refuse(key, DAMAGED)
-    if not (is_valid and run.is_live(deadline_ms)):
+    if not (is_valid and run.is_live(expiry_ms)):
         dropped(ctx, key)
     elif run.flags & LAST:
-        run.complete(key, deadline_ms)
+        run.complete(key, expiry_ms)
     return run.reply
 
 

@@ -67,7 +67,7 @@ class RangeTooLong(RequestError):  # noqa: N818 - named as the rest of the tree
     default_text = f"the range has more than {DELETED_MAX:,} keys; set a limit, and ask until nothing is left"
 
 
-def behind_prefix(prefix: bytes) -> bytes | None:
+def prefix_end(prefix: bytes) -> bytes | None:
     """Return the smallest key that sorts after all keys with this prefix, or None if there is none."""
     head = prefix.rstrip(b"\xff")
     return head[:-1] + bytes([head[-1] + 1]) if head else None

@@ -277,8 +277,8 @@ def _check_joined(libraries: Libraries, coming: list[Library], replaces: bool) -
 )  # fmt: skip
 def stats(call: Any, args: Args) -> Reply | Pending:
     """Tells what runs, and how many functions there are."""
-    told: Reply | Pending = call.service.function_stats(call.session, args)
-    return told
+    reply: Reply | Pending = call.service.function_stats(call.session, args)
+    return reply
 
 
 command.add(

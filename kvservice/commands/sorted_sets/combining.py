@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, cast
 from kvservice.commands.base.arguments import SYNTAX_ERROR, at_least, integer
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, later_of_all, part_of, spans
-from kvservice.commands.sorted_sets.encodings import Scored, store, told, told_in_pieces
+from kvservice.commands.sorted_sets.encodings import Scored, members_reply, range_reply_pieces, store
 from kvservice.commands.sorted_sets.scores import score_of
 from kvservice.errors import RequestError, WrongType
 from kvservice.keyspace.pausing import paced
@@ -215,13 +215,13 @@ def _join_into(result: SortedSet, pieces: Iterator[list[Scored]], join: Join) ->
         yield []
 
 
-def _told_later(combination: Combination, values: list[Set | SortedSet], options: Options) -> LongReply:
+def _reply_later(combination: Combination, values: list[Set | SortedSet], options: Options) -> LongReply:
     """Return the result as a long reply. A temporary sorted set puts the members in order."""
     result = SortedSet()
 
     def pieces_of(copies: list[Set | SortedSet]) -> Pieces:
         yield from _join_into(result, _pieces(combination, copies, options), options.join)
-        yield from told_in_pieces(result, 0, len(result), from_highest=False, with_scores=options.with_scores)
+        yield from range_reply_pieces(result, 0, len(result), from_highest=False, with_scores=options.with_scores)
 
     reply = later_of_all(PairsReply if options.with_scores else list, values, pieces_of)
     reply.copies.append(result)
@@ -234,8 +234,8 @@ def _answering(combination: Combination, words: frozenset[bytes]) -> Handler:
     def run(ctx: Context, args: Args) -> Reply:
         values, options = _asked(ctx, args, 1, words)
         if _is_long(combination, values):
-            return _told_later(combination, values, options)
-        return told(_ordered(_pieces(combination, values, options), options.join), options.with_scores)
+            return _reply_later(combination, values, options)
+        return members_reply(_ordered(_pieces(combination, values, options), options.join), options.with_scores)
 
     return run
 

@@ -31,12 +31,12 @@ def _is_large(ctx: Context, members: int, longest: int) -> bool:
     return members > limits.zset_max_listpack_entries or longest > limits.zset_max_listpack_value
 
 
-def told(pairs: Sequence[Scored], with_scores: bool) -> list[Reply]:
+def members_reply(pairs: Sequence[Scored], with_scores: bool) -> list[Reply]:
     """Return members as a reply."""
     return PairsReply(chain.from_iterable(pairs)) if with_scores else [member for member, _score in pairs]
 
 
-def told_in_pieces(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Pieces:
+def range_reply_pieces(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Pieces:
     """Yield the reply for a range of ranks, in pieces."""
     step = -1 if from_highest else 1
     for span in spans(first, count, backwards=from_highest):
@@ -46,10 +46,10 @@ def told_in_pieces(members: SortedSet, first: int, count: int, from_highest: boo
             yield cast("list[Reply]", members.names(*span)[::step])
 
 
-def told_later(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Reply:
+def range_reply_later(members: SortedSet, first: int, count: int, from_highest: bool, with_scores: bool) -> Reply:
     """Return a reply for a long range of ranks that is built in slices."""
     kind = PairsReply if with_scores else list
-    return later(kind, members, lambda copy: told_in_pieces(copy, first, count, from_highest, with_scores))
+    return later(kind, members, lambda copy: range_reply_pieces(copy, first, count, from_highest, with_scores))
 
 
 def as_stored(members: SortedSet, scores: list[float]) -> list[float]:

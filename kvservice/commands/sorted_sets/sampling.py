@@ -16,7 +16,7 @@ from kvservice.commands.base.random_members import OUT_OF_RANGE, count_of, picke
 from kvservice.commands.base.random_members_sliced import are_many, picked_later
 from kvservice.commands.base.sliced_reads import LONG_FROM
 from kvservice.commands.generic.scan_members import scan_members
-from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, told, told_later
+from kvservice.commands.sorted_sets.encodings import LISTPACK, Scored, members_reply, range_reply_later
 from kvservice.errors import RequestError
 from kvservice.keyspace.values import INT64_MAX
 from kvservice.protocol.encoding import format_double
@@ -51,12 +51,14 @@ def zrandmember(ctx: Context, args: Args) -> Reply:
         return []
     if count >= len(members):
         if len(members) >= LONG_FROM:
-            return told_later(members, 0, len(members), from_highest=True, with_scores=with_scores)
-        return told(members.range(0, len(members))[::-1], with_scores)
+            return range_reply_later(members, 0, len(members), from_highest=True, with_scores=with_scores)
+        return members_reply(members.range(0, len(members))[::-1], with_scores)
     if are_many(members, count):
         kind = PairsReply if with_scores else list
-        return picked_later(kind, ctx.read_random_source, members, count, lambda pairs: list(told(pairs, with_scores)))
-    return told(picked(ctx.read_random_source, members, count), with_scores)
+        return picked_later(
+            kind, ctx.read_random_source, members, count, lambda pairs: list(members_reply(pairs, with_scores))
+        )
+    return members_reply(picked(ctx.read_random_source, members, count), with_scores)
 
 
 @command(

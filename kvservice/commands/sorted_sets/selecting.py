@@ -12,7 +12,7 @@ from kvservice.commands.base.arguments import integer
 from kvservice.commands.base.collections import closed, found, opened, read, signal_modified
 from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.base.sliced_reads import LONG_FROM, is_long_part, spans
-from kvservice.commands.sorted_sets.encodings import gathered, store, taken, told, told_later
+from kvservice.commands.sorted_sets.encodings import gathered, members_reply, range_reply_later, store, taken
 from kvservice.commands.sorted_sets.ranges import SpanOf, by_rank, by_score, by_text, ranks_between, selection_of
 from kvservice.keyspace.events import SORTED_SET
 from kvservice.protocol.reply import Reply
@@ -36,10 +36,10 @@ def _ranging(span_of: SpanOf | None = None, from_highest: bool | None = None) ->
             return []
         first, count = selection.ranks(members)
         if count >= LONG_FROM and is_long_part(count, len(members)):
-            return told_later(members, first, count, selection.from_highest, selection.with_scores)
+            return range_reply_later(members, first, count, selection.from_highest, selection.with_scores)
         if selection.with_scores:
             pairs = members.range(first, count)
-            return told(pairs[::-1] if selection.from_highest else pairs, with_scores=True)
+            return members_reply(pairs[::-1] if selection.from_highest else pairs, with_scores=True)
         names = members.names(first, count)
         return cast("Reply", names[::-1] if selection.from_highest else names)
 
@@ -68,7 +68,7 @@ def zrange(ctx: Context, args: Args) -> Reply:
     begin, end = ranks_between(len(members), start, stop)
     count = end - begin
     if count >= LONG_FROM and is_long_part(count, len(members)):
-        return told_later(members, begin, count, from_highest=False, with_scores=False)
+        return range_reply_later(members, begin, count, from_highest=False, with_scores=False)
     return cast("Reply", members.names(begin, count)) if count > 0 else []
 
 

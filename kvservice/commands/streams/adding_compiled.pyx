@@ -1,9 +1,9 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""XADD with ``*`` to a stream that is there, into a node with room: what nearly every XADD is.
+"""The fast path of XADD: the id is ``*``, the stream exists, and its last node has room.
 
-All else is left to the twin in entries.py, as is what collections_compiled calls unusual.
+Everything else goes to the Python fallback in entries.py, as do the cases that collections_compiled declines.
 
-Guarantees: the same replies, streams and accounts as the twin.
+Guarantees: the same replies, streams and accounting as the fallback.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
@@ -24,7 +24,7 @@ cdef uint64_t _sequence_max = <uint64_t>-1
 
 
 def take_fallback(xadd):
-    """Learn which function does all else."""
+    """Register the Python fallback."""
     global _xadd
     _xadd = xadd
 
@@ -57,7 +57,7 @@ def xadd(ctx, args):
     node = blocks[len(blocks) - 1]
     had, node_bytes = node.had, node.size
     entries_max, bytes_max = limits.stream_node_max_entries, limits.stream_node_max_bytes
-    # Of a node that has had more entries its own method knows how long it is.
+    # If the node has had more entries, its own method computes its length.
     if node.owner is not entries._owner or had >= min(entries_max, 128) or node_bytes + size >= bytes_max:
         return _xadd(ctx, args)
     entry.milliseconds, entry.sequence = ctx.clock.now_ms, 0

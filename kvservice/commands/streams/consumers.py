@@ -27,11 +27,11 @@ def bad_syntax(container: str, args: Args) -> RequestError:
     return RequestError(f"unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP.")
 
 
-def group_of(stream: Stream | None, key: bytes, name: bytes, behind: str = "") -> Group:
-    """Return a group of the stream at a key. If there is none, raise NoGroup with ``behind`` appended to its text."""
+def group_of(stream: Stream | None, key: bytes, name: bytes, suffix: str = "") -> Group:
+    """Return a group of the stream at a key. If there is none, raise NoGroup with ``suffix`` appended to its text."""
     group = None if stream is None else stream.groups.get(name)
     if group is None:
-        raise NoGroup(f"No such key '{quoted(key)}' or consumer group '{quoted(name)}'{behind}")
+        raise NoGroup(f"No such key '{quoted(key)}' or consumer group '{quoted(name)}'{suffix}")
     return group
 
 

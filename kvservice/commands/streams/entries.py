@@ -28,7 +28,7 @@ NOT_ABOVE: Final = "The ID specified in XADD is equal or smaller than the target
 NOT_ABOVE_ZERO: Final = "The ID specified in XADD must be greater than 0-0"
 EXHAUSTED: Final = "The stream has exhausted the last possible ID, unable to add more items"
 NO_KEY: Final = "no such key"
-USUAL: Final = Options((b"XADD", b"", b"*"), adds=True)
+DEFAULT_OPTIONS: Final = Options((b"XADD", b"", b"*"), adds=True)
 
 command = CommandGroup("stream")
 
@@ -43,7 +43,7 @@ command = CommandGroup("stream")
 def xadd(ctx: Context, args: Args) -> Reply:
     """Adds an entry to a stream."""
     key = args[1]
-    options = USUAL if args[2] == b"*" else Options(args, adds=True)
+    options = DEFAULT_OPTIONS if args[2] == b"*" else Options(args, adds=True)
     texts = args[options.id_at + 1 :]
     if not texts or len(texts) % 2:
         raise RequestError("wrong number of arguments for 'xadd' command")

@@ -74,7 +74,7 @@ def _stream_at(ctx: Context, key: bytes) -> Stream:
     return stream
 
 
-def _tell(ctx: Context, name: bytes, key: bytes) -> None:
+def _notify(ctx: Context, name: bytes, key: bytes) -> None:
     if ctx.on_event is not None:
         ctx.on_event(STREAM, name, key)
 
@@ -104,7 +104,7 @@ def create(ctx: Context, args: Args) -> Reply:
         closed(ctx, key, stream, cost)
     else:
         noted(ctx, stream, cost)
-    _tell(ctx, b"xgroup-create", key)
+    _notify(ctx, b"xgroup-create", key)
     return OK
 
 
@@ -136,7 +136,7 @@ def delete_consumer(ctx: Context, args: Args) -> Reply:
     cost = stream.cost
     unconfirmed = stream.remove_consumer(group, name)
     noted(ctx, stream, cost)
-    _tell(ctx, b"xgroup-delconsumer", key)
+    _notify(ctx, b"xgroup-delconsumer", key)
     return unconfirmed
 
 
@@ -149,7 +149,7 @@ def destroy(ctx: Context, args: Args) -> Reply:
     if not stream.remove_group(args[3]):
         return 0
     noted(ctx, stream, cost)
-    _tell(ctx, b"xgroup-destroy", key)
+    _notify(ctx, b"xgroup-destroy", key)
     if ctx.db.blocked_clients is not None:
         # Wake the clients that are blocked on this group, so that they get an error.
         ctx.db.blocked_clients.filled(ctx.db.index, key)
@@ -172,5 +172,5 @@ def set_id(ctx: Context, args: Args) -> Reply:
     group.last_id = places[args[4]] if args[4] in places else id_of(args[4])
     group.read = read
     noted(ctx, stream, stream.cost)
-    _tell(ctx, b"xgroup-setid", key)
+    _notify(ctx, b"xgroup-setid", key)
     return OK

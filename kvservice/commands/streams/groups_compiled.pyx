@@ -1,16 +1,16 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""What a consumer of a group does again and again: XREADGROUP of what is new in one stream, and XACK.
+"""The fast paths of a consumer's loop: XREADGROUP of the new entries of one stream, and XACK.
 
-All else is left to the twins in reading_groups.py and pending.py: other forms, new consumers, so many entries that there
-have to be pauses, and every error but for a wrong type.
+Everything else goes to the Python fallbacks in reading_groups.py and pending.py: other arguments, new consumers, reads
+long enough to need pauses, and every error except WRONGTYPE.
 
-Guarantees: the same replies, streams and accounts as the twins.
+Guarantees: the same replies, streams and accounting as the fallbacks.
 """
 
 from bisect import bisect_left, bisect_right
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_GET_SIZE
-from kvservice.structures.entries_compiled cimport Id, answered_behind, number_of
+from kvservice.structures.entries_compiled cimport Id, replies_after, number_of
 from libc.stdint cimport uint64_t
 from libc.string cimport memchr
 
@@ -23,7 +23,7 @@ from kvservice.structures.streams import DELIVERY_BYTES, Delivery
 from kvservice.commands.streams.progress import note_read
 
 cdef enum:
-    # So many digits are a number below 2^64, and so many a count or a time-out that needs no further look.
+    # 19 digits are always below 2^64. A count or timeout of 9 digits needs no range check.
     ID_DIGITS_MAX = 19
     OPTION_DIGITS_MAX = 9
 
@@ -32,23 +32,23 @@ cdef Py_ssize_t _delivery_bytes = DELIVERY_BYTES, _full = FULL, _all = ALL, _pie
 cdef tuple _NO_HINT = (0, 0)
 
 
-def take_xreadgroup(twin):
-    """Learn which function runs all other XREADGROUPs."""
+def take_xreadgroup(fallback):
+    """Register the Python fallback of XREADGROUP."""
     global _xreadgroup
-    _xreadgroup = twin
+    _xreadgroup = fallback
 
 
-def take_xack(twin):
-    """Learn which function runs all other XACKs."""
+def take_xack(fallback):
+    """Register the Python fallback of XACK."""
     global _xack
-    _xack = twin
+    _xack = fallback
 
 
 # -- words
 
 
 cdef bint _is_word(bytes text, const char *word, Py_ssize_t size) noexcept:
-    """Tell whether a text is a word of small letters, with or without capitals."""
+    """Return whether a text equals a lowercase word, ignoring case."""
     cdef const char *letters = PyBytes_AS_STRING(text)
     cdef Py_ssize_t at
     if PyBytes_GET_SIZE(text) != size:
@@ -60,7 +60,7 @@ cdef bint _is_word(bytes text, const char *word, Py_ssize_t size) noexcept:
 
 
 cdef bint _read_digits(const char *text, Py_ssize_t size, Py_ssize_t size_max, uint64_t *number) noexcept:
-    """Tell whether a text is a few digits without a needless zero in front, and which number they spell."""
+    """Parse a short decimal number without leading zeros; return whether the text is one."""
     cdef Py_ssize_t at
     if not 0 < size <= size_max or (size > 1 and text[0] == c"0"):
         return False
@@ -77,7 +77,7 @@ cdef bint _read_option(bytes text, uint64_t *number) noexcept:
 
 
 cdef object _id_in(bytes text):
-    """Return the id that a text spells with both parts and in the usual way, or None."""
+    """Parse an id in the canonical form ``ms-seq``; return None for any other text."""
     cdef const char *first = PyBytes_AS_STRING(text)
     cdef const char *end = first + PyBytes_GET_SIZE(text)
     cdef const char *dash = <const char *>memchr(first, c"-", end - first)
@@ -169,7 +169,7 @@ def xreadgroup(ctx, args):
     group = (<dict>stream.groups)[args[2]]
     consumer = (<dict>group.consumers)[name]
     consumer.seen_ms = now_ms = ctx.clock.now_ms
-    answer = answered_behind(stream.entries, group.last_id, min(<Py_ssize_t>count if count else _all, _piece + 1), ids)
+    answer = replies_after(stream.entries, group.last_id, min(<Py_ssize_t>count if count else _all, _piece + 1), ids)
     if len(ids) > _piece:
         return _xreadgroup(ctx, args)
     if not ids:

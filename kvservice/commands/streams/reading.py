@@ -122,7 +122,7 @@ def _block_ms_of(text: bytes) -> int:
     return milliseconds
 
 
-def keys_behind_streams(args: Args) -> Sequence[bytes]:
+def keys_after_streams(args: Args) -> Sequence[bytes]:
     """Return the keys of an XREAD or XREADGROUP; none if its arguments are invalid."""
     try:
         return Reading(args).keys
@@ -160,14 +160,14 @@ def _with_ids(ctx: Context, args: Args) -> Args:
 @command(
     "xread [COUNT=count:integer] [BLOCK=milliseconds:integer] STREAMS=streams(key:0+ id+)", "readonly blocking",
     keys="RO access", since="5.0.0", level=2, complexity="O(N) where N is the number of entries returned",
-    find_keys=keys_behind_streams,
-    blocking=Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, fixed=_with_ids),
+    find_keys=keys_after_streams,
+    blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, fixed=_with_ids),
     more_keys=(KeysAfter("STREAMS", 1, last=-1, limit=2),),
 )  # fmt: skip
 def xread(ctx: Context, args: Args) -> Reply:
     """Returns new entries of streams; may wait."""
     reading = reading_of(args)
-    behind: list[tuple[bytes, Stream, int]] = []
+    with_new: list[tuple[bytes, Stream, int]] = []
     for key, text in zip(reading.keys, args[reading.ids_at :], strict=True):
         stream = read(ctx, key, Stream)
         if text == b">":
@@ -175,9 +175,9 @@ def xread(ctx: Context, args: Args) -> Reply:
         if text != LAST:
             known = id_of(text)
             if stream is not None and (stream.entries.last or 0) > known:
-                behind.append((key, stream, known))
+                with_new.append((key, stream, known))
     reply = MapReply()
-    for key, stream, known in behind:
+    for key, stream, known in with_new:
         reply += (key, entries_after(ctx, stream, known, reading.count))
     return reply or NULL_ARRAY
 
@@ -188,13 +188,13 @@ def entries_after(ctx: Context, stream: Stream, known: int, count: int) -> list[
 
 
 def in_pieces(
-    read: Callable[[int, int], list[Reply]], behind: int, count: int, expect: Callable[[int], None] | None = None
+    read: Callable[[int, int], list[Reply]], after_id: int, count: int, expect: Callable[[int], None] | None = None
 ) -> list[Reply]:
-    """Return ``read(behind, count)``, the entries after an id, reading them in pieces with pauses between.
+    """Return ``read(after_id, count)``, the entries after an id, reading them in pieces with pauses between.
 
     Before each pause, ``expect`` is called with the number of entries so far.
     """
-    entries = read(behind, min(count, PIECE))
+    entries = read(after_id, min(count, PIECE))
     got = len(entries)
     while got == PIECE and len(entries) < count:
         if expect is not None:

@@ -18,7 +18,7 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.streams.consumers import group_of, noted, seen
 from kvservice.commands.streams.ids import answered, id_of, shown
 from kvservice.commands.streams.progress import note_read
-from kvservice.commands.streams.reading import Reading, block_ms_of, in_pieces, keys_behind_streams, reading_of, waits
+from kvservice.commands.streams.reading import Reading, block_ms_of, in_pieces, keys_after_streams, reading_of, waits
 from kvservice.errors import RequestError
 from kvservice.protocol.reply import NULL_ARRAY, MapReply, Reply
 from kvservice.protocol.table import Args, Blocking, KeysAfter
@@ -40,8 +40,8 @@ command = CommandGroup("stream")
 @command(
     "xreadgroup GROUP=group_consumer(group consumer) [COUNT=count:integer] [BLOCK=milliseconds:integer] [NOACK] "
     "STREAMS=streams(key:0+ id+)", "write blocking", keys="RO access", since="5.0.0", level=2,
-    complexity="O(N) where N is the number of entries returned", find_keys=keys_behind_streams,
-    blocking=Blocking(b"stream", block_ms_of, keys_behind_streams, waits=waits, needs_key=True), always_batched=True,
+    complexity="O(N) where N is the number of entries returned", find_keys=keys_after_streams,
+    blocking=Blocking(b"stream", block_ms_of, keys_after_streams, waits=waits, needs_key=True), always_batched=True,
     more_keys=(KeysAfter("STREAMS", 4, last=-1, limit=2),),
 )  # fmt: skip
 def xreadgroup(ctx: Context, args: Args) -> Reply:
@@ -52,17 +52,17 @@ def xreadgroup(ctx: Context, args: Args) -> Reply:
     reading = reading_of(args)
     name = reading.group
     assert name is not None, "an XREADGROUP without a group is refused"
-    places = [_behind(ctx, key, name, text) for key, text in zip(reading.keys, args[reading.ids_at :], strict=True)]
+    places = [_start_id(ctx, key, name, text) for key, text in zip(reading.keys, args[reading.ids_at :], strict=True)]
     if reading.count >= LONG_ELEMENTS:
         ctx.expect(sum([_left(ctx, reading, *place) for place in zip(reading.keys, places, strict=True)]))
     answer = MapReply()
-    for key, behind in zip(reading.keys, places, strict=True):
+    for key, after_id in zip(reading.keys, places, strict=True):
         stream = opened(ctx, key, Stream)
         group = stream.groups[name]
         seen(ctx, key, stream, group, reading.consumer)
         cost = stream.cost
-        if behind != NEW:
-            entries = in_pieces(partial(_again, ctx, stream, group, reading.consumer), behind, reading.count)
+        if after_id != NEW:
+            entries = in_pieces(partial(_again, ctx, stream, group, reading.consumer), after_id, reading.count)
         elif (stream.entries.last or 0) > group.last_id:
             entries = in_pieces(partial(_new, ctx, stream, group, reading), group.last_id, reading.count)
         else:
@@ -77,7 +77,7 @@ if not TYPE_CHECKING and (compiled := load("kvservice.commands.streams.groups_co
     xreadgroup = command.use_compiled("xreadgroup", compiled.xreadgroup)
 
 
-def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
+def _start_id(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     """Return the id after which a consumer wants to read. Raise an error if the group or the id is invalid."""
     group_of(found(ctx, key, Stream), key, group, " in XREADGROUP with GROUP option")
     if text == b"$":
@@ -85,20 +85,20 @@ def _behind(ctx: Context, key: bytes, group: bytes, text: bytes) -> int:
     return NEW if text == b">" else id_of(text)
 
 
-def _left(ctx: Context, reading: Reading, key: bytes, behind: int) -> int:
+def _left(ctx: Context, reading: Reading, key: bytes, after_id: int) -> int:
     """Return how many entries of a stream there are to read, counting no further than a long command's size."""
     stream = found(ctx, key, Stream)
-    assert stream is not None, "``_behind`` has found it"
+    assert stream is not None, "``_start_id`` has found it"
     group = stream.groups[reading.group or b""]
-    if behind == NEW:
+    if after_id == NEW:
         return len(stream.entries.between(group.last_id + 1, ID_MAX, LONG_ELEMENTS))
     consumer = group.consumers.get(reading.consumer)
     return 0 if consumer is None else len(consumer.pending)
 
 
-def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, behind: int, count: int) -> list[Reply]:
+def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, after_id: int, count: int) -> list[Reply]:
     """Deliver entries that are new to a group. Hot."""
-    entries = stream.entries.between(behind + 1, ID_MAX, count)
+    entries = stream.entries.between(after_id + 1, ID_MAX, count)
     ids = [entry_id for entry_id, _ in entries]
     if not ids:
         return []
@@ -110,9 +110,9 @@ def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, behind: i
     return answered(entries)
 
 
-def _again(ctx: Context, stream: Stream, group: Group, name: bytes, behind: int, count: int) -> list[Reply]:
+def _again(ctx: Context, stream: Stream, group: Group, name: bytes, after_id: int, count: int) -> list[Reply]:
     """Return a consumer's pending entries; a deleted entry has no fields."""
-    ids = [entry_id for entry_id, _ in group.consumers[name].pending.between(behind + 1, ID_MAX, count)]
+    ids = [entry_id for entry_id, _ in group.consumers[name].pending.between(after_id + 1, ID_MAX, count)]
     bodies = stream.entries.values_of(ids)
     there = [(entry_id, body) for entry_id, body in zip(ids, bodies, strict=True) if body is not None]
     now_ms = ctx.clock.now_ms

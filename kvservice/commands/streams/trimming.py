@@ -23,7 +23,7 @@ NO_STRATEGY: Final = "syntax error, XTRIM must be called with a trimming strateg
 
 NODES_TRIMMED_MAX: Final = 100
 """With ``~`` and no LIMIT, one command removes at most this many stream nodes."""
-TRIMMED_USUAL: Final = 10_000
+TRIMMED_DEFAULT: Final = 10_000
 TRIMMED_MAX: Final = 1_000_000
 
 
@@ -139,7 +139,7 @@ def _limit_of(options: Options, limits: EncodingLimits) -> int:
     """Return the most entries that one command may remove; 0 means no limit."""
     if options.limit is not None:
         return options.limit
-    return min(NODES_TRIMMED_MAX * limits.stream_node_max_entries or TRIMMED_USUAL, TRIMMED_MAX)
+    return min(NODES_TRIMMED_MAX * limits.stream_node_max_entries or TRIMMED_DEFAULT, TRIMMED_MAX)
 
 
 def _in_whole_nodes(stream: Stream, options: Options, limit: int) -> int:

@@ -32,7 +32,7 @@ from kvservice.protocol.table import MANY_ARGUMENTS, Args
 from kvservice.state_machine.context import Context
 from persistence.compiled import load
 
-plain: Final = load("kvservice.state_machine.fast_path")
+fast_path: Final = load("kvservice.state_machine.fast_path")
 """The compiled loops over a database; None without compiled modules."""
 _OF_PART: Final = "O(N) where N is the number of bytes returned"
 
@@ -43,8 +43,8 @@ def get_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
     """Answer a batch of GETs. That saves 0.3 us of the 1.3 us that each takes on its own."""
     if ctx.on_miss is not None:
         return None
-    if plain is not None:
-        found = plain.get_all(ctx.db, commands, ctx.clock.now_ms)
+    if fast_path is not None:
+        found = fast_path.get_all(ctx.db, commands, ctx.clock.now_ms)
         if found is None:
             return None
         replies, hits = found
@@ -79,8 +79,8 @@ def get_each(ctx: Context, commands: list[Args]) -> list[Reply] | None:
     for args in commands:
         key = args[1]
         slot = slot_of(key)
-        deadlines = expires[slot]
-        if deadlines is not None and deadlines.get(key, now_ms + 1) <= now_ms:
+        expiries = expires[slot]
+        if expiries is not None and expiries.get(key, now_ms + 1) <= now_ms:
             return None
         value = values[slot].get(key)
         if value is None:
@@ -105,8 +105,8 @@ def set_group(ctx: Context, commands: list[Args]) -> list[Reply] | None:
 
 def _set_all(ctx: Context, commands: Sequence[Args]) -> None:
     """Run each ``SET key value``. The compiled loop cannot work on a fork of the database."""
-    if plain is not None and type(ctx.db) is Database:
-        plain.set_all(ctx.db, commands)
+    if fast_path is not None and type(ctx.db) is Database:
+        fast_path.set_all(ctx.db, commands)
     elif ctx.on_event is None:
         ctx.db.set_all(commands)
     else:
@@ -144,7 +144,7 @@ def set_with_options(ctx: Context, args: Args) -> Reply:
     """Store a string if its condition holds, with a deadline, answering the old value if asked for it."""
     key = args[1]
     options = string_options(args, 3, SET_WORDS)
-    deadline_ms = options.deadline(ctx.clock.now_ms, "set")
+    expiry_ms = options.expiry_time(ctx.clock.now_ms, "set")
     words = options.words
     reply: Reply = OK
     refused: Reply = None
@@ -160,23 +160,23 @@ def set_with_options(ctx: Context, args: Args) -> Reply:
         if ctx.on_event is not None:
             ctx.on_event(STRING, b"set", key)
     else:
-        set_until(ctx, key, compact(args[2]), deadline_ms)
+        set_until(ctx, key, compact(args[2]), expiry_ms)
     return reply
 
 
-def set_until(ctx: Context, key: bytes, value: Value, deadline_ms: int | None) -> None:
-    """Store a value that lives until ``deadline_ms``, or for ever if that is None."""
-    if deadline_ms is None:
+def set_until(ctx: Context, key: bytes, value: Value, expiry_ms: int | None) -> None:
+    """Store a value that lives until ``expiry_ms``, or for ever if that is None."""
+    if expiry_ms is None:
         ctx.db.set(key, value)
-    elif deadline_ms > ctx.clock.now_ms:
-        ctx.db.set_until(key, value, deadline_ms)
+    elif expiry_ms > ctx.clock.now_ms:
+        ctx.db.set_until(key, value, expiry_ms)
     else:
         ctx.db.delete(key)
     if ctx.on_event is not None:
         ctx.on_event(STRING, b"set", key)
-        if deadline_ms is not None:
+        if expiry_ms is not None:
             ctx.on_event(GENERIC, b"expire", key)
-            if deadline_ms <= ctx.clock.now_ms:
+            if expiry_ms <= ctx.clock.now_ms:
                 ctx.on_event(EXPIRED, b"expired", key)
 
 
@@ -238,12 +238,12 @@ def getex(ctx: Context, args: Args) -> Reply:
     value = read_string(ctx, key)
     if value is None:
         return None
-    deadline_ms = options.deadline(ctx.clock.now_ms, "getex")
+    expiry_ms = options.expiry_time(ctx.clock.now_ms, "getex")
     reply = text_of(value)
     event = b""
-    if deadline_ms is not None:
-        if deadline_ms > ctx.clock.now_ms:
-            ctx.db.set_expiry(key, deadline_ms)
+    if expiry_ms is not None:
+        if expiry_ms > ctx.clock.now_ms:
+            ctx.db.set_expiry(key, expiry_ms)
             event = b"expire"
         else:
             ctx.db.delete(key)

@@ -45,14 +45,14 @@ class Monitors:
         """Make a session a monitor."""
         self.sessions[session] = None
         session.is_monitor = True
-        session.look_at_state()
+        session.update_flags()
 
     def remove(self, session: Session) -> None:
         """Stop showing commands to a session, if it is a monitor."""
         if session in self.sessions:
             del self.sessions[session]
             session.is_monitor = False
-            session.look_at_state()
+            session.update_flags()
 
     def note(self, session: Session, args: Args, answer: object, transaction: Transaction | None) -> None:
         """Show an admitted command. ``answer`` is its reply if admission gave one; ``transaction`` is the open MULTI.

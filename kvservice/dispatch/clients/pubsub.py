@@ -114,7 +114,7 @@ class PubSub:
             for name in [*session.subscribed_names]:
                 self._remove(session, name[:1], name[1:])
                 self._change(name, -1)
-            session.look_at_state()
+            session.update_flags()
             self._report()
 
     def _begin(self, request: Request) -> Pending:
@@ -152,7 +152,7 @@ class PubSub:
                 self._remove(session, kind, name)
             word = WORDS[kind] if request.joins else LEAVING_WORDS[kind]
             replies.append(PushReply([word, name, _count(session, kind)]))
-        session.look_at_state()
+        session.update_flags()
         return replies
 
     def _add(self, session: Session, kind: bytes, name: bytes) -> None:

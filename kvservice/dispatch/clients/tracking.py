@@ -85,7 +85,7 @@ class Tracking:
                 self._prefixes.setdefault(prefix, {})[session] = None
         if not self.sessions:
             self._readers.clear()
-        session.look_at_state()
+        session.update_flags()
         self.interest = Interest((self._readers,), tuple(self._prefixes))
         # Commands report changes only while there is a listener. Registering again makes the new interest count.
         self._machine.follow(self, is_on=False)

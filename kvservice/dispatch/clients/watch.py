@@ -113,7 +113,9 @@ class ClientWatches:
 
     def _forget_missing(self, nodes: set[bytes], now_s: float) -> None:
         group = self._this_node.group
-        alive = {member.name.encode() + SEPARATOR for member in group.members() if group.sighting(member.name).is_heard}
+        alive = {
+            member.name.encode() + SEPARATOR for member in group.members() if group.sighting(member.name).is_active
+        }
         missed = {node: self._missed_since_s.get(node, now_s) for node in nodes - alive}
         for node, since_s in missed.items():
             if now_s - since_s >= AWAY_SECONDS:

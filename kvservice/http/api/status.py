@@ -15,7 +15,7 @@ from kvservice.health.answers import Activity, ClusterState, History, MemberStat
 from kvservice.http.api.call import Call
 from kvservice.http.api.listing import KeySummary
 from kvservice.http.api.values import Bytes, Database, Strict, to_json
-from kvservice.node.info_fields import FIGURES, told
+from kvservice.node.info_fields import FIGURES, section_fields
 from kvservice.node.info_sample import Reading
 from kvservice.state_machine.tables.backups import BackupTable
 
@@ -109,7 +109,7 @@ async def get_figures(call: Call) -> Figures:
     """Get the INFO fields of this node."""
     call.require(b"INFO")
     reading = Reading(call.replica.this_node)
-    return Figures(call.config.name, {section.lower(): dict(told(section, reading)) for section in FIGURES})
+    return Figures(call.config.name, {section.lower(): dict(section_fields(section, reading)) for section in FIGURES})
 
 
 async def get_identity(call: Call) -> Identity:

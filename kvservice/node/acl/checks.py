@@ -16,7 +16,7 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from kvservice.commands.base.glob import is_literal, matcher
-from kvservice.commands.internal.key_ranges import behind_prefix
+from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.commands.internal.txn import compared_reads
 from kvservice.errors import NoPermission, RequestError
 from kvservice.node.acl.key_specs import words_of_call
@@ -108,7 +108,7 @@ def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> boo
     for pattern, allowed in selector.keys.items():
         prefix = pattern[:-1]
         if pattern[-1:] == b"*" and is_literal(prefix) and allowed & access == access and first.startswith(prefix):
-            behind = behind_prefix(prefix)
+            behind = prefix_end(prefix)
             if behind is None or (end and end <= behind):
                 return True
     return False

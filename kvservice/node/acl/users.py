@@ -236,7 +236,7 @@ class Rights:
             session.forbids = None
         else:
             session.forbids = partial(self._refusal, session, user)
-        session.look_at_state()
+        session.update_flags()
 
     def _refusal(
         self,

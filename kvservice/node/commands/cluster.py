@@ -146,7 +146,7 @@ def _line(node: ThisNode, shape: Shape, member: MemberView) -> str:
 
 def _is_connected(node: ThisNode, member: MemberView) -> bool:
     """Tell whether a member is up, as far as this node knows, and has an address for clients."""
-    return endpoint_of(member.resp_address).port > 0 and _sighting(node, member).is_heard
+    return endpoint_of(member.resp_address).port > 0 and _sighting(node, member).is_active
 
 
 def _sighting(node: ThisNode, member: MemberView) -> Sighting:

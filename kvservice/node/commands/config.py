@@ -76,9 +76,9 @@ def get(call: ServerCall, args: Args) -> Reply:
     values = current_settings(call.node)
     found: dict[Reply, Reply] = {}
     for pattern in args[2:]:
-        plain = pattern.lower().decode("utf-8", "surrogateescape")
-        if plain in values:
-            found[pattern] = _encode(values[plain])  # in the client's spelling, under which it looks it up
+        lowered = pattern.lower().decode("utf-8", "surrogateescape")
+        if lowered in values:
+            found[pattern] = _encode(values[lowered])  # in the client's spelling, under which it looks it up
             continue
         matches = matcher(pattern.lower())
         found |= {name.encode(): _encode(value) for name, value in values.items() if matches(name.encode())}
@@ -93,7 +93,7 @@ def current_settings(node: ThisNode) -> dict[str, str]:
     """Return every name that CONFIG GET knows, with its value as Redis prints it."""
     percentiles = " ".join(f"{percentile:g}" for percentile in node.stats.percentiles)
     decided = node.cluster_settings.values
-    shared = {name: decided.get(name, usual) for name, usual in THRESHOLDS.items()}
+    shared = {name: decided.get(name, default) for name, default in THRESHOLDS.items()}
     shared[NOTIFY] = shown(decided.get(NOTIFY, ""))
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
     return values | {old: values[name] for old, name in OLD_NAMES.items()}
@@ -273,11 +273,11 @@ def set_(call: ServerCall, args: Args) -> Reply | Pending:
         else:
             settle(POLLS_MAX)
 
-    def settle(looks: int) -> None:
+    def settle(polls_left: int) -> None:
         """Answer once this node has the values, or somebody has changed them again: CONFIG GET may be next."""
         here = call.node.cluster_settings.values
-        if looks and any(here.get(name, "") != value for name, value in wanted.of_cluster.items()):
-            call.service.after(POLL_SECONDS, partial(settle, looks - 1))
+        if polls_left and any(here.get(name, "") != value for name, value in wanted.of_cluster.items()):
+            call.service.after(POLL_SECONDS, partial(settle, polls_left - 1))
         else:
             pending.resolve(wanted.change_node())
 

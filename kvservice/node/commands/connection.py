@@ -116,7 +116,7 @@ def hello(call: ServerCall, args: Args) -> Reply | Pending:
     if name is not None:
         session.name = name
     session.protocol = protocol
-    session.look_at_state()
+    session.update_flags()
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),

@@ -148,30 +148,30 @@ def error(_call: ServerCall, args: Args) -> Reply:
 def digest(call: ServerCall, _args: Args) -> Pending:
     """Answer the digest of this node's keys, once it has what was committed when the command came."""
     consensus, service, pending = call.node.consensus, call.service, Pending()
-    looks_left = int(CATCH_UP_SECONDS / POLL_SECONDS)
+    polls_left = int(CATCH_UP_SECONDS / POLL_SECONDS)
 
     # The leader tells the last entry that it has committed (POSITION). This node may be behind: it looks again until it
     # has applied that entry, and only then computes the digest.
-    def look(index: int) -> None:
-        nonlocal looks_left
+    def poll(index: int) -> None:
+        nonlocal polls_left
         if pending.is_resolved:
             return  # the caller has left
         if consensus.applied_index >= index:
             service.digest(pending)
-        elif looks_left:
-            looks_left -= 1
-            service.after(POLL_SECONDS, lambda: look(index))
+        elif polls_left:
+            polls_left -= 1
+            service.after(POLL_SECONDS, lambda: poll(index))
         else:
             late = f"entry {index} is not applied here within {CATCH_UP_SECONDS:g} seconds"
             pending.resolve(ErrorReply(RequestError(late)))
 
-    def told(replies: list[Reply]) -> None:
+    def on_replies(replies: list[Reply]) -> None:
         if isinstance(replies[0], int):
-            look(replies[0])
+            poll(replies[0])
         else:
             pending.resolve(replies[0])
 
-    service.ask(call.session.db, [[POSITION]], told)
+    service.ask(call.session.db, [[POSITION]], on_replies)
     return pending
 
 
@@ -181,11 +181,11 @@ def digest_value(call: ServerCall, args: Args) -> Reply | Pending:
         return []
     pending = Pending()
 
-    def told(replies: list[Reply]) -> None:
+    def on_replies(replies: list[Reply]) -> None:
         found = replies[0]
         pending.resolve([Status(text) for text in found if isinstance(text, bytes)] if type(found) is list else found)
 
-    call.service.ask(call.session.db, [[VALUE_DIGESTS, *args[2:]]], told)
+    call.service.ask(call.session.db, [[VALUE_DIGESTS, *args[2:]]], on_replies)
     return pending
 
 
@@ -193,13 +193,13 @@ def object_(call: ServerCall, args: Args) -> Pending:
     """Answer what a value is inside, on one line."""
     pending = Pending()
 
-    def told(replies: list[Reply]) -> None:
+    def on_replies(replies: list[Reply]) -> None:
         line = replies[0]
         if line is None:
             line = ErrorReply(RequestError("no such key"))
         pending.resolve(Status(line) if isinstance(line, bytes) else line)
 
-    call.service.ask(call.session.db, [[INSPECT, args[2]]], told)
+    call.service.ask(call.session.db, [[INSPECT, args[2]]], on_replies)
     return pending
 
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from kvservice.commands.base.declare import CommandGroup
-from kvservice.node.info_fields import FIGURES, told
+from kvservice.node.info_fields import FIGURES, section_fields
 from kvservice.node.info_sample import Parts, Reading, Value
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
@@ -49,7 +49,7 @@ def render(node: ThisNode, words: Iterable[bytes]) -> str:
     """Return INFO's text for some sections."""
     chosen, reading = chosen_sections(words), Reading(node)
     return "\r\n".join(
-        f"# {section}\r\n" + "".join(f"{field}:{shown(value)}\r\n" for field, value in told(section, reading))
+        f"# {section}\r\n" + "".join(f"{field}:{shown(value)}\r\n" for field, value in section_fields(section, reading))
         for section in FIGURES
         if section.lower() in chosen
     )

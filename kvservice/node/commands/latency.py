@@ -88,15 +88,15 @@ def histogram(call: ServerCall, args: Args) -> Reply:
     The name of a container stands for its subcommands.
     """
     counted = call.node.stats.commands
-    rows: Iterable[CommandSpec] = [row for row, _stats in call.node.stats.told()]
+    specs: Iterable[CommandSpec] = [spec for spec, _stats in call.node.stats.public_commands()]
     if len(args) > 2:
-        chosen = [row for name in args[2:] if (row := call.node.table.named(name)) is not None]
-        rows = [leaf for row in chosen for leaf in (row, *row.subcommands.values())]
+        chosen = [spec for name in args[2:] if (spec := call.node.table.named(name)) is not None]
+        specs = [leaf for spec in chosen for leaf in (spec, *spec.subcommands.values())]
     reply: dict[Reply, Reply] = {}
-    for row in rows:
-        stats = counted.get(row)
+    for spec in specs:
+        stats = counted.get(spec)
         if stats is not None and any(stats.buckets):
-            reply[row.name.encode()] = _distribution(stats)
+            reply[spec.name.encode()] = _distribution(stats)
     return reply
 
 

@@ -38,7 +38,7 @@ def _sizes(texts: Sequence[bytes], sizes: Sequence[tuple[int, int]]) -> list[int
     """Parse the sizes in the arguments, using the defaults for the missing ones. Raise RequestError."""
     given = [integer(text) for text in texts[: len(sizes)]]
     return [max(1, min(size, most)) for size, (_, most) in zip(given, sizes, strict=False)] + [
-        usual for usual, _ in sizes[len(given) :]
+        default for default, _ in sizes[len(given) :]
     ]
 
 

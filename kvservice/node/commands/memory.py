@@ -18,7 +18,7 @@ from kvservice.errors import RequestError
 from kvservice.keyspace.database import EMPTY_SLOT, Database
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.values import EXPIRY_BYTES, cost_of, key_cost
-from kvservice.node.info_fields import told
+from kvservice.node.info_fields import section_fields
 from kvservice.node.info_sample import Reading, human_size, ratio
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
@@ -78,18 +78,18 @@ def key_bytes(database: Database, key: bytes, now_ms: int) -> int | None:
     slot = slot_of(key)
     values = database.values[slot]
     value = values.get(key)
-    deadlines = database.expires[slot]
-    deadline_ms = deadlines.get(key) if deadlines else None
-    if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
+    expiries = database.expires[slot]
+    expiry_ms = expiries.get(key) if expiries else None
+    if value is None or (expiry_ms is not None and expiry_ms <= now_ms):
         return None
     share = sys.getsizeof(values) // len(values)
-    return key_cost(key) + cost_of(value) + share + (EXPIRY_BYTES if deadline_ms is not None else 0)
+    return key_cost(key) + cost_of(value) + share + (EXPIRY_BYTES if expiry_ms is not None else 0)
 
 
 def _database_overhead(database: Database) -> Reply:
     return {
         b"overhead.hashtable.main": sum(sys.getsizeof(keys) for keys in database.values if keys is not EMPTY_SLOT),
-        b"overhead.hashtable.expires": sum(sys.getsizeof(deadlines) for deadlines in database.expires if deadlines),
+        b"overhead.hashtable.expires": sum(sys.getsizeof(expiries) for expiries in database.expires if expiries),
         b"overhead.hashtable.slot-to-keys": 0,
     }
 
@@ -157,7 +157,7 @@ def purge(_call: ServerCall, _args: Args) -> Reply:
 def stats(call: ServerCall, _args: Args) -> Reply:
     """Returns where memory goes."""
     reading = Reading(call.node)
-    known = dict(told("Memory", reading))
+    known = dict(section_fields("Memory", reading))
     fields: dict[Reply, Reply] = {name.encode(): known[field] for name, field in STATS.items()}  # type: ignore[misc]
     used, keys = reading.used_bytes, reading.key_count
     return fields | {

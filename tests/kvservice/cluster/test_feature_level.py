@@ -23,7 +23,7 @@ class Setting:
 
     def __init__(self, **said: int) -> None:
         self.bench = Bench()
-        self.bench.machine.level_told = OLDEST_LEVEL
+        self.bench.machine.reported_level = OLDEST_LEVEL
         self.said = said
         self.levels = Levels(self.bench.replica, lambda peer: self.said[peer])
         self.node: Any = SimpleNamespace(is_leader=True, is_stopped=False, raft=SimpleNamespace(peers=tuple(said)))
@@ -79,7 +79,7 @@ async def test_a_member_waits_no_longer_than_until_another_has_said_what_to_expe
     settling = asyncio.ensure_future(setting.levels.settle(setting.node))
     await asyncio.sleep(0)
     assert not settling.done()
-    setting.said["n2"], setting.bench.machine.level_told = said, told
+    setting.said["n2"], setting.bench.machine.reported_level = said, told
     await asyncio.wait_for(settling, 2)
     assert setting.bench.machine.level == told
 

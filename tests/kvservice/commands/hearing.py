@@ -27,7 +27,7 @@ class Hearing:
 
     def __init__(self, letters: str = "EAn") -> None:
         self.machine = Machine(TABLE, 16, random.Random)
-        self.machine.level_told = NEWEST_LEVEL
+        self.machine.reported_level = NEWEST_LEVEL
         self.heard: list[Heard] = []
         self.machine.context.publish = lambda _kind, channel, message: self.heard.append((channel, message))
         self.now_ms = START_MS

@@ -32,7 +32,7 @@ class Replica:
         """Tell another node the newest checkpoint."""
         newest = self.machine.digests.checkpoint()
         assert newest is not None
-        other.divergence.heard("peer", *newest)
+        other.divergence.receive("peer", *newest)
 
     @property
     def found(self) -> PeerDigest:
@@ -125,7 +125,7 @@ def test_an_older_checkpoint_that_comes_late_changes_nothing(ours: Replica, thei
     theirs.apply(2)
     theirs.tell(ours)
     found = ours.found
-    ours.divergence.heard("peer", *late)
+    ours.divergence.receive("peer", *late)
     assert ours.found == found
 
 
@@ -135,7 +135,7 @@ def test_one_diverged_peer_among_others_shows(ours: Replica, theirs: Replica) ->
     theirs.tell(ours)
     newest = ours.machine.digests.checkpoint()
     assert newest is not None
-    ours.divergence.heard("other", *newest)
+    ours.divergence.receive("other", *newest)
     found = [ours.divergence.agreement]
     ours.divergence.keep({"other"})
     assert [*found, ours.divergence.agreement] == [Agreement.DIVERGED, Agreement.EQUAL]

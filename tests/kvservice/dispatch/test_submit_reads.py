@@ -367,7 +367,7 @@ def test_a_caller_who_may_read_what_is_old_waits_for_nobody() -> None:
     bench = leader_of_several()
     peer = bench.peer()
     peer.is_stale = True
-    peer.look_at_state()
+    peer.update_flags()
     bench.lead(None, 2)
     bench.send(peer, "GET k")
     bench.send(peer, "GET k", "EXISTS k")

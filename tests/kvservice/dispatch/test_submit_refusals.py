@@ -222,7 +222,7 @@ def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monk
     spec = CommandSpec("newer", lambda _context, _args: OK, 1, flags("write"), level=NEWEST_LEVEL)
     monkeypatch.setitem(TABLE.by_name, b"NEWER", spec)
     bench = Bench()
-    bench.machine.level_told = OLDEST_LEVEL
+    bench.machine.reported_level = OLDEST_LEVEL
     peer = bench.peer()
     refusal = "ERR 'newer' needs every member of the cluster to run a newer version; it works once the last is renewed"
     assert texts(bench.run(peer, "NEWER")) == [refusal]
@@ -231,5 +231,5 @@ def test_what_a_member_could_not_read_is_refused_by_name_and_never_proposed(monk
     bench.replica.status.refusal = None
     assert texts(bench.run(peer, "NEWER", "SET k 1")) == [refusal, "OK"]
     assert bench.payloads() == [resp("SET k 1")]
-    bench.machine.level_told = NEWEST_LEVEL
+    bench.machine.reported_level = NEWEST_LEVEL
     assert texts(bench.run(peer, "NEWER")) == ["OK"]

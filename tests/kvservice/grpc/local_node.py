@@ -98,7 +98,7 @@ class LocalNode:
         loop = asyncio.get_running_loop()
         self.config = Config(grpc_addr=HostPort("127.0.0.1", 0), **settings)
         self.machine = Machine(TABLE, self.config.databases, random.Random)
-        self.machine.level_told = NEWEST_LEVEL
+        self.machine.reported_level = NEWEST_LEVEL
         stats = Stats(self.config)
         self.replica = Replica(self.config, TABLE, self.machine, stats, loop.call_soon, loop.call_later)
         self.connections = Connections(self.replica)

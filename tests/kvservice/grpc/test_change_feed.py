@@ -12,7 +12,7 @@ import pytest
 import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 
-from kvservice.commands.internal.key_ranges import behind_prefix
+from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.grpc import change_feed, feeds
 from kvservice.grpc.changes import CHANGES_TOGETHER, encoded
 from kvservice.grpc.feeds import RESPONSE_BYTES
@@ -213,7 +213,7 @@ async def test_wrong_fields_are_named(node: Node) -> None:
     ("prefix", "behind"), [(b"a", b"b"), (b"a\xff", b"b"), (b"", None), (b"\xff\xff", None), (b"az", b"a{")]
 )
 def test_the_end_of_a_prefix_is_behind_all_its_keys(prefix: bytes, behind: bytes | None) -> None:
-    assert behind_prefix(prefix) == behind
+    assert prefix_end(prefix) == behind
 
 
 async def test_those_who_come_while_keys_change_get_each_change_once(node: Node) -> None:

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvservice.commands.internal.key_ranges import behind_prefix
+from kvservice.commands.internal.key_ranges import prefix_end
 from kvservice.grpc.feeds import Feeds, Scope
 from kvservice.keyspace.events import WHOLE
 from kvservice.state_machine.tables.history import Change
@@ -11,7 +11,7 @@ from kvservice.state_machine.tables.history import Change
 TEXTS = st.text("ab\xff", max_size=3).map(lambda text: text.encode("latin-1"))
 SCOPES = st.one_of(
     st.builds(lambda db, key: Scope(db, key, key + b"\0"), st.integers(0, 1), TEXTS),
-    st.builds(lambda db, prefix: Scope(db, prefix, behind_prefix(prefix)), st.integers(0, 1), TEXTS),
+    st.builds(lambda db, prefix: Scope(db, prefix, prefix_end(prefix)), st.integers(0, 1), TEXTS),
     st.builds(lambda db, first, length: Scope(db, first, first + length), st.integers(0, 1), TEXTS, TEXTS),
     st.builds(Scope, st.integers(0, 1), TEXTS, st.none()),
 )

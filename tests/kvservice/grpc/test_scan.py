@@ -197,9 +197,9 @@ async def test_the_database_of_a_scan_is_its_own(node: Node) -> None:
 async def test_a_token_from_a_node_of_an_earlier_version_is_read_and_given_until_all_are_renewed(node: Node) -> None:
     running, client = node
     await store(client, KEYS)
-    running.machine.level_told = OLDEST_LEVEL
+    running.machine.reported_level = OLDEST_LEVEL
     old = (await client.kv.Scan(kv_pb2.ScanRequest(page_size=10))).next_page_token
-    running.machine.level_told = NEWEST_LEVEL
+    running.machine.reported_level = NEWEST_LEVEL
     new = (await client.kv.Scan(kv_pb2.ScanRequest(page_size=10))).next_page_token
     assert [urlsafe_b64decode(token + "==")[0] for token in (old, new)] == [1, 2]
     pages = [await client.kv.Scan(kv_pb2.ScanRequest(page_token=token)) for token in (old, new)]

@@ -112,5 +112,5 @@ async def test_a_version_takes_the_right_to_get_and_content_the_right_to_its_com
 async def test_versions_are_refused_while_a_member_runs_the_release_before(node: Node) -> None:
     running, client = node
     await client.execute(b"SET", b"k", b"v")
-    running.machine.level_told = OLDEST_LEVEL
+    running.machine.reported_level = OLDEST_LEVEL
     assert (await failure_of(client.kv.Get(WITH_CONTENT))).reason == "NEWER_VERSION_NEEDED"

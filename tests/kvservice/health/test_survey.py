@@ -55,10 +55,10 @@ async def test_a_walk_pauses_when_nobody_looks_and_goes_on_at_the_next_look(mach
     monkeypatch.setattr(survey, "WAIT_SECONDS", 0)
     others = asyncio.all_tasks()
     looking = Survey(machine)
-    first = await looking.look()
+    first = await looking.result()
     now_s += survey.LOOK_SECONDS
     [walking] = asyncio.all_tasks() - others
     await walking
-    second = await looking.look()
+    second = await looking.result()
     assert first.examined < second.examined < 100
     assert not second.complete

@@ -9,7 +9,7 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvservice.node import info_sample
-from kvservice.node.info_fields import FIGURES, Figure, metrics, told
+from kvservice.node.info_fields import FIGURES, Figure, metrics, section_fields
 from kvservice.node.metrics import add_log_metrics, node_registry
 from kvservice.observability.loop_lag import LoopLag
 from kvservice.settings.config import Config
@@ -39,7 +39,9 @@ def test_a_figure_that_both_print_has_one_value() -> None:
         (row.metric, value)
         for section, rows in FIGURES.items()
         for row in rows
-        if isinstance(row, Figure) and row.metric and (value := dict(told(section, now)).get(row.field)) is not None
+        if isinstance(row, Figure)
+        and row.metric
+        and (value := dict(section_fields(section, now)).get(row.field)) is not None
     ]
     assert len(both) > 20
     assert [(name, value) for name, value in both if scraped[name] != value] == []
@@ -56,13 +58,13 @@ def test_fragmentation_is_measured_by_what_the_process_needs(
     monkeypatch.setattr(info_sample, "resident_bytes", lambda: resident)
     node = FakeNode()
     node.stats.startup_bytes, node.machine.memory.used_bytes = 70 * MB, used
-    fields = dict(told("Memory", info_sample.Reading(node)))
+    fields = dict(section_fields("Memory", info_sample.Reading(node)))
     assert f"{fields['mem_fragmentation_ratio']:.2f}" == f"{fields['allocator_frag_ratio']:.2f}" == ratio
     assert fields["mem_fragmentation_bytes"] == resident - used - 70 * MB
 
 
 def test_figures_can_be_told_in_other_forms_too() -> None:
     now = info_sample.Reading(FakeNode())
-    sections = json.loads(json.dumps({section: dict(told(section, now)) for section in FIGURES}))
+    sections = json.loads(json.dumps({section: dict(section_fields(section, now)) for section in FIGURES}))
     assert sections["Raft"]["raft_term"] == 3
     assert sections["Persistence"]["rdb_bgsave_in_progress"] is False

@@ -113,7 +113,7 @@ def test_specs_that_stand_for_no_command_are_not_told() -> None:
     stats = Stats(Config())
     stats.executed(ANSWERED, 1, 10)
     stats.executed(spec(b"get"), 1, 10)
-    assert [told.name for told, _counts in stats.told()] == ["get"]
+    assert [spec.name for spec, _counts in stats.public_commands()] == ["get"]
 
 
 def test_every_command_can_be_told() -> None:

@@ -160,5 +160,5 @@ def test_a_peer_that_answers_is_heard_of_also_just_after_the_leader_has_looked_f
             raft.step(peer, HeartbeatReply(raft.term, 0))
         for _ in range(raft.settings.election_ticks_min):
             raft.tick()
-        found += [(raft.progress[peer].recent_active, raft.progress[peer].is_heard) for peer in ("n2", "n3")]
+        found += [(raft.progress[peer].recent_active, raft.progress[peer].is_active) for peer in ("n2", "n3")]
     assert found == [(False, True), (False, True), (False, False), (False, True)]

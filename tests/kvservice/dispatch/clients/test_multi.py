@@ -273,7 +273,7 @@ def test_a_replica_that_replays_has_the_same_state(bench: Bench, peer: Peer) -> 
 
 def test_every_command_is_counted_as_redis_does(bench: Bench, peer: Peer) -> None:
     exec_of(bench, peer, "SET a 1", "SET b 1", "INCR b", "LCS a b LEN")
-    counts = {spec.name: stats.calls for spec, stats in bench.stats.told()}
+    counts = {spec.name: stats.calls for spec, stats in bench.stats.public_commands()}
     assert counts == {"multi": 1, "exec": 1, "set": 2, "incr": 1, "lcs": 1}
 
 

@@ -96,7 +96,7 @@ def test_forwarded_commands_are_counted_where_they_were_asked() -> None:
     n2.send(peer, "SET k v", "INCR k", "NOSUCH")
     n2.send(peer, "GET k")
     cluster.settle()
-    counts = {spec.name: (stats.calls, stats.failed) for spec, stats in n2.stats.told()}
+    counts = {spec.name: (stats.calls, stats.failed) for spec, stats in n2.stats.public_commands()}
     assert counts == {"set": (1, 0), "incr": (1, 1), "get": (1, 0)}
 
 

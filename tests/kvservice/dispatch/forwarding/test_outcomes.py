@@ -169,14 +169,14 @@ def test_a_leader_takes_what_it_holds_back_into_no_later_term(cluster: FakeClust
 def test_the_log_names_no_calls_while_a_member_could_not_read_it() -> None:
     cluster = FakeCluster(adds_origin_headers=True)
     for bench in cluster.benches.values():
-        bench.machine.level_told = OLDEST_LEVEL
+        bench.machine.reported_level = OLDEST_LEVEL
     cluster.elect("n1")
     cluster.tell_all()
     cluster.settle()
     peer = cluster.benches["n2"].peer()
     for level in (OLDEST_LEVEL, NEWEST_LEVEL):
         for bench in cluster.benches.values():
-            bench.machine.level_told = level
+            bench.machine.reported_level = level
         for _ in range(2):
             cluster.benches["n2"].send(peer, "SET k v")
             cluster.settle()

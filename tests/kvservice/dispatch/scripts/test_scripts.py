@@ -250,7 +250,7 @@ def test_nothing_of_scripts_or_transactions_is_logged_while_a_member_could_not_r
     bench = ScriptBench()
     bench.run(bench.peer(), *lines)
     logged = bench.payloads()
-    bench.machine.level_told = OLDEST_LEVEL
+    bench.machine.reported_level = OLDEST_LEVEL
     refusals = str(texts(bench.run(bench.peer(), *lines)))
     assert "needs every member of the cluster to run a newer version" in refusals
     assert not [payload for payload in bench.payloads()[len(logged) :] if payload != resp("SET n 1")]

@@ -193,7 +193,7 @@ def test_a_follower_sends_commands_on_and_holds_only_reads_of_its_own_keys(bench
     assert bench.replica.runner.apply(entry, None)
     usual, stale = bench.peer(), bench.peer()
     stale.is_stale = True
-    stale.look_at_state()
+    stale.update_flags()
     bench.send(usual, "SET a b", "GET a")
     bench.send(stale, "SCARD set")
     assert (bench.replica.forwarder.calls_pending, stale.taken()) == (1, [])

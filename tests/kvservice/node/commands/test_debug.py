@@ -15,7 +15,7 @@ from kvservice.commands.generic.dump import restored
 from kvservice.commands.internal.debug_reads import begin_digests
 from kvservice.errors import OutOfMemory, RequestError
 from kvservice.keyspace.encoding_limits import EncodingLimits
-from kvservice.node.commands.debug import CATCH_UP_SECONDS, LOOK_SECONDS, SUBCOMMANDS
+from kvservice.node.commands.debug import CATCH_UP_SECONDS, POLL_SECONDS, SUBCOMMANDS
 from kvservice.protocol.reply import OK, ErrorReply, Pending, Reply, Status
 from kvservice.settings.config import Config
 from tests.harness.oracle import REDIS_SERVER, Oracle
@@ -196,7 +196,7 @@ def test_a_digest_gives_up_on_a_node_that_stays_behind() -> None:
     ours.node.consensus.applied_index = 11
     pending = ours.say("DEBUG DIGEST")
     assert isinstance(pending, Pending)
-    for _ in range(int(CATCH_UP_SECONDS / LOOK_SECONDS) + 1):
+    for _ in range(int(CATCH_UP_SECONDS / POLL_SECONDS) + 1):
         ours.service.run_timers()
     assert isinstance(answered(pending), ErrorReply)
 
