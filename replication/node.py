@@ -132,7 +132,7 @@ class Node:
         self._restoring: InstallSnapshot | None = None
         """The snapshot that the machine is loading."""
         self._taken: deque[Entry] = deque()
-        """Entries that the core counts as applied, and that wait behind a long one."""
+        """Entries that the core counts as applied, and that are queued after a long one."""
         self._is_change_applied = False
         """Whether a membership change was applied whose commit index has not been written to the log yet."""
         self.is_stopped = False

@@ -30,7 +30,7 @@ class PemUnusable(OSError):  # noqa: N818 - it says what is the case
 
 def read_pems(tls: PeerTls) -> tuple[bytes, bytes, bytes]:
     """Return key, certificate and authority. Raise OSError."""
-    # gRPC's TLS finds nothing behind a byte-order mark; OpenSSL does.
+    # gRPC's TLS finds nothing after a byte-order mark; OpenSSL does.
     key, certificate, authority = (
         path.read_bytes().removeprefix(codecs.BOM_UTF8) for path in (tls.key, tls.certificate, tls.authority)
     )

@@ -1,7 +1,7 @@
 """Recovers from a damaged log what a node needs in order to rejoin without breaking its promises.
 
 Raft assumes that a disk keeps what it has acknowledged. A node whose disk did not starts a new log in quarantine, and
-takes no part in elections until it has caught up. It must still not fall back behind the highest term in which it ever
+takes no part in elections until it has caught up. It must still not fall back below the highest term in which it ever
 answered, so every intact frame is searched for that term.
 
 Guarantees: read-only. It returns what can be read, and raises no error for the rest.

@@ -66,7 +66,7 @@ class BlockedClientListener(Protocol[Db]):
 
 
 class Savers:
-    """Several savers behind one ``Database.saver``."""
+    """Several savers combined into one ``Database.saver``."""
 
     def __init__(self, *savers: SlotSaver) -> None:
         self._savers = savers
@@ -78,7 +78,7 @@ class Savers:
 
 
 class Watchers(Generic[Db]):
-    """Several watchers behind one ``Database.watches``."""
+    """Several watchers combined into one ``Database.watches``."""
 
     def __init__(self, *watchers: KeyWatches[Db]) -> None:
         self._watchers = watchers

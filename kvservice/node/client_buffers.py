@@ -59,7 +59,7 @@ class ClientBuffers:
             self._make_room()
 
     def may_pin(self, size_bytes: int) -> bool:
-        """Tell whether there is room for bytes that cannot be evicted. They get half of the budget at most."""
+        """Return whether there is room for bytes that cannot be evicted. They get half of the budget at most."""
         return self._pinned_bytes + size_bytes <= self.bytes_max // 2
 
     def pin(self, size_bytes: int) -> None:

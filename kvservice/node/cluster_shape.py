@@ -32,7 +32,7 @@ class Shape(NamedTuple):
 
 
 def is_clustered(node: ThisNode) -> bool:
-    """Tell whether clients should see a Redis Cluster: there is more than one member, or ``cluster_enabled`` is set."""
+    """Return whether clients should see a Redis Cluster: there are several members, or ``cluster_enabled`` is set."""
     return node.config.cluster_enabled or len(node.group.members()) > 1
 
 

@@ -1,7 +1,7 @@
 """Periodic work, ten times a second: advancing log time, removing expired keys, sampling statistics, checking limits.
 
 After SETTLED_TICKS without work a node goes idle: it ticks once per REST_SECONDS, or at the next known expiry time. The
-next command wakes it before that command runs, so the command's effects get the usual attention. On a follower,
+next command wakes it before that command runs, so the node ticks at the normal rate afterwards. On a follower,
 replicated entries wake it only at the next tick, so their keys may be removed that much later after they expire.
 
 Guarantees: each tick does bounded work. No command but DBSIZE can observe when expired keys are removed. Rates have

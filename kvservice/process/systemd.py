@@ -1,4 +1,4 @@
-"""Tells systemd that the node is ready, alive or stopping.
+"""Notifies systemd that the node is ready, alive or stopping.
 
 Guarantees: without NOTIFY_SOCKET nothing is sent and no timer runs. Sending never blocks and never fails the node.
 Leaves to the caller: deciding when the node is ready and when it stops.

@@ -75,7 +75,7 @@ class Server(Protocol):
         """Deliver bytes to a session's process, now or when it resumes. They are dropped if it has ended."""
 
     def disconnect(self, session: ClientSession) -> None:
-        """Tell the process of a session that its client has closed it."""
+        """Notify a session's node that the client has closed the session."""
 
 
 class ClientSession(Session):

@@ -66,7 +66,7 @@ class Cluster(Environment[NodeHost]):
             self.clock.after(SECOND_US, self._retire, name)
 
     def _has_members(self, name: str, if_down: bool = False) -> bool:
-        """Tell whether a node has applied the newest configuration."""
+        """Return whether a node has applied the newest configuration."""
         process = self.hosts[name].process
         if process is None or not process.is_up:
             return if_down

@@ -345,7 +345,7 @@ class Host(Generic[P]):
             self.enter(process, process.read_from, session, data)
 
     def disconnect(self, session: ClientSession) -> None:
-        """Tell the process of a session that its client has closed it."""
+        """Notify a session's node that the client has closed the session."""
         process = self.process
         if process is not None and process.incarnation == session.incarnation:
             self.enter(process, process.close_session, session)

@@ -141,7 +141,7 @@ class Locker(Client):
         [before] = answers
         self.register.writes += 1
         if isinstance(before, bytes) and int(before) > int(self._asked[4]):
-            raise RuleBroken("old holders write nothing", f"{self.name} writes {self._asked[4]!r} behind {before!r}")
+            raise RuleBroken("old holders write nothing", f"{self.name} writes {self._asked[4]!r} after {before!r}")
 
 
 def locking_clients(

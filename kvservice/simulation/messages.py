@@ -34,10 +34,10 @@ class Feed:
         """Check and record that ``message`` followed ``before``, which is empty for the first. Raise RuleBroken."""
         publisher, _, number = message.partition(b" ")
         if before.startswith(publisher + b" ") and int(before[len(publisher) + 1 :]) >= int(number):
-            raise RuleBroken("each message once, in order", f"{who} hears {message!r} behind {before!r}")
+            raise RuleBroken("each message once, in order", f"{who} receives {message!r} after {before!r}")
         if before and self._next.setdefault(before, message) != message:
             raise RuleBroken(
-                "one order of messages", f"{who} hears {message!r} behind {before!r}, others {self._next[before]!r}"
+                "one order of messages", f"{who} receives {message!r} after {before!r}, others {self._next[before]!r}"
             )
 
 
@@ -87,7 +87,7 @@ class Subscriber(Client):
             self.heard += 1
             key, _, number = text.partition(b" ")
             if (stored := self._server.number_at(key)) < int(number):
-                raise RuleBroken("writes come first", f"{self.name} hears {text!r}, and its node has {stored}")
+                raise RuleBroken("writes come first", f"{self.name} receives {text!r}, and its node has {stored}")
 
 
 def messaging_clients(

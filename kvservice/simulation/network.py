@@ -104,7 +104,7 @@ class Network:
                 self._notify_lost(peer, name)
 
     def is_attached(self, name: str) -> bool:
-        """Tell whether a process of this name runs."""
+        """Return whether a process of this name runs."""
         return name in self._endpoints
 
     def _of(self, name: str) -> list[Connection]:

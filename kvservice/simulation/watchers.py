@@ -32,9 +32,9 @@ class ChangeOrder:
     def see(self, who: str, before: Position, change: Change) -> None:
         """Check and record that ``change`` followed the position ``before``. Raise RuleBroken."""
         if change.position <= before:
-            raise RuleBroken("each change once, in order", f"{who} sees {change} behind {before}")
+            raise RuleBroken("each change once, in order", f"{who} sees {change} after {before}")
         if (known := self._next.setdefault(before, change)) != change:
-            raise RuleBroken("one history of changes", f"{who} sees {change} behind {before}, others {known}")
+            raise RuleBroken("one history of changes", f"{who} sees {change} after {before}, others {known}")
 
 
 class KeyWatcher(Client):

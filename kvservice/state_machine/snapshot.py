@@ -4,7 +4,7 @@ A walk encodes the keys slot by slot, copy-on-write: before a slot that it has n
 copy (state_machine/snapshot_slot). So the snapshot shows the state at the start of the walk, and the first write to a
 slot of 60 keys takes a few microseconds longer.
 
-Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, deadlines,
+Layout of a chunk: msgpack [parts, answers, end]. A part is [database, slot, {key: int | bytes | nil}, expiries,
 others]: ``expiries`` is nil or one expiry time (ms) or nil for each key in order, ``others`` holds [key, type code,
 frozen value] for each nil. A large collection comes in pieces, each alone in a part: if the part before had the
 same key, the items are appended to that collection.

@@ -82,7 +82,7 @@ class Fields(TypedDict, total=False):
 
 
 class Options(Fields, total=False):
-    """Options of a public command. Those without a text here are fields of ``CommandSpec``."""
+    """Options of a public command. The undocumented ones are fields of ``CommandSpec``."""
 
     since: Required[str]
     summary: str
@@ -96,7 +96,7 @@ class Options(Fields, total=False):
     find_keys: KeyFinder
     more_keys: tuple[KeysAfter | KeysAnywhere, ...]
     categories: str
-    """ACL categories in place of the group's. Those that follow from the flags are added."""
+    """ACL categories in place of the group's. The categories that follow from the flags are added."""
     tips: str
     sliced: bool
     """Whether the function may return a ``LongReply`` (commands/base/sliced_reads)."""

@@ -36,7 +36,7 @@ def literal_start(pattern: bytes) -> bytes:
 
 @lru_cache(maxsize=256)
 def matcher(pattern: bytes, ignore_case: bool = False) -> Matches:
-    """Return a function that tells whether a name matches ``pattern``."""
+    """Return a function that tests whether a name matches ``pattern``."""
     if is_literal(pattern) and not ignore_case:
         return pattern.__eq__
     flags = re.DOTALL | (re.IGNORECASE if ignore_case else 0)

@@ -1,9 +1,9 @@
-"""80-bit floating point, exactly: what INCRBYFLOAT and HINCRBYFLOAT calculate with in Redis on x86-64.
+"""Exact emulation of the 80-bit ``long double`` that Redis uses for INCRBYFLOAT and HINCRBYFLOAT on x86-64.
 
 A Python float would answer 0.30000000000000004 for 0.1 + 0.2 where Redis answers 0.3, and the answer would be stored.
-Integers do here what the x87 does: a number is mantissa × 2^exponent, with 64 bits of mantissa, rounded half to even.
+Integer arithmetic emulates the x87: a number is mantissa × 2^exponent, with a 64-bit mantissa, rounded half to even.
 
-Guarantees: reading, adding and printing are each rounded once and correctly, the same on every node and platform.
+Guarantees: parsing, adding and formatting are each rounded once and correctly, the same on every node and platform.
 Leaves to the caller: turning None (infinity) and ValueError (not a number) into its errors.
 Reference: Intel SDM volume 1, section 4.2.2; C11 7.22.1.3 (strtold) and 7.21.6.1 (``%.17Lf``).
 """
@@ -40,7 +40,7 @@ class LongDouble(NamedTuple):
 
 
 def parse(text: bytes) -> LongDouble | None:
-    """Return the number nearest to what ``text`` spells, or None for infinity.
+    """Parse ``text`` to the nearest representable number, or return None for infinity.
 
     Raise ValueError for anything else: text around the number, NaN, and numbers out of range (too large, or not zero
     but rounded to it).
@@ -84,7 +84,7 @@ def add(left: LongDouble, right: LongDouble) -> LongDouble | None:
 
 
 def text_of_number(number: LongDouble) -> bytes:
-    """Return the number with up to 17 digits after the point, no exponent and no zeros at the end."""
+    """Format a number with up to 17 decimals, no exponent and no trailing zeros."""
     mantissa = abs(number.mantissa)
     if number.exponent >= 0:
         whole, fraction = mantissa << number.exponent, 0

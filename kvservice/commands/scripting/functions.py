@@ -1,10 +1,10 @@
 """FUNCTION and its subcommands, and FCALL: functions that clients have loaded, and call by name.
 
-FUNCTION LOAD has the process that runs Lua load the library; what it registered goes into the log with its source, so
-nobody runs it again to know its functions. Payloads of FUNCTION DUMP are those of Redis: for each library the byte
-0xF5 and its source, then version and checksum as DUMP has them.
+FUNCTION LOAD loads the library in the script process. The functions that it registers are logged with its source, so no
+node has to run it again to list them. FUNCTION DUMP uses Redis's payload format: for each library the byte 0xF5 and its
+source, then a version and a checksum as in DUMP.
 
-Guarantees: texts of Redis 7.2. A library that cannot be taken as a whole changes nothing.
+Guarantees: the error texts of Redis 7.2. A library is loaded completely or not at all.
 Leaves to the caller: running the work (dispatch/scripts/runs).
 Reference: the Redis command pages of FUNCTION; redis/src/functions.c.
 """
@@ -40,9 +40,9 @@ from kvservice.state_machine.tables.libraries import KeptLibrary, Libraries, rec
 KEEP: Final = b"REDAN.LIBRARY.KEEP"
 FLAG_ORDER: Final = ("no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys")
 OPCODE: Final = 0xF5
-"""Stands before each library in a payload."""
+"""Precedes each library in a payload."""
 OPCODE_BEFORE_7: Final = 0xF6
-"""Stood there in release candidates of Redis 7.0."""
+"""The opcode in release candidates of Redis 7.0."""
 HELP_LINES: Final = """
 DELETE <library-name>
     Forget a library.
@@ -79,7 +79,7 @@ def _call_function(read_only: bool) -> Handler:
 
 
 def _check_functions(libraries: Libraries, coming: Iterable[Library]) -> None:
-    """Raise RequestError if a function has the name of one in a library that stays."""
+    """Raise RequestError if a new function's name is taken in a library that is not being replaced."""
     coming = list(coming)
     names = {library.name for library in coming}
     for library in coming:
@@ -253,7 +253,7 @@ def restore(ctx: Context, args: Args) -> Work:
 
 
 def _check_unlike(libraries: list[Library]) -> None:
-    """Raise RequestError if two libraries of a payload have a name in common."""
+    """Raise RequestError if a payload has two libraries, or two functions, with the same name."""
     for one, another in pairwise(sorted(library.name for library in libraries)):
         if one == another:
             raise RequestError(f"Library '{one.decode()}' already exists")
@@ -264,7 +264,7 @@ def _check_unlike(libraries: list[Library]) -> None:
 
 
 def _check_joined(libraries: Libraries, coming: list[Library], replaces: bool) -> None:
-    """Raise RequestError if libraries cannot come to those that there are."""
+    """Raise RequestError if new libraries or their functions conflict with the loaded ones."""
     for library in coming:
         if not replaces and libraries.has(library.name):
             raise RequestError(f"Library {library.name.decode()} already exists")

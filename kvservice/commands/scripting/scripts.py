@@ -1,9 +1,9 @@
 """EVAL and its variants, which describe the script to run; SCRIPT and its subcommands.
 
 A command with ``is_script`` runs on the leader alone (dispatch/scripts/runs): its function returns the ``Work`` for the
-process that runs Lua, or raises; what follows from the result is a reply, and writes for the log.
+script process, or raises. The result of that work becomes a reply, and writes for the log.
 
-Guarantees: texts of Redis 7.2.
+Guarantees: the error texts of Redis 7.2.
 Leaves to the caller: running the work.
 Reference: Redis ``eval.c``.
 """
@@ -29,7 +29,7 @@ KEEP: Final = b"REDAN.SCRIPT.KEEP"
 COMPILE_ERROR: Final = "Error compiling"
 OF_ARGUMENTS: Final = "O(N) where N is the number of arguments"
 _FEW: Final = {b"%d" % count: count for count in range(64)}
-"""The usual numbers of keys: looking one up is quicker than reading it."""
+"""Common values of numkeys; a lookup is faster than parsing."""
 HELP_LINES: Final = """
 EXISTS <sha1> [<sha1> ...]
     Return information about the existence of the scripts in the script cache.
@@ -48,20 +48,20 @@ command = CommandGroup("scripting")
 
 
 class FailedAfterWrites(RequestError):  # noqa: N818 - named as the rest of the tree
-    """A script has failed after it wrote. As in Redis, its writes stay."""
+    """A script failed after it wrote. As in Redis, its writes are not rolled back."""
 
     reason = "SCRIPT_FAILED_AFTER_WRITES"
 
     @classmethod
     def of(cls, error: RedanError) -> FailedAfterWrites:
-        """Return the error of such a script, with the same line."""
+        """Wrap a script's error, keeping its RESP prefix and text."""
         failed = cls(error.text)
         failed.__dict__["resp_prefix"] = error.resp_prefix
         return failed
 
 
 class Job(Enum):
-    """What the process that runs Lua can do."""
+    """The types of job that the script process runs."""
 
     RUN = "run a script or function"
     COMPILE = "compile a script"
@@ -69,7 +69,7 @@ class Job(Enum):
 
 
 class Work(Struct):
-    """What the process that runs Lua has to do for a command."""
+    """A command's job for the script process."""
 
     source: bytes = b""
     function: bytes = b""
@@ -79,21 +79,21 @@ class Work(Struct):
     """For ``Job.LOAD`` the sources of the libraries."""
     read_only: bool = False
     flags: frozenset[str] | None = None
-    """What a script or function says of itself; None for a script without a first line that begins with `#!`."""
+    """The flags that a script or function declares; None for a script without a shebang line."""
     job: Job = Job.RUN
     settle: Callable[[Any], tuple[Reply, list[Args]]] | None = None
-    """Makes the command's reply, and writes that are logged behind those of the script, of what the process answers.
+    """Turns the script process's answer into the reply, and into writes that are logged after the script's own.
 
-    For ``Job.LOAD`` that is a list of ``Library``, or the first error. None: the answer is the reply."""
+    For ``Job.LOAD`` the answer is a list of ``Library``, or the first error. If None, the answer is the reply."""
 
     @property
     def allows_oom(self) -> bool:
-        """Whether it may run, and write, while memory is above the limit."""
+        """Whether the script may run, and write, while memory is above the limit."""
         return self.flags is not None and "allow-oom" in self.flags
 
     @property
     def needs_room(self) -> bool:
-        """Whether it may not even begin while memory is above the limit."""
+        """Whether the script is refused before it starts while memory is above the limit."""
         return self.flags is not None and self.flags.isdisjoint({"allow-oom", "no-writes"})
 
 
@@ -108,7 +108,7 @@ def parts_of(args: Args, refusal: str = NOT_AN_INTEGER) -> tuple[Sequence[bytes]
 
 
 def bounded(work: Work) -> Work:
-    """Return work that may do what its flags say. Raise RequestError if a command that only reads may not run it."""
+    """Apply the ``no-writes`` flag. Raise RequestError if a ``*_RO`` command runs a script whose flags lack it."""
     if work.flags is None:
         return work
     if "no-writes" in work.flags:
@@ -119,7 +119,7 @@ def bounded(work: Work) -> Work:
 
 
 def _keeping(source: bytes) -> Callable[[Reply], tuple[Reply, list[Args]]]:
-    """Return the ``settle`` of a script whose use is to be logged."""
+    """Return a ``settle`` that adds the script to the replicated script cache, unless it failed to compile."""
 
     def settle(reply: Reply) -> tuple[Reply, list[Args]]:
         if isinstance(reply, ErrorReply) and reply.cause.text.startswith(COMPILE_ERROR):

@@ -1,6 +1,6 @@
-"""The first line of a script or library, when it begins with `#!`: the engine, and what the script asks for.
+"""Parses the shebang line (`#!`) of a script or library: the engine, and the flags or the library's name.
 
-Guarantees: texts of errors are those of Redis.
+Guarantees: the error texts of Redis.
 Reference: redis/src/eval.c, evalExtractShebangFlags; redis/src/functions.c, functionExtractLibMetaData.
 """
 
@@ -17,7 +17,7 @@ _NAME: Final = re.compile(rb"[A-Za-z0-9_]+")
 
 
 def script_flags(source: bytes) -> frozenset[str] | None:
-    """Return what a script asks for; None if it has no such line, as scripts had before Redis 7."""
+    """Return a script's flags, or None if it has no shebang line, like all scripts before Redis 7."""
     if not source.startswith(_MARK):
         return None
     line, line_end, _ = source.partition(b"\n")
@@ -38,7 +38,7 @@ def script_flags(source: bytes) -> frozenset[str] | None:
 
 
 def library_name(source: bytes) -> bytes:
-    """Return the name that a library of functions gives itself."""
+    """Return the name in a function library's shebang line."""
     if not source.startswith(_MARK):
         raise RequestError("Missing library metadata")
     line, line_end, _ = source.partition(b"\n")
@@ -64,7 +64,7 @@ def library_name(source: bytes) -> bytes:
 
 
 def body_of(source: bytes) -> bytes:
-    """Return the source without the words of its first line; errors go on to count that line."""
+    """Return the source with its shebang line emptied, so that line numbers in errors stay correct."""
     return source[source.find(b"\n") :] if source.startswith(_MARK) else source
 
 

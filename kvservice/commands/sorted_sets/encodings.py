@@ -58,7 +58,7 @@ def as_stored(members: SortedSet, scores: list[float]) -> list[float]:
 
 
 def may_grow_large(ctx: Context, members: SortedSet, texts: Sequence[bytes]) -> bool:
-    """Tell whether adding these members may convert a listpack to a skiplist, so that each must be checked."""
+    """Return whether adding these members may convert a listpack to a skiplist, so that each must be checked."""
     size = len(members) + len(texts)
     return members.encoding == LISTPACK and (_is_large(ctx, size, 0) or _is_large(ctx, size, max(map(len, texts))))
 

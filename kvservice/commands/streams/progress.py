@@ -38,6 +38,6 @@ def note_read(stream: Stream, group: Group, ids: list[int]) -> None:
 
 
 def _misses_entries(stream: Stream, entry_id: int) -> bool:
-    """Tell whether an entry at or after an id may have been deleted."""
+    """Return whether an entry at or after an id may have been deleted."""
     first = stream.entries.first
     return first is not None and max(first, entry_id) <= stream.deleted_id

@@ -136,7 +136,7 @@ def block_ms_of(args: Args) -> int:
 
 
 def waits(args: Args) -> bool:
-    """Tell whether an XREAD or XREADGROUP has BLOCK and valid arguments."""
+    """Return whether an XREAD or XREADGROUP has BLOCK and valid arguments."""
     # Most calls have no BLOCK, and need not be parsed here.
     if BLOCK not in [word.upper() for word in args if len(word) == len(BLOCK)]:
         return False

@@ -141,7 +141,7 @@ def _store(ctx: Context, key: bytes, text: bytes) -> None:
 
 
 def set_with_options(ctx: Context, args: Args) -> Reply:
-    """Store a string if its condition holds, with a deadline, answering the old value if asked for it."""
+    """Store a string if its condition holds, with an expiry time, and return the old value if GET was given."""
     key = args[1]
     options = string_options(args, 3, SET_WORDS)
     expiry_ms = options.expiry_time(ctx.clock.now_ms, "set")

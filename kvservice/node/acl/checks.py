@@ -102,7 +102,7 @@ def range_denial(user: User, command: str, first: bytes, end: bytes) -> Denial |
 
 
 def _has_range(selector: Selector, first: bytes, end: bytes, access: int) -> bool:
-    """Tell whether one pattern of the form ``prefix*`` covers all keys of a range."""
+    """Return whether one pattern of the form ``prefix*`` covers all keys of a range."""
     if selector.has_all_keys:
         return True
     for pattern, allowed in selector.keys.items():
@@ -154,7 +154,7 @@ def _access_of(spec: CommandSpec, args: Args, position: int) -> int:
 
 
 def may_access(selector: Selector, key: bytes, access: int = BOTH) -> bool:
-    """Tell whether a selector allows to read or write a key."""
+    """Return whether a selector allows to read or write a key."""
     if selector.has_all_keys:
         return True
     return any(
@@ -181,7 +181,7 @@ def sort_refusal(user: User, spec: CommandSpec, args: Args) -> RequestError | No
 
 
 def channels_lost(user: User, names: Sequence[tuple[bytes, bool]]) -> bool:
-    """Tell whether a user has lost access to one of some subscriptions, given as pairs of name and is-pattern."""
+    """Return whether a user has lost access to one of some subscriptions, given as pairs of name and is-pattern."""
     return not all(
         any(selector.has_all_channels or _may_use(selector, name, is_pattern=is_pattern) for selector in user.selectors)
         for name, is_pattern in names

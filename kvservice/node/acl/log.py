@@ -34,7 +34,7 @@ class Refused:
         """The CLIENT LIST line of the client that was denied last."""
 
     def is_like(self, reason: str, context: str, name: bytes, user: bytes) -> bool:
-        """Tell whether this is a recent entry for the same denial."""
+        """Return whether this is a recent entry for the same denial."""
         same = (self.reason, self.context, self.name, self.user) == (reason, context, name, user)
         return same and time() - self.last_s <= ALIKE_SECONDS
 

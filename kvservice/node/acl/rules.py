@@ -226,7 +226,7 @@ _TAKING_AWAY: Final = (b"off", b"reset", b"resetpass", b"resetkeys", b"resetchan
 
 
 def names_first_argument(table: CommandTable, rule: bytes) -> bool:
-    """Tell whether a rule is like ``+select|0``: it allows a command that has no subcommands with one argument."""
+    """Return whether a rule is like ``+select|0``: it allows a command that has no subcommands with one argument."""
     command, bar, _argument = rule.partition(b"|")
     spec = table.named(command[1:]) if bar and command[:1] == b"+" else None
     return spec is not None and not spec.subcommands

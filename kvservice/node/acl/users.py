@@ -87,7 +87,7 @@ class Rights:
         self.on_change: list[Callable[[], None]] = []
         """Called after the rules of the sessions have changed."""
         self.has_caught_up: Callable[[], bool] = lambda: True
-        """Tells whether the node has caught up with its leader at some time since it started."""
+        """Returns whether the node has caught up with its leader at some time since it started."""
         users.on_use = self._table_changed
 
     def use(self, rules: Rules, revision: int) -> None:
@@ -168,7 +168,7 @@ class Rights:
         session.is_early = not self.has_caught_up() and session.user == DEFAULT and self.default.needs_no_password
 
     def came_too_early(self, session: Session) -> bool:
-        """Tell whether a session that ``note_early`` marked should have been asked for a password."""
+        """Return whether a session that ``note_early`` marked should have been asked for a password."""
         return session.is_early and not (self.default.is_on and self.default.needs_no_password)
 
     def represent(self, session: Session, name: bytes) -> None:
@@ -178,7 +178,7 @@ class Rights:
             self._limit(session)
 
     def knows(self, name: bytes, password: bytes) -> bool:
-        """Tell whether a user is enabled and has this password."""
+        """Return whether a user is enabled and has this password."""
         user = self.find(name)
         digest = digest_of(password)
         if user is None or not user.is_on:

@@ -47,7 +47,7 @@ class KillFilter:
         self.spares_caller = True
 
     def matches(self, session: Session, caller: Session, now_s: float) -> bool:
-        """Tell whether a session matches; ``now_s`` is the loop's time."""
+        """Return whether a session matches; ``now_s`` is the loop's time."""
         return not (
             (self.spares_caller and session is caller)
             or (self.id is not None and session.id != self.id)

@@ -145,7 +145,7 @@ def _line(node: ThisNode, shape: Shape, member: MemberView) -> str:
 
 
 def _is_connected(node: ThisNode, member: MemberView) -> bool:
-    """Tell whether a member is up, as far as this node knows, and has an address for clients."""
+    """Return whether a member is up, as far as this node knows, and has an address for clients."""
     return endpoint_of(member.resp_address).port > 0 and _sighting(node, member).is_active
 
 
@@ -218,7 +218,7 @@ def accepted(call: ServerCall, _args: Args) -> Reply:
 
 
 def refused(call: ServerCall, args: Args) -> Reply:
-    """Refuse to change what only the members' log can change, and to tell what is not there."""
+    """Refuse a subcommand that would change the cluster outside the Raft log, or report state that does not exist."""
     _shape(call)
     name = args[1].decode("utf-8", "surrogateescape").upper()
     raise RequestError(f"CLUSTER {name} is not supported: {_REASONS.get(name, UNCHANGEABLE)}")

@@ -136,7 +136,7 @@ def checked_name(name: bytes) -> bytes:
 
 
 def is_printable(text: bytes) -> bool:
-    """Tell whether a text has only the characters from ``!`` to ``~``."""
+    """Return whether a text has only the characters from ``!`` to ``~``."""
     return all(33 <= byte <= 126 for byte in text)
 
 

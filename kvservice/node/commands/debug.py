@@ -82,7 +82,7 @@ command = CommandGroup("server", plane=Plane.SERVER)
 
 
 def is_local(session: Session) -> bool:
-    """Tell whether a caller is on this machine."""
+    """Return whether a caller is on this machine."""
     if session.is_unix:
         return True
     host = session.address.rpartition(":")[0].strip("[]")
@@ -150,8 +150,8 @@ def digest(call: ServerCall, _args: Args) -> Pending:
     consensus, service, pending = call.node.consensus, call.service, Pending()
     polls_left = int(CATCH_UP_SECONDS / POLL_SECONDS)
 
-    # The leader tells the last entry that it has committed (POSITION). This node may be behind: it looks again until it
-    # has applied that entry, and only then computes the digest.
+    # The leader reports its last committed entry (POSITION). This node may lag, so it polls until it has
+    # applied that entry, and only then computes the digest.
     def poll(index: int) -> None:
         nonlocal polls_left
         if pending.is_resolved:

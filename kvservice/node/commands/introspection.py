@@ -56,7 +56,7 @@ def _ordered(words: frozenset[str], order: tuple[str, ...]) -> list[str]:
 
 def details(spec: CommandSpec) -> Reply:
     """Return the ten fields of COMMAND INFO for a command."""
-    # Where a container's keys are depends on the subcommand, and that has a row of its own.
+    # A container's key positions depend on the subcommand, which has its own command spec.
     moves = spec.find_keys is not None and not spec.subcommands and spec.key_access != ("not_key",)
     shown = spec.flags | {"movablekeys"} if moves else spec.flags
     categories = [f"@{category}" for category in _ordered(spec.categories, CATEGORY_ORDER)]

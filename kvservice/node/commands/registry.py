@@ -1,7 +1,7 @@
-"""All commands: the table that dispatch, COMMAND, admission and the reference pages read.
+"""Builds the command table, which dispatch, COMMAND, admission and the command reference read.
 
-A new module of commands is listed here; a new command in a listed module needs no change. The order of the modules is
-the order of COMMAND.
+List a new command module here; a new command in a listed module needs no change. COMMAND lists the commands in the
+order of their modules.
 """
 
 from __future__ import annotations

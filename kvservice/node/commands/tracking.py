@@ -18,7 +18,7 @@ SWITCHING = "before disabling tracking for this client, and then re-enabling it 
 
 
 def tracking(call: ServerCall, args: Args) -> Reply:
-    """Let this connection hear of changes, or of no more."""
+    """Turn client-side caching invalidations on or off for this connection."""
     mode = _mode_of(call, args[3:])
     switch = args[2].upper()
     if switch == b"ON":
@@ -118,7 +118,7 @@ def getredir(call: ServerCall, _args: Args) -> Reply:
 
 
 def trackinginfo(call: ServerCall, _args: Args) -> Reply:
-    """Answer how this connection hears of changes."""
+    """Return this connection's tracking settings."""
     mode = call.session.tracking
     if mode is None:
         return {b"flags": SetReply([b"off"]), b"redirect": -1, b"prefixes": []}
