@@ -1,10 +1,10 @@
-"""Detects whether one system call can write and sync (RWF_DSYNC), or whether pwrite and fdatasync are needed.
+"""Detects whether the log can write and sync in one system call (pwritev2 with RWF_DSYNC), or needs fdatasync too.
 
-Some systems reject the flag (gVisor), which must not stop a node. Some file systems accept it but do not sync (FUSE
-with direct I/O), and a node must not acknowledge such a write.
+Some systems, such as gVisor, reject the flag, and a node must still run there. Some file systems accept the flag but do
+not sync (FUSE with direct I/O), so a node that relied on it would acknowledge writes that are not durable.
 
 Guarantees: the flag is used only if the file system is known to honour it and a trial write has succeeded.
-Leaves to the caller: checking once, before the first real write, and not on an event loop.
+Leaves to the caller: calling ``honours_dsync`` once before the log is written. It blocks, so not on an event loop.
 Reference: pwritev2(2); statfs(2) for the magic numbers.
 """
 
@@ -21,13 +21,16 @@ HONOURED_BY: Final = {
     0xF2F52010: "f2fs",
     0x01021994: "tmpfs",
 }
-"""On these, a write with the flag is as durable as fdatasync. Overlayfs is absent, since anything may lie below it."""
+"""File systems on which RWF_DSYNC is as durable as fdatasync, by statfs magic number.
+
+Overlayfs is not listed, because its underlying file system could be of any type.
+"""
 
 TRIAL_NAME: Final = "dsync.trial"
-"""A crash may leave this file behind. The log ignores it, and the next start removes it."""
+"""The file for the trial write. If a crash leaves it behind, log recovery ignores it and the next trial removes it."""
 
 _STATFS_BYTES: Final = 256
-"""struct statfs has 120 bytes on 64-bit Linux."""
+"""A buffer size with room to spare for struct statfs, which has 120 bytes on 64-bit Linux."""
 
 
 def magic_of(directory: Path) -> int:
@@ -39,7 +42,7 @@ def magic_of(directory: Path) -> int:
 
 
 def honours_dsync(directory: Path) -> bool:
-    """Test whether writes in this directory may use RWF_DSYNC. Never raises: the log reports a broken disk itself."""
+    """Return whether writes in this directory may use RWF_DSYNC. A disk error gives False; log writes report it."""
     if magic_of(directory) not in HONOURED_BY:
         return False
     trial = directory / TRIAL_NAME
@@ -50,7 +53,7 @@ def honours_dsync(directory: Path) -> bool:
     try:
         return os.pwritev(handle, (b"?",), 0, os.RWF_DSYNC) == 1
     except OSError:
-        # The flag was rejected, or the disk is full. Two calls work just as well.
+        # The flag was rejected, or the disk is full. Falling back to pwrite and fdatasync is always safe.
         return False
     finally:
         os.close(handle)

@@ -39,7 +39,7 @@ class Gathered(NamedTuple):
 
 
 def gather(batch: Sequence[Append], start: int, last_index: int) -> Gathered:
-    """Take appends of a batch from start on, as many as go into a frame; last_index: of the last entry before. Hot."""
+    """Fill one frame from ``batch[start:]``. ``last_index`` is the index of the preceding entry. Hot path."""
     parts: list[bytes] = []
     size = count = appends = 0
     others: list[WalRecord] = []

@@ -62,7 +62,7 @@ class LogTime:
         self._compared_ms = -COMPARE_MS
 
     def now_ms(self) -> int:
-        """Return the log's time. Hot."""
+        """Return the log's time. Hot path."""
         wall_ms = self._wall_ms()
         if 0 <= wall_ms - self._compared_ms < COMPARE_MS and wall_ms >= self.last_ms:
             return wall_ms

@@ -194,7 +194,7 @@ class Storage:
     def append(self, hard_state: HardState | None, entries: list[Entry], commit_index: int, token: int) -> None:
         """Queue hard state and entries for the disk; the log's ``on_durable(token)`` reports them durable.
 
-        ``commit_index``: what is known to be committed, at most the last entry; 0 to write no mark. Hot.
+        ``commit_index``: what is known to be committed, at most the last entry; 0 to write no mark. Hot path.
         """
         records = [encode_entry(entry) for entry in entries]
         if entries:

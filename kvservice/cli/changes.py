@@ -2,8 +2,8 @@
 
 Guarantees: each change is printed immediately, on one line. After a failover the stream resumes without missing or
     repeating a change. While no node responds, the command prints a warning and retries. Exit codes: 0 when interrupted
-    or after --limit changes; 1 if the requested changes are no longer in the history.
-Leaves to the caller: the same as kvservice.cli.keys.
+    or after --limit changes; 1 if the requested changes are older than the history that the node keeps.
+Leaves to the caller: choosing a node and resuming the stream (redan_client).
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, with_client
-from kvservice.cli.ranges import From, To, app, between, held
+from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, escaped, with_client
+from kvservice.cli.ranges import From, To, app, range_arguments, value_cell
 from kvservice.cli.typed import Escapes
 from kvservice.settings.printable import printable
 
@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 __all__ = ["app"]
 
-PLACE: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,9})")
+POSITION: Final = re.compile(r"([0-9]{1,19}):([0-9]{1,9})")
+"""INDEX:PLACE, the index of a log entry and the number of a change within that entry."""
 
 
 @app.command(epilog=examples("redan ctl watch greeting", "redan ctl watch --prefix config/ --previous --json"))
@@ -47,23 +48,23 @@ def watch(
         str | None,
         typer.Option("--after", metavar="INDEX:PLACE", help="Resume after this change.", show_default=False),
     ] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Exit after N changes; 0 for never.")] = 0,
-    as_lines: Annotated[bool, typer.Option("--json", help="Print JSON lines; the same as -o json.")] = False,
+    limit: Annotated[int, typer.Option("--limit", metavar="N", min=0, help="Exit after N changes (0: never).")] = 0,
+    json_lines: Annotated[bool, typer.Option("--json", help="Print JSON lines; the same as -o json.")] = False,
     escapes: Escapes = False,
     database: Database = 0,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show changes of a key, a prefix or a range as they happen, until interrupted."""
-    keys = between(prefix, start, end, escapes)
+    keys = range_arguments(prefix, start, end, escapes)
     if (key is None) != bool(keys):
-        refuse("either a key, --prefix, or --from and --to are needed")
+        refuse("specify exactly one of: a key, --prefix, or a range (--from, --to)")
     if key is not None:
-        keys = {"key": meant(key, escapes)}
-    place = None if after is None else PLACE.fullmatch(after)
+        keys = {"key": argument_bytes(key, escapes)}
+    place = None if after is None else POSITION.fullmatch(after)
     if after is not None and place is None:
-        refuse(f"--after is {after!r}, and has to be INDEX:PLACE as `redan ctl watch --json` shows them")
-    line_of = _json_line if as_lines or output == "json" else _text_line
+        refuse(f"--after must be INDEX:PLACE, the index and place fields of the --json output, not {after!r}")
+    format_line = _json_line if json_lines or output == "json" else _text_line
 
     def follow(client: Client) -> None:
         from redan_client import NotAppliedError, OutcomeUnknownError, Position
@@ -74,12 +75,12 @@ def watch(
             while True:
                 try:
                     for change in changes:
-                        print(line_of(change, previous), flush=True)
+                        print(format_line(change, previous), flush=True)
                         shown += 1
                         if shown == limit:
                             return
                 except (NotAppliedError, OutcomeUnknownError) as error:
-                    complain(f"no node responds, retrying: {error}")
+                    complain(f"no node is responding, retrying: {error}")
 
     try:
         with_client(connection, timeout, database, follow)
@@ -92,9 +93,9 @@ def _text_line(change: Change, previous: bool) -> str:
         return f"{printable(change.event)}  (all keys)"
     parts = [printable(change.event), escaped(change.key)]
     if change.kind == "stored":
-        parts.append(held(change.type, change.value))
+        parts.append(value_cell(change.type, change.value))
     if previous and change.previous_type:
-        parts.append(f"(was: {held(change.previous_type, change.previous_value)})")
+        parts.append(f"(was: {value_cell(change.previous_type, change.previous_value)})")
     return "  ".join(parts)
 
 

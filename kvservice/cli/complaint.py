@@ -1,8 +1,8 @@
-"""Prints a command's errors and warnings to standard error.
+"""Prints the errors and warnings of the `redan` command line to standard error.
 
-Guarantees: a message is one line with terminal control characters escaped, even if it includes untrusted text. A closed
-    standard error is ignored, so it does not change the exit code.
-Leaves to the caller: the exit code.
+Guarantees: a message is one line with terminal control characters escaped, even if it includes untrusted text. If
+    standard error cannot be written, the message is dropped and no exception is raised.
+Leaves to the caller: exiting, and choosing the exit code.
 """
 
 import sys

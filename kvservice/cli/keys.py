@@ -73,7 +73,7 @@ def get(
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show the string values of keys; exit code 1 if a key has none."""
-    keys = [meant(one, escapes) for one in key]
+    keys = [argument_bytes(one, escapes) for one in key]
     if with_version:
         if not with_client(connection, timeout, database, lambda client: _show_with_versions(client, keys, output)):
             raise typer.Exit(EXIT_FAILURE)
@@ -145,8 +145,8 @@ def put(
         refuse("--ttl and --lease exclude each other")
     if ttl is not None and not TTL_SECONDS_MIN <= ttl <= TTL_SECONDS_MAX:
         refuse(f"--ttl is {ttl:g}, and has to be from {TTL_SECONDS_MIN} to {TTL_SECONDS_MAX} seconds (10,000 years)")
-    name = meant(key, escapes)
-    stored = meant(value, escapes) if value is not None else read_file(file or Path("-"))
+    name = argument_bytes(key, escapes)
+    stored = argument_bytes(value, escapes) if value is not None else read_file(file or Path("-"))
     applied = with_client(
         connection,
         timeout,
@@ -189,7 +189,7 @@ def delete(
         refuse("either keys or --prefix is needed")
     if prefix == "":
         refuse("--prefix is empty, which would mean every key; FLUSHDB removes those")
-    keys = [meant(one, escapes) for one in key or [prefix or ""]]
+    keys = [argument_bytes(one, escapes) for one in key or [prefix or ""]]
     deleted = with_client(
         connection,
         timeout,
@@ -246,7 +246,7 @@ def show(
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """Show the value of a key: a string, hash, list, set, sorted set or stream; exit code 1 if it does not exist."""
-    name = meant(key, escapes)
+    name = argument_bytes(key, escapes)
     kind, headings, elements = with_client(
         connection, timeout, database, lambda client: _content_of(client, name, limit + 1 if limit else 0)
     )
@@ -358,7 +358,7 @@ def read_file(file: Path) -> bytes:
         refuse(f"{file} cannot be read: {error}")
 
 
-def meant(text: str, escapes: bool) -> bytes:
+def argument_bytes(text: str, escapes: bool) -> bytes:
     """Return the bytes of an argument, or exit with a usage error if it has an invalid escape."""
     try:
         return typed(text, escapes)

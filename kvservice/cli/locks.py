@@ -1,13 +1,13 @@
 """`redan ctl lock NAME [-- COMMAND …]`: holds a lock until interrupted, or while a command runs.
 
 The command gets the lock's fencing token in REDAN_LOCK_TOKEN, to pass to the resource that the lock protects. If the
-lock is lost because no node was reachable for too long, the command gets SIGTERM, and SIGKILL a few seconds later. Its
-own child processes are not signalled.
+lock is lost, for example because its lease could not be renewed in time, the command gets SIGTERM, and SIGKILL after
+GRACE_SECONDS. Processes that the command has started are not signalled.
 
 Guarantees: the exit code is the command's, or 128 plus the number of the signal that ended it; 126 or 127 if it cannot
-    be started; 1 if the lock was not acquired in time or was lost; 2 for usage. SIGTERM and SIGHUP are forwarded to the
-    command, and the lock is released after it exits.
-Leaves to the caller: nothing.
+    be started; 1 if the lock was not acquired in time or was lost; 2 for a usage error. SIGTERM and SIGHUP are
+    forwarded to the command, and the lock is released after the command exits.
+Leaves to the caller: making the protected resource reject a token that is older than one it has seen.
 Reference: etcdctl lock.
 """
 
@@ -37,14 +37,14 @@ if TYPE_CHECKING:
 
 __all__ = ["app"]
 
-TOKEN_NAME: Final = "REDAN_LOCK_TOKEN"
+TOKEN_VARIABLE: Final = "REDAN_LOCK_TOKEN"
 GRACE_SECONDS: Final = 5.0
 """Time between SIGTERM and SIGKILL after the lock is lost. It is short, because another client may hold the lock."""
-NOT_STARTED: Final = 126
-NOT_FOUND: Final = 127
+EXIT_CANNOT_EXECUTE: Final = 126
+EXIT_NOT_FOUND: Final = 127
 
 
-class Stopped(BaseException):
+class SignalReceived(BaseException):
     """The program received SIGTERM or SIGHUP."""
 
 
@@ -69,7 +69,7 @@ def lock(
     ] = 10.0,
     wait: Annotated[
         float | None,
-        typer.Option("--wait", metavar="SECONDS", min=0, help="Give up after this time; by default never."),
+        typer.Option("--wait", metavar="SECONDS", min=0, help="How long to wait for the lock; by default forever."),
     ] = None,
     output: Output = "table",
     timeout: KeyTimeout = 10.0,
@@ -93,32 +93,32 @@ def lock(
         signal.signal(number, _stop)
     try:
         code = with_client(connection, timeout, 0, hold)
-    except (KeyboardInterrupt, Stopped):
+    except (KeyboardInterrupt, SignalReceived):
         code = EXIT_CLEAN if command is None else EXIT_FAILURE
     raise typer.Exit(code)
 
 
 def _stop(_number: int, _frame: FrameType | None) -> None:
-    raise Stopped
+    raise SignalReceived
 
 
 def _run(command: Sequence[str], held: Lock) -> int:
     """Run a command while a lock is held; return its exit code."""
     try:
-        process = Popen(command, env={**os.environ, TOKEN_NAME: str(held.token)})
+        process = Popen(command, env={**os.environ, TOKEN_VARIABLE: str(held.token)})
     except OSError as error:
         complain(f"{command[0]} cannot be started: {error.strerror}")
-        return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_STARTED
+        return EXIT_NOT_FOUND if isinstance(error, FileNotFoundError) else EXIT_CANNOT_EXECUTE
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda number, _frame: process.send_signal(number))
     # The terminal sends Ctrl-C to the command too, so there is nothing to forward.
     signal.signal(signal.SIGINT, lambda _number, _frame: None)
-    Thread(target=_end_when_lost, args=(process, held), daemon=True).start()
+    Thread(target=_terminate_if_lock_lost, args=(process, held), daemon=True).start()
     code = process.wait()
     return code if code >= 0 else 128 - code
 
 
-def _end_when_lost(process: Popen[bytes], held: Lock) -> None:
+def _terminate_if_lock_lost(process: Popen[bytes], held: Lock) -> None:
     if not held.wait_lost():
         return
     process.terminate()

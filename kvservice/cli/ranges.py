@@ -14,7 +14,7 @@ from kvservice.cli.complaint import complain
 from kvservice.cli.connection import Connection, connects, refuse
 from kvservice.cli.ctl import Output, table
 from kvservice.cli.help_text import examples
-from kvservice.cli.keys import Database, KeyTimeout, as_json, escaped, meant, with_client
+from kvservice.cli.keys import Database, KeyTimeout, argument_bytes, as_json, escaped, with_client
 from kvservice.cli.locks import app
 from kvservice.cli.typed import Escapes
 from kvservice.settings.printable import printable
@@ -47,7 +47,7 @@ def range_(
     timeout: KeyTimeout = 10.0,
 ) -> None:
     """List keys in order."""
-    keys = between(prefix, start, end, escapes)
+    keys = range_arguments(prefix, start, end, escapes)
     found = with_client(
         connection,
         timeout,
@@ -62,23 +62,23 @@ def range_(
     elif keys_only:
         print(table(("KEY",), [(escaped(entry.key),) for entry in shown]))
     else:
-        print(table(("KEY", "VALUE"), [(escaped(entry.key), held(entry.type, entry.value)) for entry in shown]))
+        print(table(("KEY", "VALUE"), [(escaped(entry.key), value_cell(entry.type, entry.value)) for entry in shown]))
     if len(found) > len(shown):
         complain(f"there are more than {limit} keys; --limit 0 lists all")
 
 
-def between(prefix: str | None, start: str | None, end: str | None, escapes: bool) -> dict[str, Any]:
+def range_arguments(prefix: str | None, start: str | None, end: str | None, escapes: bool) -> dict[str, Any]:
     """Convert the range options to the client's keyword arguments, or exit with a usage error."""
     if prefix is not None and (start is not None or end is not None):
-        refuse("a prefix excludes --from and --to")
+        refuse("a prefix cannot be combined with --from or --to")
     given = {"prefix": prefix, "start": start, "end": end}
-    keys = {name: meant(text, escapes) for name, text in given.items() if text is not None}
+    keys = {name: argument_bytes(text, escapes) for name, text in given.items() if text is not None}
     if "end" in keys and keys["end"] <= keys.get("start", b""):
-        refuse("--to has to be a key behind --from")
+        refuse("--to must sort after --from")
     return keys
 
 
-def held(type_name: str, value: bytes | None) -> str:
+def value_cell(type_name: str, value: bytes | None) -> str:
     """Format a value for a table: the string itself, or a placeholder that names the type."""
     if value is not None:
         return escaped(value)

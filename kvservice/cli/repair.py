@@ -1,7 +1,7 @@
 """`redan ctl diff` shows the keys on which members differ, and `redan ctl repair` copies a trusted member's state.
 
 Guarantees: the exit code is 0 if all members were compared and are equal (diff) or all have the trusted state (repair),
-    1 otherwise, and 2 for usage. `-o json` prints one JSON document.
+    1 otherwise, and 2 for a usage error. `-o json` prints one JSON document.
 Leaves to the caller: deciding which member is right (docs/trouble.md).
 """
 

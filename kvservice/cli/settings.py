@@ -58,7 +58,7 @@ def config_print_command(arguments: Sequence[str], environ: Mapping[str, str]) -
 
 
 def _report(problems: Iterable[str]) -> int:
-    """Print each problem on a line of its own; return the exit code for usage."""
+    """Print each problem on a line of its own; return the exit code for a usage error."""
     for problem in problems:
         complain(problem)
     return EXIT_USAGE

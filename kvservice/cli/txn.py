@@ -11,9 +11,9 @@ The first word of a line says whether it is a condition or a command::
 
 cli/typed splits a line into words. Empty lines and lines that begin with # are ignored.
 
-Guarantees: the exit code is 0 if all conditions held and every command succeeded, 1 otherwise, and 2 for usage.
+Guarantees: the exit code is 0 if all conditions held and every command succeeded, 2 for a usage error, else 1.
     Nothing is sent until every line has been parsed.
-Leaves to the caller: the same as kvservice.cli.keys.
+Leaves to the caller: leader discovery and retries (redan_client).
 """
 
 from __future__ import annotations

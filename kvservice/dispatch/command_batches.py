@@ -54,7 +54,7 @@ class CommandBatchRunner:
         self.specs += [spec for spec in machine.table.specs if _may_be_batched(spec) and spec not in self.specs]
 
     def apply(self, batch: CommandBatch) -> list[Session]:
-        """Run a batch of the entry that is being applied; return the held clients that can be released. Hot."""
+        """Run a batch of the entry that is being applied; return the held clients that can be released. Hot path."""
         machine = self._machine
         stamp_ms = machine.clock.stamp_ms
         released: list[Session] = []
@@ -91,7 +91,7 @@ class CommandBatchRunner:
         session.deliver(replies)
 
     def read(self, batch: CommandBatch) -> list[Session]:
-        """Run a batch of reads after its ReadIndex round; return the held clients that can be released. Hot."""
+        """Run a batch of reads after its ReadIndex round; return the held clients that can be released. Hot path."""
         clock = self._machine.clock
         started_ns = perf_counter_ns()
         clock.now_ms = now_ms = max(self._wall_clock_ms(), clock.stamp_ms)

@@ -169,7 +169,7 @@ class Connections:
     def _submit_scripts(
         self, session: Session, spec: CommandSpec, commands: list[Args], raw: bytes | None, arrived_ns: int
     ) -> bool:
-        """Enqueue a pipeline of one script command if admission cannot refuse any of it; return whether it was. Hot."""
+        """Enqueue a pipeline of one script command if all of it is sure to be admitted; return True if so. Hot path."""
         if (
             session.pending
             or not session.takes_fast_path

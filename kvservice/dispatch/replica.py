@@ -182,7 +182,7 @@ class Replica:
             self.router.enqueue(rest, b"")
 
     def reserve(self, size_bytes: int) -> bool:
-        """Reserve memory for fast-path writes that are enqueued next; False if each must be checked alone. Hot."""
+        """Reserve memory for fast-path writes that are enqueued next; False if each must be checked alone. Hot path."""
         if self.admitted_writes.is_full or not self.make_room((), size_bytes):
             return False
         self.admitted_writes.reserve(self.router.open_batch(), size_bytes)

@@ -113,7 +113,7 @@ class Runner:
 
     @property
     def _is_observed(self) -> bool:
-        """Whether calls must not be merged: eviction, client tracking or ``is_timing_each`` needs each one. Hot."""
+        """Whether calls must run separately, for eviction, client tracking or ``is_timing_each``. Hot path."""
         on_miss = self.machine.context.on_miss
         return self.touch is not None or self.needs_author or self.meter.times_each or on_miss is not None
 
@@ -188,7 +188,7 @@ class Runner:
             context.hits, context.misses = hits, misses
 
     def _answer_together(self, batch: Batch) -> bool:
-        """Answer a batch of reads that have already run, or can run as one group; return whether it was. Hot."""
+        """Answer a batch of reads that have already run, or can run as one group; return whether it was. Hot path."""
         if batch.groups:
             return False
         calls = batch.calls
@@ -211,7 +211,7 @@ class Runner:
         return True
 
     def _read_together(self, calls: list[Call]) -> Found | None:
-        """Run the reads of a round as one group; None, without any effect, if one does not fit the fast path. Hot."""
+        """Run the reads of a round as one group; do nothing and return None if any misses the fast path. Hot path."""
         machine = self.machine
         started_ns = perf_counter_ns()
         machine.begin_read(self.wall_clock_ms())
@@ -369,7 +369,7 @@ class Runner:
     # -- running ------------------------------------------------------------------------------------------------------
 
     def _run_all(self, batch: Batch) -> Iterable[list[Reply]]:
-        """Run the calls of an entry and return the replies of each; as one group if that is possible. Hot."""
+        """Run the calls of an entry and return the replies of each; as one group if that is possible. Hot path."""
         calls = batch.calls
         # The iterators are lazy, so that each call runs in log order between the command batches of ``_apply``.
         if batch.groups:

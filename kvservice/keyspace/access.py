@@ -87,7 +87,7 @@ class AccessTable:
         self.mask = len(self.cells) - 1
 
     def touch(self, key: bytes, now_ms: int) -> None:
-        """Record an access to a key. Hot while tracking."""
+        """Record an access to a key. Hot path while tracking."""
         cell = crc32(key) & self.mask
         if self.lfu:
             self.cells[cell] = self._used(self.cells[cell], now_ms)

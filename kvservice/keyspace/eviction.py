@@ -108,7 +108,7 @@ class Evictor:
                 db.access.lfu_decay_minutes = lfu_decay_minutes
 
     def touch(self, db_index: int, keys: Sequence[bytes], now_ms: int) -> None:
-        """Record accesses to keys. Hot while tracking."""
+        """Record accesses to keys. Hot path while tracking."""
         db = self._databases[db_index]
         access = db.access
         if access is None:

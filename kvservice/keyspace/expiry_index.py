@@ -57,7 +57,7 @@ class Wheel:
         """A heap of the numbers in ``buckets``, plus some numbers of removed buckets."""
 
     def add(self, key: bytes, expiry_ms: int) -> None:
-        """Add a key that is not in this wheel to the bucket of its expiry time. Hot."""
+        """Add a key that is not in this wheel to the bucket of its expiry time. Hot path."""
         number = expiry_ms >> self.bits
         bucket = self.buckets.get(number)
         if bucket is None:
@@ -72,7 +72,7 @@ class Wheel:
         bucket[key] = expiry_ms
 
     def discard(self, key: bytes, expiry_ms: int) -> bool:
-        """Remove a key from the bucket of its expiry time; return whether it was there. Hot."""
+        """Remove a key from the bucket of its expiry time; return whether it was there. Hot path."""
         number = expiry_ms >> self.bits
         bucket = self.buckets.get(number)
         if bucket is None:
@@ -149,7 +149,7 @@ class ExpiryIndex:
         """The highest far bucket whose keys have moved, or are moving, to the near wheel."""
 
     def add(self, key: bytes, expiry_ms: int) -> None:
-        """Add a key that is not in the index. Hot."""
+        """Add a key that is not in the index. Hot path."""
         if expiry_ms >> FAR_BITS > self.turned:
             self.far.add(key, expiry_ms)
         else:
@@ -162,7 +162,7 @@ class ExpiryIndex:
             add(key, expiry_ms)
 
     def discard(self, key: bytes, expiry_ms: int) -> None:
-        """Remove a key that was added before; ``due`` may have taken it since. Hot."""
+        """Remove a key that was added before; ``due`` may have taken it since. Hot path."""
         number = expiry_ms >> FAR_BITS
         # While a far bucket is moving, a key can be in either wheel.
         if number > self.turned or not self.near.discard(key, expiry_ms):

@@ -1,13 +1,14 @@
 """Lets long commands pause, so that the event loop can run in between.
 
-A command calls ``pause`` between two pieces of its work, at any call depth. If the command runs under ``Sliced``, that
-may end the time slice, and a greenlet keeps the stack until the next slice. Otherwise ``pause`` does nothing::
+A command splits its elements into *pieces* of ``PIECE`` elements, and calls ``pause`` between them, at any call depth.
+``Sliced`` runs the command in time *slices*: once a slice has used up its time, ``pause`` suspends the command, and a
+greenlet keeps its stack until the next slice. Outside ``Sliced``, ``pause`` does nothing::
 
     for members in pieces(args[2:]):     # pauses between two pieces
         added += stored.put_all(members, 0)
 
 Guarantees: pausing never changes a result. Work that fits into one piece never pauses. No second thread is used.
-Leaves to the caller: keeping others from reading or changing half-finished work (dispatch/slicing).
+Leaves to the caller: keeping other commands away from keys that a paused command has half changed (dispatch/slicing).
 """
 
 from __future__ import annotations
@@ -19,13 +20,13 @@ from typing import Any, Final, TypeVar
 from greenlet import getcurrent, greenlet
 
 PIECE: Final = 500
-"""Elements between two pauses: 0.05 to 2 ms."""
+"""The number of elements in a piece. Processing them takes 0.05 to 2 ms."""
 
 Item = TypeVar("Item")
 
 
 class _Worker(greenlet):
-    """A reusable greenlet. Creating one per log entry would cost more than applying a short entry."""
+    """A greenlet that is reused for many jobs, because creating one costs more than applying a short log entry."""
 
     work: Callable[[], None] | None
     is_over: Callable[[], bool] | None
@@ -52,16 +53,16 @@ class Sliced:
         self._paused: _Worker | None = None
 
     def begin(self, work: Callable[[], None]) -> bool:
-        """Run the first slice; return whether more follow. The job's exceptions propagate. Hot."""
+        """Run a job's first slice; return True if the job paused. Its exceptions reach the caller. Hot path."""
         caller: Any = getcurrent()
         worker: _Worker = caller.__dict__.pop("spare", None) or _Worker()
         worker.work, worker.is_over = work, self._is_over
         return self._run(worker, caller)
 
-    def go_on(self) -> bool:
-        """Run the next slice, as ``begin`` does."""
+    def resume(self) -> bool:
+        """Run the next slice of the paused job; return True if the job paused again."""
         worker, self._paused = self._paused, None
-        assert worker is not None, "nothing has paused"
+        assert worker is not None, "no job is paused"
         return self._run(worker, getcurrent())
 
     def abandon(self) -> None:
@@ -90,7 +91,7 @@ def pause() -> None:
 
 
 def paced(parts: Iterable[Item]) -> Iterator[Item]:
-    """Yield parts of some work, with a pause between each two."""
+    """Yield each part, and call ``pause`` before every part except the first."""
     for position, part in enumerate(parts):
         if position:
             pause()
@@ -98,7 +99,7 @@ def paced(parts: Iterable[Item]) -> Iterator[Item]:
 
 
 def pieces(items: Sequence[Item], together: int = 1) -> Iterable[Sequence[Item]]:
-    """Split items into pieces, with a pause between them. ``together`` items count as one element."""
+    """Split items into pieces, and pause between them. An element is ``together`` items, such as a field and value."""
     size = PIECE * together
     if len(items) <= size:
         return (items,)
@@ -106,18 +107,20 @@ def pieces(items: Sequence[Item], together: int = 1) -> Iterable[Sequence[Item]]
 
 
 def each(items: Sequence[Item]) -> Iterable[Item]:
-    """Return items one by one, with a pause between each two pieces of them."""
+    """Iterate over items, and pause after every ``PIECE`` of them."""
     return items if len(items) <= PIECE else chain.from_iterable(pieces(items))
 
 
 def each_of(items: Iterable[Item]) -> Iterator[Item]:
-    """Do what ``each`` does for an iterable of unknown length, which is consumed one piece at a time."""
+    """Like ``each``, for an iterable of unknown length. It is read one piece ahead."""
     rest = iter(items)
     return chain.from_iterable(paced(iter(lambda: list(islice(rest, PIECE)), [])))
 
 
-def summed(method: Callable[[Sequence[bytes], int], int], args: Sequence[bytes], first: int, together: int = 1) -> int:
-    """Return ``method(args, first)``, a count over ``args[first:]``. Many arguments are handled in pieces."""
+def sum_in_pieces(
+    method: Callable[[Sequence[bytes], int], int], args: Sequence[bytes], first: int, together: int = 1
+) -> int:
+    """Apply ``method(items, start)`` to ``args[first:]`` piece by piece, with pauses; return the sum of its results."""
     if len(args) <= PIECE:
         return method(args, first)
     return sum([method(piece, 0) for piece in pieces(args[first:], together)])

@@ -48,7 +48,7 @@ class NearDatabase(Database):
         """Keys that the node has told of, also those that do not exist, with their slots."""
 
     def get(self, key: bytes) -> Value | None:
-        """Return the value of a live key, or None; raises Elsewhere for one that may exist. Hot."""
+        """Return the value of a live key, or None; raises Elsewhere for one that may exist. Hot path."""
         slot = self.known.get(key)
         if slot is None:
             raise Elsewhere

@@ -360,7 +360,7 @@ class ScriptProcess:
 
     def _run_next_slice(self) -> None:
         try:
-            self._run_slice(self._slices.go_on)
+            self._run_slice(self._slices.resume)
         except Exception:
             self._replace(_DEFECT)
             raise

@@ -93,7 +93,7 @@ class IdMap(Generic[Held]):
         return block.values[place] if place < len(block.ids) and block.ids[place] == number else None
 
     def put(self, number: int, value: Held) -> bool:
-        """Set the value of an id; return whether the id is new. Hot for the highest id."""
+        """Set the value of an id; return whether the id is new. Hot path for the highest id."""
         at = bisect_right(self._firsts, number) - 1
         if at < 0:
             if not self._blocks or len(self._blocks[0].ids) >= FULL:
@@ -185,7 +185,7 @@ class IdMap(Generic[Held]):
         return found
 
     def put_above(self, numbers: list[int], value: Held) -> None:
-        """Append ascending ids that are above all others, all with the same value. Hot."""
+        """Append ascending ids that are above all others, all with the same value. Hot path."""
         room = FULL - len(self._blocks[-1].ids) if self._blocks else 0
         if room > 0:
             block = self._own(len(self._blocks) - 1)

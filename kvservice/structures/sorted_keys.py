@@ -33,7 +33,7 @@ class SortedKeys:
         """The last key of each block."""
 
     def add(self, key: bytes) -> None:
-        """Insert a key. Hot."""
+        """Insert a key. Hot path."""
         blocks, lasts = self.blocks, self._lasts
         number = bisect_left(lasts, key)
         if number < len(lasts):
@@ -63,7 +63,7 @@ class SortedKeys:
             self._lasts.append(block[-1])
 
     def discard(self, key: bytes) -> None:
-        """Remove a key. Hot."""
+        """Remove a key. Hot path."""
         number = bisect_left(self._lasts, key)
         if number == len(self._lasts):
             return

@@ -89,7 +89,7 @@ class Entries(IdMap[bytes]):
     __slots__ = ()
 
     def add(self, entry_id: int, texts: Sequence[bytes], body: bytes, entries_max: int, bytes_max: int) -> None:
-        """Append an entry. Hot."""
+        """Append an entry. Hot path."""
         blocks = self._blocks
         if blocks and cast("Node", blocks[-1]).takes(sum(map(len, texts)), entries_max, bytes_max):
             node = cast("Node", self._own(len(blocks) - 1))
@@ -153,7 +153,7 @@ def number_bytes(number: int) -> int:
 
 
 def text_bytes(text: bytes) -> int:
-    """Return the size of a string in a listpack, which stores a canonical integer as a number. Hot."""
+    """Return the size of a string in a listpack, which stores a canonical integer as a number. Hot path."""
     size = len(text)
     if size <= NUMBER_DIGITS_MAX and text[-1:].isdigit() and _NUMBER.fullmatch(text):
         number = int(text)

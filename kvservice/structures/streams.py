@@ -145,7 +145,7 @@ class Stream:
         entries_max: int = NODE_ENTRIES_MAX,
         bytes_max: int = NODE_BYTES_MAX,
     ) -> None:
-        """Append an entry with a new highest id. The last two arguments limit the size of a node. Hot."""
+        """Append an entry with a new highest id. The last two arguments limit the size of a node. Hot path."""
         body = body_of(texts)
         self.entries.add(entry_id, texts, body, entries_max, bytes_max)
         self.last_id = entry_id
@@ -234,7 +234,7 @@ class Stream:
         group.consumers[delivery.consumer].pending.put(entry_id, None)
 
     def deliver_all(self, group: Group, ids: list[int], delivery: Delivery) -> None:
-        """Make ascending entries pending for a consumer. Hot when they are above all pending entries."""
+        """Make ascending entries pending for a consumer. Hot path when they are above all pending entries."""
         if (group.pending.last or 0) >= ids[0]:
             for entry_id in ids:
                 self.deliver(group, entry_id, delivery)

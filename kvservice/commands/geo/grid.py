@@ -121,7 +121,7 @@ class _Cell(NamedTuple):
     @property
     def number(self) -> int:
         """The interleaved bits of row and column."""
-        # Reading binary digits as base 4 spreads them out, with a zero bit between each two.
+        # Reading binary digits as base 4 spreads them out, with a zero bit between neighbours.
         return int(f"{self.column:b}", 4) << 1 | int(f"{self.row:b}", 4)
 
     def beside(self, columns: int, rows: int) -> _Cell:

@@ -19,7 +19,7 @@ from kvservice.commands.base.sliced_reads import LONG_FROM, items_of, later, of_
 from kvservice.commands.generic.scan_members import scan_members
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import HASH
-from kvservice.keyspace.pausing import summed
+from kvservice.keyspace.pausing import sum_in_pieces
 from kvservice.keyspace.values import INT64_MAX, INT64_MIN
 from kvservice.protocol.reply import OK, PairsReply, Reply
 from kvservice.protocol.table import Args
@@ -36,9 +36,9 @@ command = CommandGroup("hash")
 
 
 def store(ctx: Context, fields: Hash, args: Args, event: bytes = b"hset") -> int:
-    """Store the pairs of ``HSET key field value …`` in a hash from ``opened``; return how many are new. Hot."""
+    """Store the pairs of ``HSET key field value …`` in a hash from ``opened``; return how many are new. Hot path."""
     cost = fields.cost
-    added = summed(fields.put_all, args, 2, together=2)
+    added = sum_in_pieces(fields.put_all, args, 2, together=2)
     if fields.encoding == LISTPACK:
         limits = ctx.thresholds
         if len(fields) > limits.hash_max_listpack_entries or max(map(len, args[2:])) > limits.hash_max_listpack_value:
@@ -127,7 +127,7 @@ def hdel(ctx: Context, args: Args) -> Reply:
     """Removes fields of a hash."""
     fields = opened(ctx, args[1], Hash)
     cost = fields.cost
-    removed = summed(fields.remove_all, args, 2)
+    removed = sum_in_pieces(fields.remove_all, args, 2)
     if removed:
         closed(ctx, args[1], fields, cost, removed)
         signal_modified(ctx, HASH, b"hdel", args[1], fields)

@@ -128,12 +128,12 @@ name_for: Final = EXEC.name_for
 
 
 def composed(watch: bytes, specs: Iterable[CommandSpec], commands: list[Args]) -> Whole:
-    """Return the REDAN.EXEC that runs ``commands``, whose specs are ``specs``. Hot."""
+    """Return the REDAN.EXEC that runs ``commands``, whose specs are ``specs``. Hot path."""
     return Whole(name_for(set(specs), is_watching=bool(watch)), watch, commands)
 
 
 def encoded(args: Whole, raw: bytes) -> bytes:
-    """Encode a REDAN.EXEC as RESP. ``raw`` is the RESP of the commands inside, or empty. Hot.
+    """Encode a REDAN.EXEC as RESP. ``raw`` is the RESP of the commands inside, or empty. Hot path.
 
     Rewriting each array header in ``raw`` into the argument that gives the command's length takes a tenth of the time
     of encoding anew. The headers are found by their ``*``, so this works only if no argument contains one.

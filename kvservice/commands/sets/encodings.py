@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from kvservice.commands.base.sliced_reads import items_of
 from kvservice.keyspace.encoding_limits import EncodingLimits
-from kvservice.keyspace.pausing import summed
+from kvservice.keyspace.pausing import sum_in_pieces
 from kvservice.keyspace.values import compact
 from kvservice.structures import Set
 
@@ -47,7 +47,7 @@ def arranged(limits: EncodingLimits, names: list[bytes]) -> tuple[int, list[byte
 def add(limits: EncodingLimits, members: Set, args: Sequence[bytes], first: int) -> int:
     """Add the arguments from position ``first`` on as members; return how many are new."""
     if members.encoding == HASHTABLE:
-        return summed(members.put_all, args, first)
+        return sum_in_pieces(members.put_all, args, first)
     size, count = len(members), len(args) - first
     if size == 0 and type(compact(args[first])) is int and count <= limits.set_max_intset_entries:
         members.encoding = INTSET
@@ -61,7 +61,7 @@ def add(limits: EncodingLimits, members: Set, args: Sequence[bytes], first: int)
         members.extend(names)
         members.encoding = form
         return len(names) - size
-    added = summed(members.put_all, args, first)
+    added = sum_in_pieces(members.put_all, args, first)
     if members.encoding == INTSET:
         if len(members) > limits.set_max_intset_entries:
             members.encoding = HASHTABLE

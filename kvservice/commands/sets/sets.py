@@ -18,7 +18,7 @@ from kvservice.commands.generic.scan_members import scan_members
 from kvservice.commands.sets.encodings import HASHTABLE, add, shown, shown_in_pieces
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import GENERIC, SET
-from kvservice.keyspace.pausing import paced, summed
+from kvservice.keyspace.pausing import paced, sum_in_pieces
 from kvservice.protocol.reply import Reply, SetReply
 from kvservice.protocol.table import ONE_KEY, Args
 from kvservice.state_machine.context import Context
@@ -54,7 +54,7 @@ def srem(ctx: Context, args: Args) -> Reply:
 def _removed(ctx: Context, args: Args, event: bytes) -> int:
     members = opened(ctx, args[1], Set)
     cost = members.cost
-    removed = summed(members.remove_all, args, 2)
+    removed = sum_in_pieces(members.remove_all, args, 2)
     if removed:
         closed(ctx, args[1], members, cost, removed)
         signal_modified(ctx, SET, event, args[1], members)

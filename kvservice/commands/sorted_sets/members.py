@@ -17,7 +17,7 @@ from kvservice.commands.sorted_sets.encodings import LISTPACK, as_stored, may_gr
 from kvservice.commands.sorted_sets.scores import NOT_A_NUMBER, score_of
 from kvservice.errors import RequestError
 from kvservice.keyspace.events import SORTED_SET
-from kvservice.keyspace.pausing import each, pieces, summed
+from kvservice.keyspace.pausing import each, pieces, sum_in_pieces
 from kvservice.protocol.reply import NULL_ARRAY, Reply
 from kvservice.protocol.table import Args
 from kvservice.state_machine.context import Context
@@ -79,7 +79,7 @@ def _put_some(
 
 
 def _put_pair(ctx: Context, key: bytes, member: bytes, score: float) -> int:
-    """Set the score of one member; return 1 if it is new, else 0. Hot."""
+    """Set the score of one member; return 1 if it is new, else 0. Hot path."""
     members = opened(ctx, key, SortedSet)
     cost = members.cost
     current = members.get(member)
@@ -180,7 +180,7 @@ def zrem(ctx: Context, args: Args) -> Reply:
         return 0
     members = opened(ctx, key, SortedSet)
     cost = members.cost
-    removed = summed(members.remove_all, args, 2)
+    removed = sum_in_pieces(members.remove_all, args, 2)
     if removed:
         closed(ctx, key, members, cost, removed)
         signal_modified(ctx, SORTED_SET, b"zrem", key, members)

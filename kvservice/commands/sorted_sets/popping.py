@@ -34,7 +34,7 @@ command = CommandGroup("sorted-set")
 def popped(ctx: Context, key: bytes, highest: bool, count: int = 1) -> list[Scored]:
     """Pop up to ``count`` members, at least one, if the key exists; return them in the order of popping.
 
-    Hot. Raise WrongType.
+    Hot path. Raise WrongType.
     """
     members = opened(ctx, key, SortedSet)
     size = len(members)

@@ -22,7 +22,7 @@ command = CommandGroup("string")
 
 
 def add_integer(ctx: Context, key: bytes, amount: int) -> int:
-    """Add to the integer at ``key``, which counts as 0 if it is missing; return the sum. Hot. Raise RequestError."""
+    """Add to the integer at ``key`` (0 if the key is missing); return the sum. Raise RequestError. Hot path."""
     value = ctx.db.get(key)
     if type(value) is int:
         total = value + amount

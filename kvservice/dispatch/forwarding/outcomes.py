@@ -50,7 +50,7 @@ class SentCalls:
         """Of the last entry that another node proposed."""
 
     def apply(self, entry: Entry) -> None:
-        """Apply an entry that has begun and that this node did not propose; answer whose calls it has. Hot."""
+        """Apply an entry that has begun and that this node did not propose; answer whose calls it has. Hot path."""
         machine, forwarder = self._machine, self._forwarder
         if entry.term != self._term:
             self._term = entry.term

@@ -51,7 +51,7 @@ class LongEntries:
         machine.context.on_long = self._check_may_pause
 
     def apply(self, work: Callable[[], None]) -> bool:
-        """Start the work of applying an entry; return whether it continues in later turns. Hot."""
+        """Start the work of applying an entry; return whether it continues in later turns. Hot path."""
         self._first_until_ns = perf_counter_ns() + self.first_slice_ns
         self.is_long = False
         if not self._slices.begin(work):
@@ -91,6 +91,6 @@ class LongEntries:
             machine.is_paused, context.applying = False, True
             machine.begin_read(0)
             context.db, machine.replies.left = db, reply_bytes_left
-            if not self._slices.go_on():
+            if not self._slices.resume():
                 break
         self.on_ended()

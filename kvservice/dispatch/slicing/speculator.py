@@ -93,7 +93,7 @@ class Speculator:
                 yield POLL_SECONDS
             is_wanted = not (session.is_closed or self._is_forwarding() or self._is_refusing())
             machine.begin_read(0)
-            if not (is_wanted and speculation.is_valid and slices.go_on()):
+            if not (is_wanted and speculation.is_valid and slices.resume()):
                 break
             yield None
         slices.abandon()

@@ -1,11 +1,11 @@
-"""Blocked clients (BLPOP, XREAD BLOCK, …). They are replicated state, so the entry that fills a key also serves them.
+"""Blocked clients (BLPOP, XREAD BLOCK, …). They are replicated state, so an entry that adds data also serves them.
 
 When a blocking command finds no data, the client's node proposes it as a ``Wait``. The wait's name identifies the node
 and its incarnation, which is one start of its process (see state_machine/tables/watched_keys). Log order decides the
 client's place in the cluster-wide queue. A wait ends in one of three ways, always by an entry, so all nodes agree:
 
     served      one of its keys became ready: its command runs again, right after the command, EXEC or script that
-                filled the key
+                added data to the key
     timed out   the log's time passed its deadline; the leader appends an empty entry if there is no other
     ended       the client disconnected, CLIENT UNBLOCK named it, or its node is gone. XREADGROUP also fails at the end
                 of an entry that removed its stream or reported it as expired (dispatch/clients/needed_keys)

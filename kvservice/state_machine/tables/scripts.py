@@ -70,7 +70,7 @@ class Scripts:
         return None if script is None else script.source
 
     def needs_keeping(self, digest: bytes, level: int) -> bool:
-        """Return whether the use of a script must be logged, because it is unknown or was logged long ago. Hot."""
+        """Return whether the use of a script must be logged, because it is unknown or was logged long ago. Hot path."""
         number = self._passing.get(digest)
         if number is None:
             return digest not in self._scripts
