@@ -19,7 +19,7 @@ SCRIPTS = {"state_machine/fork.py", "scripting/key_cache.py"}
 
 LIVE = "values|expires|expiry|large_slots|order|key_count|expiry_count|bytes_used|changes"
 DETACHED = "retired|retired_key_bytes|dropped|flushed_keys"
-DATABASE = r"(?:\b_?(?:db|database|base|left|right|ours|theirs|each)|databases\[[^]]*\])"
+DATABASE = r"(?:\b_?(?:db|database|base|left|right|ours|theirs|source|target|each)|databases\[[^]]*\])"
 INDEXES = r"(?:\[(?:[^][]|\[[^]]*\])*\])*"
 ASSIGNED = r"(?:, [\w.\[\]]+)* (?:[-+|]?=) "
 MUTATORS = r"\.(?:add|add_many|append|clear|discard|discard_all|due|extend|pop|popitem|remove|setdefault|update)\("

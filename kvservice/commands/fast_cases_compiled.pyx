@@ -1,11 +1,11 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""The usual cases of the commands that sessions, counters, queues and leaderboards live by.
+"""Compiled fast paths for the commands that session stores, counters, queues and leaderboards use most.
 
-Each function takes the twin, which is the command's function in Python, and returns the function that runs instead.
-That one calls the twin before it has changed anything, wherever the case is not usual (keyspace/database_compiled), an
-argument is wrong, or a collection comes to be, goes, or may change its form.
+Each function takes the command's Python function as ``fallback`` and returns its replacement. Before it has changed
+anything, the replacement calls the fallback if the key needs Python (keyspace/database_compiled), an argument is
+invalid, or a collection would be created, deleted or converted to another encoding.
 
-Guarantees: the same replies, state and accounts as the twins.
+Guarantees: the same replies, state and counters as the fallbacks.
 """
 
 from functools import partial
@@ -33,9 +33,9 @@ cdef extern from *:
     bint add_overflows "__builtin_add_overflow"(long long left, long long right, long long* total) noexcept nogil
 
 cdef long long LIFETIME_MAX = 1_000_000_000_000
-"""In seconds or ms. A deadline so far ahead cannot overflow."""
+"""In seconds or ms. An expiry time this far ahead cannot overflow."""
 cdef Py_ssize_t ARGUMENTS_MAX = PIECE
-"""With more there have to be pauses."""
+"""A command with more arguments must be able to pause."""
 cdef int SMALL_HASH = hashes.LISTPACK
 cdef int SMALL_LIST = list_encodings.LISTPACK, LARGE_LIST = list_encodings.QUICKLIST
 cdef Py_ssize_t SMALL_LIST_MAX = list_encodings.SMALL_MAX
@@ -55,7 +55,7 @@ cdef inline bint _is_lifetime(bytes text, long long* number) noexcept:
 
 
 cdef inline bint _is_option(bytes word, char letter) noexcept:
-    """Tell whether a word is a letter and an X, in any case: EX, PX, NX."""
+    """Return whether a word is ``letter`` followed by X, in any case: EX, PX, NX."""
     cdef const char* text = PyBytes_AS_STRING(word)
     return PyBytes_GET_SIZE(word) == 2 and (text[0] | 32) == letter and (text[1] | 32) == c"x"
 
@@ -64,15 +64,15 @@ cdef inline bint _may_change(object db, bytes key, Found* found) except -1:
     return find(db, key, found) and is_unobserved(db, key)
 
 
-# -- strings and deadlines -----------------------------------------------------------------------------------------
+# -- strings and expiry times -------------------------------------------------------------------------------------
 
 
-cdef object _set_for(object ctx, bytes key, bytes text, long long lifetime_ms, bint is_only_new, object twin, args):
+cdef object _set_for(object ctx, bytes key, bytes text, long long lifetime_ms, bint is_only_new, object fallback, args):
     cdef Found found
     cdef long long number
     db = ctx.db
     if not _may_change(db, key, &found):
-        return twin(ctx, args)
+        return fallback(ctx, args)
     if is_only_new and found.value != NULL:
         return None
     cdef Pending pending = nothing_pending()
@@ -83,40 +83,40 @@ cdef object _set_for(object ctx, bytes key, bytes text, long long lifetime_ms, b
     return OK
 
 
-def _set(twin):
+def _set(fallback):
     def run(ctx, args):
-        """SET key text EX|PX lifetime, with NX before or behind that."""
+        """SET key text EX|PX lifetime, with an optional NX before or after the lifetime."""
         cdef Py_ssize_t count = len(args), at = 3
         cdef long long lifetime
         if count == 6 and _is_option(args[3], c"n"):
             at = 4
         elif count != 5 and not (count == 6 and _is_option(args[5], c"n")):
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cdef long long unit_ms = 1000 if _is_option(args[at], c"e") else _is_option(args[at], c"p")
         if not unit_ms or not _is_lifetime(args[at + 1], &lifetime):
-            return twin(ctx, args)
-        return _set_for(ctx, args[1], args[2], lifetime * unit_ms, count == 6, twin, args)
+            return fallback(ctx, args)
+        return _set_for(ctx, args[1], args[2], lifetime * unit_ms, count == 6, fallback, args)
 
     return run
 
 
-def _setex(long long unit_ms, twin):
+def _setex(long long unit_ms, fallback):
     def run(ctx, args):
         cdef long long lifetime
         if not _is_lifetime(args[2], &lifetime):
-            return twin(ctx, args)
-        return _set_for(ctx, args[1], args[3], lifetime * unit_ms, False, twin, args)
+            return fallback(ctx, args)
+        return _set_for(ctx, args[1], args[3], lifetime * unit_ms, False, fallback, args)
 
     return run
 
 
-def _expire(long long unit_ms, twin):
+def _expire(long long unit_ms, fallback):
     def run(ctx, args):
         cdef Found found
         cdef long long lifetime
         db = ctx.db
         if len(args) != 3 or not _is_lifetime(args[2], &lifetime) or not _may_change(db, args[1], &found):
-            return twin(ctx, args)
+            return fallback(ctx, args)
         if found.value == NULL:
             return 0
         cdef Pending pending = nothing_pending()
@@ -128,22 +128,22 @@ def _expire(long long unit_ms, twin):
     return run
 
 
-def _increment(int sign, twin):
+def _increment(int sign, fallback):
     def run(ctx, args):
         cdef Found found
         cdef long long amount = 1, before = 0, total
         db = ctx.db
-        # The lowest integer has no opposite.
+        # The lowest integer cannot be negated.
         if len(args) == 3 and (not _is_integer(args[2], &amount) or add_overflows(amount, -1, &total)):
-            return twin(ctx, args)
+            return fallback(ctx, args)
         if not _may_change(db, args[1], &found):
-            return twin(ctx, args)
+            return fallback(ctx, args)
         if found.value != NULL:
             if not PyLong_CheckExact(<object>found.value):
-                return twin(ctx, args)
+                return fallback(ctx, args)
             before = <object>found.value
         if add_overflows(before, sign * amount, &total):
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cdef object value = total
         cdef Pending pending = nothing_pending()
         store(db, None, &pending, &found, args[1], value)
@@ -158,7 +158,7 @@ def _increment(int sign, twin):
 
 
 cdef bint _stays_small(object ctx, object fields, object args) except -1:
-    """Tell whether a small hash is one after an HSET, even if all its fields are new."""
+    """Return whether a listpack hash stays one after an HSET, even if all the fields are new."""
     limits = ctx.thresholds
     cdef Py_ssize_t at, bytes_max = limits.hash_max_listpack_value
     for at in range(2, len(args)):
@@ -167,12 +167,12 @@ cdef bint _stays_small(object ctx, object fields, object args) except -1:
     return len(fields) + len(args) // 2 - 1 <= limits.hash_max_listpack_entries
 
 
-def _hset(twin):
+def _hset(fallback):
     def run(ctx, args):
         db = ctx.db
         fields = changeable(db, args[1], Hash) if len(args) <= ARGUMENTS_MAX else None
         if fields is None or len(args) % 2 or (<int>fields.encoding == SMALL_HASH and not _stays_small(ctx, fields, args)):
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cost = fields.cost
         added = fields.put_all(args, 2)
         changed_in_place(db, args[1], fields.cost - cost, len(args) // 2 - 1)
@@ -181,12 +181,12 @@ def _hset(twin):
     return run
 
 
-def _push(bint left, twin):
+def _push(bint left, fallback):
     def run(ctx, args):
         db = ctx.db
         items = changeable(db, args[1], List) if len(args) <= ARGUMENTS_MAX else None
         if items is None:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cost = items.cost
         if <int>items.encoding == SMALL_LIST:
             before_growth(ctx, items, args[2:])
@@ -197,13 +197,13 @@ def _push(bint left, twin):
     return run
 
 
-def _pop(bint left, twin):
+def _pop(bint left, fallback):
     def run(ctx, args):
         db = ctx.db
         items = changeable(db, args[1], List) if len(args) == 2 else None
         cdef Py_ssize_t length = 0 if items is None else len(items)
         if length < 2:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cost = items.cost
         text = items.remove(0 if left else length - 1)
         if length <= SMALL_LIST_MAX and <int>items.encoding == LARGE_LIST:
@@ -214,12 +214,12 @@ def _pop(bint left, twin):
     return run
 
 
-def _sadd(twin):
+def _sadd(fallback):
     def run(ctx, args):
         db = ctx.db
         members = changeable(db, args[1], Set) if len(args) <= ARGUMENTS_MAX else None
         if members is None or <int>members.encoding != LARGE_SET:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cost = members.cost
         added = members.put_all(args, 2)
         if added:
@@ -229,12 +229,12 @@ def _sadd(twin):
     return run
 
 
-def _spop(twin):
+def _spop(fallback):
     def run(ctx, args):
         db = ctx.db
         members = changeable(db, args[1], Set) if len(args) == 2 else None
         if members is None or len(members) < 2:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cost = members.cost
         name = members.at(ctx.random_source.randrange(0, len(members)))
         members.remove(name)
@@ -245,19 +245,19 @@ def _spop(twin):
     return run
 
 
-def _zadd(twin):
+def _zadd(fallback):
     def run(ctx, args):
         cdef long long whole
         if len(args) != 4:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         db = ctx.db
         members = changeable(db, args[1], SortedSet)
         if members is None or <int>members.encoding != LARGE_SORTED_SET:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         if _is_integer(args[2], &whole):
             score = <object><double>whole
         elif args[2].upper() in WORDS:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         else:
             score = score_of(args[2])
         current = members.get(args[3])
@@ -271,17 +271,17 @@ def _zadd(twin):
     return run
 
 
-def _zpop(bint highest, twin):
+def _zpop(bint highest, fallback):
     def run(ctx, args):
         cdef Found found
         db = ctx.db
         if len(args) != 2 or not find(db, args[1], &found):
-            return twin(ctx, args)
+            return fallback(ctx, args)
         if found.value == NULL:
             return []
         members = changeable(db, args[1], SortedSet)
         if members is None or len(members) < 2:
-            return twin(ctx, args)
+            return fallback(ctx, args)
         cost = members.cost
         (taken,) = members.take(len(members) - 1 if highest else 0, 1)
         changed_in_place(db, args[1], members.cost - cost, 1)

@@ -8,7 +8,7 @@ A change carries the key's string value before and after. For other types, and f
 carries only the type name.
 
 Guarantees: no gap between ``first`` and the last applied entry. Bounded by ``bytes_max``.
-Leaves to the caller: delivering the changes to watchers (grpc/watching).
+Leaves to the caller: delivering the changes to watchers (grpc/change_feed).
 """
 
 from __future__ import annotations
