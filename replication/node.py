@@ -623,7 +623,7 @@ class Node:
     def _apply_committed(self) -> None:
         """Apply what is committed, then run reads that waited for it.
 
-        Hot: everything that is acknowledged goes through here.
+        Hot path: everything that is acknowledged goes through here.
         """
         if self._restoring is not None or self._unfinished:
             return

@@ -131,7 +131,7 @@ class SnapshotWalk:
         return sum(self._key_counts.values())
 
     def save_before(self, slot: int) -> None:
-        """Copy a slot unless it is saved already; call it before a key in the slot changes. Hot."""
+        """Copy a slot unless it is saved already; call it before a key in the slot changes. Hot path."""
         if self._is_saved[slot]:
             return
         self._is_saved[slot] = 1

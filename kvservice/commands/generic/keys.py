@@ -51,7 +51,7 @@ command = CommandGroup("generic")
 def delete(ctx: Context, args: Args) -> Reply:
     """Removes keys.
 
-    Hot. UNLINK needs no function of its own, because reference counting frees the values.
+    Hot path. UNLINK needs no function of its own, because reference counting frees the values.
     """
     if len(args) == 2 and ctx.on_event is None:
         return 1 if ctx.db.delete(args[1]) else 0

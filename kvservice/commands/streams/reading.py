@@ -183,7 +183,7 @@ def xread(ctx: Context, args: Args) -> Reply:
 
 
 def entries_after(ctx: Context, stream: Stream, known: int, count: int) -> list[Reply]:
-    """Return up to ``count`` entries after an id, for a read-only command. Hot."""
+    """Return up to ``count`` entries after an id, for a read-only command. Hot path."""
     return in_pieces(partial(answered_after, stream.entries), known, count, ctx.expect)
 
 

@@ -97,7 +97,7 @@ def _left(ctx: Context, reading: Reading, key: bytes, after_id: int) -> int:
 
 
 def _new(ctx: Context, stream: Stream, group: Group, reading: Reading, after_id: int, count: int) -> list[Reply]:
-    """Deliver entries that are new to a group. Hot."""
+    """Deliver entries that are new to a group. Hot path."""
     entries = stream.entries.between(after_id + 1, ID_MAX, count)
     ids = [entry_id for entry_id, _ in entries]
     if not ids:

@@ -107,7 +107,7 @@ class Transactions:
         return ANSWERED, ANSWER_QUEUED, None
 
     def submit_whole(self, session: Session, commands: list[Args], raw: bytes | None, arrived_ns: int) -> bool:
-        """Dispatch a pipelined MULTI … EXEC of fast-path commands; return False if ``commands`` is not one. Hot.
+        """Dispatch a pipelined MULTI … EXEC of fast-path commands; return False if ``commands`` is not one. Hot path.
 
         This does for the whole transaction what ``admit`` does command by command. ``raw`` is its RESP, if known.
         """
