@@ -114,7 +114,7 @@ class Connections:
             or (spec.level != OLDEST_LEVEL and spec.level > self._machine.level)
             # The session is unauthenticated, limited by ACL rules, inside MULTI, subscribed, or tracking keys.
             or not session.takes_fast_path
-            # Only the first command was checked, which says nothing about different ones behind it.
+            # Only the first command was checked, which says nothing about different ones after it.
             or (not alike and len(commands) > 1 and not are_alike(commands))
         ):
             # Scripts and a pipelined MULTI … EXEC are common enough to have fast paths of their own.
@@ -147,7 +147,7 @@ class Connections:
         elif session.pending or not (
             status.node.reads_at_once or (self._is_stale and session.is_stale is None) or not spec.needs_leader
         ):
-            # The reads must stay behind the session's pending calls, or leadership must be confirmed first.
+            # The reads must run after the session's pending calls, or leadership must be confirmed first.
             call = Call(session, session.db, [spec] * len(commands), commands, arrived_ns, spec)
             if not self._router.read(call, raw or b""):
                 self._hold(session, commands)

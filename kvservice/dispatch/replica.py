@@ -163,7 +163,7 @@ class Replica:
         elif call.has_writes:
             self.router.enqueue(call, encode_commands(call.writes()))
         elif session.pending or not (self._reads_at_once(session) or call.runs_anywhere):
-            # The reads must stay behind the session's earlier calls, or leadership must be confirmed first.
+            # The reads must run after the session's earlier calls, or leadership must be confirmed first.
             self.router.read(call)
         else:
             # A long read answers in a later turn, and so must count as pending before it begins.

@@ -194,7 +194,7 @@ def _digits_for(shape: Shape) -> int:
 
 
 def _reaches(cell: _Cell, borders: _Borders) -> bool:
-    """Tell whether a cell and its neighbours cover a bounding box."""
+    """Return whether a cell and its neighbours cover a bounding box."""
     return (
         cell.beside(0, 1).borders.north >= borders.north
         and cell.beside(0, -1).borders.south <= borders.south

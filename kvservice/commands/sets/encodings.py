@@ -22,12 +22,12 @@ INTSET, LISTPACK, HASHTABLE = 0, 1, 2
 
 
 def are_numbers(names: Iterable[bytes]) -> bool:
-    """Tell whether all members are 64-bit integers in the form in which Redis writes them."""
+    """Return whether all members are 64-bit integers in the form in which Redis writes them."""
     return all(type(compact(name)) is int for name in names)
 
 
 def is_short(limits: EncodingLimits, names: Sequence[bytes]) -> bool:
-    """Tell whether members fit into a listpack."""
+    """Return whether members fit into a listpack."""
     return len(names) <= limits.set_max_listpack_entries and max(map(len, names)) <= limits.set_max_listpack_value
 
 

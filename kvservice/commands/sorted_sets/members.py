@@ -133,7 +133,7 @@ def _put_growing(ctx: Context, members: SortedSet, args: Args, first: int, score
 
 
 def _may_become(current: float, score: float, words: frozenset[bytes]) -> bool:
-    """Tell whether the options allow a member's score to change to a new one."""
+    """Return whether the options allow a member's score to change to a new one."""
     if not words:
         return True
     return not (b"NX" in words or (b"GT" in words and score <= current) or (b"LT" in words and score >= current))
