@@ -47,7 +47,7 @@ class KeyOrder(SortedKeys):
         return bool(self.blocks)
 
 
-class OrderInMaking:
+class KeyOrderBuilder:
     """A sorted index that is still being built. The database updates it like a complete one."""
 
     __slots__ = (

@@ -15,7 +15,7 @@ from kvservice.commands.internal.key_ranges import AT_ONCE_KEYS
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.slicing.scheduler import POLL_SECONDS, SliceScheduler, Task
 from kvservice.keyspace.database import Database
-from kvservice.keyspace.key_order import OrderInMaking
+from kvservice.keyspace.key_order import KeyOrderBuilder
 from kvservice.state_machine.machine import Machine
 
 SLICE_KEYS: Final = 200
@@ -62,7 +62,7 @@ class KeyOrders:
             self._start_building()
 
     def _unfinished(self) -> list[Database]:
-        return [db for db in self._machine.databases if isinstance(db.order, OrderInMaking)]
+        return [db for db in self._machine.databases if isinstance(db.order, KeyOrderBuilder)]
 
     def _update_reader(self) -> None:
         """Register as a long read while calls wait, so that the state is not replaced under them."""

@@ -9,7 +9,7 @@ import pytest
 import pytest_asyncio
 
 from kvservice.commands.internal.key_ranges import AT_ONCE_KEYS, DELETED_MAX, PAGE_BYTES_MAX
-from kvservice.keyspace.key_order import OrderInMaking
+from kvservice.keyspace.key_order import KeyOrderBuilder
 from redan.kv.v1 import kv_pb2
 from tests.kvservice.grpc.local_node import Client, LocalNode, failure_of, serving, until
 
@@ -155,7 +155,7 @@ async def test_a_range_waits_for_the_order_and_others_do_not(node: Node) -> None
         database.set(b"%06d" % number, b"v")
     asked = [client.kv.Range(kv_pb2.RangeRequest(limit=2, reverse=True)) for _ in range(3)]
     await until(lambda: database.order is not None)
-    assert isinstance(database.order, OrderInMaking)
+    assert isinstance(database.order, KeyOrderBuilder)
     await store(client, b"7 is the last")
     for call in asked:
         assert [entry.key for entry in (await call).entries][-1] in (b"%06d" % (MANY - 1), b"%06d" % (MANY - 2))

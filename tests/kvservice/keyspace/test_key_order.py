@@ -10,7 +10,7 @@ from kvservice.commands.internal.key_ranges import DELETE_RANGE, first_live
 from kvservice.errors import RequestError
 from kvservice.keyspace.database import Database
 from kvservice.keyspace.expiry import expire_slice
-from kvservice.keyspace.key_order import PARTITION_KEYS, KeyOrder, OrderInMaking
+from kvservice.keyspace.key_order import PARTITION_KEYS, KeyOrder, KeyOrderBuilder
 from kvservice.keyspace.lazy_free import free_slice, has_pending_frees
 from kvservice.keyspace.memory import MemoryMeter
 from kvservice.node.commands.registry import TABLE
@@ -116,7 +116,7 @@ def test_no_slice_has_to_sort_very_many_keys_however_these_are_spread() -> None:
     for number in range(20_000):
         db.set(b"{tag}%d" % number if number % 2 else b"%d" % int(chance.paretovariate(0.1) * 1000), 1)
     db.in_order()
-    assert isinstance(db.order, OrderInMaking)
+    assert isinstance(db.order, KeyOrderBuilder)
     while db.order._listed or not db.order._partitions:
         db.in_order(100)
     assert max(map(len, db.order._partitions)) < 8 * PARTITION_KEYS
@@ -145,7 +145,7 @@ def test_nodes_with_and_without_it_find_the_same_live_keys(seed: int, monkeypatc
     for count in (1, 3, 100, 10_000):
         first, end = b"%d" % chance.randrange(5_000), chance.choice([None, b"%d" % chance.randrange(5_000)])
         assert first_live(one, first, end, count) == first_live(other, first, end, count)
-        assert isinstance(other.order, OrderInMaking)
+        assert isinstance(other.order, KeyOrderBuilder)
 
 
 def test_an_order_of_another_state_is_not_taken_over() -> None:

@@ -7,7 +7,7 @@ import pytest
 from kvservice.commands.internal.key_ranges import AT_ONCE_KEYS, DELETE_RANGE, IN_ORDER, KEYS, RANGE, UP
 from kvservice.dispatch.slicing import key_orders
 from kvservice.dispatch.slicing.key_orders import KEPT_MS, KeyOrders
-from kvservice.keyspace.key_order import KeyOrder, OrderInMaking
+from kvservice.keyspace.key_order import KeyOrder, KeyOrderBuilder
 from kvservice.protocol.reply import OK
 from tests.kvservice.fake_node import START_MS, Bench, Peer
 
@@ -76,7 +76,7 @@ def test_who_has_left_is_not_answered(bench: Bench) -> None:
 def test_an_order_that_the_log_asks_for_is_made_and_goes_after_an_hour_without_use(bench: Bench) -> None:
     database, orders = bench.machine.databases[0], orders_of(bench)
     assert ask(bench, IN_ORDER, b"", b"").taken() == [OK]
-    assert isinstance(database.order, OrderInMaking)
+    assert isinstance(database.order, KeyOrderBuilder)
     orders.tidy(START_MS)
     finish(bench)
     assert isinstance(database.order, KeyOrder)
