@@ -12,6 +12,7 @@ from kvservice.keyspace.value_types import content_of
 from kvservice.node.commands.registry import GROUPS, TABLE
 from kvservice.protocol.encoding import encode_resp3
 from kvservice.protocol.table import CommandTable
+from kvservice.structures import COLLECTIONS
 from persistence.compiled import load
 from tests.harness.inprocess import InProcess
 
@@ -50,10 +51,11 @@ class Listener:
         if key in self.interest.keys[0] or key.startswith(self.interest.prefixes):
             self.changed_keys.add(key)
 
+    def is_affected_by(self, value):
+        return type(value) in COLLECTIONS
+
     def filled(self, _index, key):
-        # Nobody waits for a string.
-        if not key.startswith(b"{string}"):
-            self.filled_keys.add(key)
+        self.filled_keys.add(key)
 
     def lost(self, _index, key):
         pass

@@ -99,7 +99,12 @@ def test_every_class_of_replies_is_carried() -> None:
         if isinstance(kind, type) and kind.__module__ == reply_module.__name__
     }
     carried = {Status, ErrorReply, Verbatim, NullArray, SetReply, PairsReply, MapReply, PushReply, Coordinate}
-    assert classes - carried == {reply_module.Pending, reply_module.Several, reply_module.Encoded}
+    assert classes - carried == {
+        reply_module.Pending,
+        reply_module.Several,
+        reply_module.Encoded,
+        reply_module.DeferredReply,
+    }
     with pytest.raises(TypeError):
         encode_replies([reply_module.Pending()])  # type: ignore[list-item]  # it stands for a reply that comes later
 

@@ -220,6 +220,9 @@ def test_whoever_listens_is_told_of_every_key(ours: InProcess, listener: str) ->
 
         changed = filled = add
 
+        def is_affected_by(self, _value):
+            return True
+
     db = ours.context.db
     db.saver = Listener(db)
     setattr(db, listener, db.saver)
