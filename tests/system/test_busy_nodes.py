@@ -16,11 +16,11 @@ SLOW_SORT = """
 import ctypes
 from kvservice.commands.generic import sort_weights
 
-def slowly(texts, weights_of=weights.weights_of):
+def slowly(texts, weights_of=sort_weights.weights_of):
     ctypes.PyDLL(None).sleep(4)
     return weights_of(texts)
 
-weights.weights_of = slowly
+sort_weights.weights_of = slowly
 """
 
 
