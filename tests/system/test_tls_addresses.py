@@ -69,7 +69,7 @@ def test_a_grpc_client_is_told_the_ports_of_its_own_kind(cluster, kind):
 
 def test_certificates_that_end_raise_alarms_until_their_files_are_replaced(cluster):
     node = cluster["n1"]
-    assert alarms_of(node, "peer_certificate", 3)[2]["title"] == "The certificate of n3 for peers ends in 28 days"
+    assert alarms_of(node, "peer_certificate", 3)[2]["title"] == "The certificate of n3 for peers expires in 28 days"
     alarms_of(node, "client_certificate", 3)
     logged = {(line["purpose"], line["days"]) for line in node.wait_for_events("certificate_ends", 2)}
     assert logged == {("clients", 28), ("peers", 28)}
