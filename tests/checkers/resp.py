@@ -18,7 +18,11 @@ class ErrorReply(NamedTuple):
 
 
 def is_caused_by_a_fault(reply) -> bool:
-    return isinstance(reply, ErrorReply) and reply.text.startswith(("UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "LOADING"))
+    if not isinstance(reply, ErrorReply):
+        return False
+    # As in Redis, a refused EXEC wraps the reason.
+    reason = reply.text.removeprefix("EXECABORT Transaction discarded because of: ")
+    return reason.startswith(("UNKNOWN", "CLUSTERDOWN", "TRYAGAIN", "LOADING"))
 
 
 def encode(command) -> bytes:

@@ -10,6 +10,7 @@ from tests.checkers.__main__ import SETUPS, choose_faults, pair_up
 from tests.checkers.cluster import is_defect
 from tests.checkers.faults import FAULTS
 from tests.checkers.plan import Plan, Report
+from tests.checkers.resp import ErrorReply, is_caused_by_a_fault
 from tests.checkers.run import CHECKERS
 
 pytestmark = pytest.mark.checkers
@@ -61,3 +62,16 @@ def test_short_runs_share_all_faults_among_them():
     for runs_left in (4, 3, 2, 1):
         so_far.update(choose_faults(5, runs_left, so_far, Random(runs_left)))
     assert {*so_far, "clock"} == set(FAULTS)
+
+
+@pytest.mark.parametrize(
+    ("text", "is_excused"),
+    [
+        ("CLUSTERDOWN The node is shutting down", True),
+        ("EXECABORT Transaction discarded because of: CLUSTERDOWN The node is shutting down", True),
+        ("EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command", False),
+        ("EXECABORT Transaction discarded because of previous errors.", False),
+    ],
+)
+def test_only_errors_that_a_fault_causes_excuse_a_difference_from_redis(text, is_excused):
+    assert is_caused_by_a_fault(ErrorReply(text)) is is_excused
