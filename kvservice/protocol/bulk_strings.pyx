@@ -130,3 +130,14 @@ def encoded(texts, bytes null):
     result = PyBytes_FromStringAndSize(NULL, size)
     put(texts, PyBytes_AS_STRING(result), null)
     return result
+
+
+def encoded_commands(list commands not None):
+    """Encode commands. Return None unless each is a list of strings."""
+    for args in commands:
+        if not PyList_CheckExact(args):
+            return None
+        for argument in <list>args:
+            if not PyBytes_CheckExact(argument):
+                return None
+    return encoded(commands, b"")

@@ -205,10 +205,14 @@ def encode_command(args: Sequence[bytes]) -> bytes:
 
 
 def encode_commands(commands: Iterable[Sequence[bytes]]) -> bytes:
-    """Encode commands as RESP arrays of bulk strings, back to back; hot: 230 ns for a GET, 290 ns for a SET.
+    """Encode commands as RESP arrays of bulk strings, back to back; hot.
 
     Raises TypeError when an argument is not bytes.
     """
+    if compiled is not None and type(commands) is list:
+        whole: bytes | None = compiled.encoded_commands(commands)
+        if whole is not None:
+            return whole
     out: list[bytes | memoryview] = []
     append = out.append
     for args in commands:
