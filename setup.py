@@ -40,6 +40,7 @@ MODULES = (
     "kvservice.commands.strings.bits_compiled",
     "kvservice.commands.fast_cases_compiled",
     "kvservice.scripting.host_compiled",
+    "kvservice.dispatch.scripts.commands_compiled",
     "replication.http2.compiled",
     "persistence.durable",
     "persistence.framing_compiled",

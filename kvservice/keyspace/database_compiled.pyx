@@ -14,6 +14,7 @@ from kvservice.keyspace.database import EMPTY_SLOT, NO_EXPIRY_TIMES, NO_VALUES, 
 
 cdef long long INT64_MAX = 0x7FFFFFFFFFFFFFFF
 cdef Py_ssize_t EXPIRY_BYTES = database.EXPIRY_BYTES
+cdef Py_ssize_t LARGE_BYTES = database.LARGE_BYTES
 
 
 # -- keys and texts ------------------------------------------------------------------------------------------------
@@ -210,3 +211,58 @@ cdef int changed_in_place(object db, bytes key, object growth_bytes, Py_ssize_t 
     if db.blocked_clients is not None:
         db.blocked_clients.filled(db.index, key)
     return 0
+
+
+# -- many keys -----------------------------------------------------------------------------------------------------
+
+
+cdef inline Py_ssize_t _cost(PyObject* value) except -1:
+    """Mirror keyspace/values.cost_of."""
+    cdef Py_ssize_t cost = string_cost(value)
+    return cost if cost >= 0 else <Py_ssize_t>(<object>value).cost
+
+
+cdef int _exchange_key(object db, Pending* pending, Found* found, bytes key, object value, object expiry_ms) except -1:
+    """Give a key a value and an expiry time; each may be None."""
+    cdef Py_ssize_t cost = 0 if found.value == NULL else _cost(found.value)
+    # ``store`` and ``remove`` leave every collection to Python, but only a large one needs lazy free.
+    cdef bint is_small = found.value != NULL and cost <= LARGE_BYTES
+    if value is None:
+        if is_small and is_unindexed(db, pending, found):
+            if found.has_expiry:
+                remove_expiry(db, None, pending, found, key)
+            pending.keys -= 1
+            pending.size_bytes -= key_cost(key) + cost
+            del (<dict>found.keys)[key]
+        elif found.value != NULL:
+            remove(db, None, pending, found, key)
+        return 0
+    if <PyObject*>value != found.value:
+        if is_small:
+            pending.size_bytes += _cost(<PyObject*>value) - cost
+            (<dict>found.keys)[key] = value
+        else:
+            store(db, None, pending, found, key, value)
+    if expiry_ms is None:
+        if found.has_expiry:
+            remove_expiry(db, None, pending, found, key)
+    elif not found.has_expiry or found.expiry_ms != <long long>expiry_ms:
+        set_expiry(db, None, pending, found, key, expiry_ms)
+    return 0
+
+
+def exchange_keys(db, dict images not None):
+    """Mirror state_machine/journal._exchange_keys, for a database without a snapshot, a long read or a listener."""
+    cdef Found found
+    cdef Pending pending = nothing_pending()
+    cdef bytes key
+    try:
+        for key, (value, expiry_ms) in images.items():
+            look_up(<list>db.values, <list>db.expires, slot_at(key, len(key)), key, &found)
+            images[key] = (
+                None if found.value == NULL else <object>found.value,
+                <object>found.expiry_ms if found.has_expiry else None,
+            )
+            _exchange_key(db, &pending, &found, key, value, expiry_ms)
+    finally:
+        commit(db, &pending)

@@ -152,7 +152,7 @@ class Draft:
         self._missed: list[bytes] = []
         """The keys that the running command did not find."""
         self._savers: dict[CommandSpec, Callable[[Journal, Database, bytes], None]] = {}
-        """For the writes seen so far whose only key is their first argument: how the journal saves that key."""
+        """For the writes seen so far whose keys are at fixed positions: how the journal saves these keys."""
         self._reset()
 
     def _reset(self) -> None:
@@ -219,10 +219,14 @@ class Draft:
         return entry
 
     # -- commands, which run in ``context.db`` ------------------------------------------------------------------------
+    # dispatch/scripts/commands_compiled.pyx mirrors the common cases of ``read`` and ``write``.
 
     def read(self, spec: CommandSpec, args: Args) -> Reply:
         """Run a command that is not logged; hot."""
         [reply] = self._call(self.context, spec, [args], DRAFT)
+        return self._after_read(reply)
+
+    def _after_read(self, reply: Reply) -> Reply:
         if self._missed:
             self.misses += [(self.context.db.index, key) for key in self._missed[: MISSES_MAX - len(self.misses)]]
             self._missed.clear()
@@ -233,11 +237,16 @@ class Draft:
         context = self.context
         db = context.db
         if (save := self._savers.get(spec)) is not None:
-            save(self.journal, db, args[1])
+            for key in spec.keys_of(args):
+                save(self.journal, db, key)
             [reply] = self._call(context, spec, [args], DRAFT)
             is_journaled = True
         else:
             reply, is_journaled = self._write_any(db, spec, args)
+        return self._after_write(db, args, size_bytes, reply, is_journaled)
+
+    def _after_write(self, db: Database, args: Args, size_bytes: int, reply: Reply, is_journaled: bool) -> Reply:
+        context = self.context
         if self._missed:
             # What a write does not find is reported when its entry is applied.
             self._missed.clear()
@@ -275,7 +284,7 @@ class Draft:
             for other in self._machine.databases:
                 if b"%d" % other.index in args:
                     save(self.journal, other, keys[-1])
-        elif spec.find_keys is None and spec.keys.first == spec.keys.last == 1 and not is_internal:
+        elif spec.find_keys is None and spec.keys.first == 1 and not is_internal:
             self._savers[spec] = save
         # Of the commands that clients and scripts can name, only SCRIPT and FUNCTION change tables.
         self._tables.is_writing = is_internal or spec.group == "scripting"

@@ -34,6 +34,9 @@ from kvservice.keyspace.listeners import (
 from kvservice.keyspace.slots import slot_of
 from kvservice.keyspace.value_types import VALUE_TYPES
 from kvservice.keyspace.values import Value, cost_of
+from persistence.compiled import load
+
+_compiled: Final = load("kvservice.keyspace.database_compiled")
 
 Images = dict[bytes, tuple[Value | None, int | None]]
 """By key, the value and expiry time that the database does not hold now; None for no value or no expiry time."""
@@ -92,6 +95,7 @@ class Journal:
         return sum([db.bytes_used for db in self._databases]) - sum([used for used, _changes in self._counters])
 
     # -- saving keys --------------------------------------------------------------------------------------------------
+    # dispatch/scripts/commands_compiled.pyx mirrors ``save`` and ``open``.
 
     def save(self, db: Database, key: bytes) -> None:
         """Save a key that is about to be replaced or removed, or to get another expiry time; hot."""
@@ -277,11 +281,21 @@ def _exchange(db: Database, other: Images | Database) -> None:
         db.swap(other)
         return
     listeners, changes = (db.watches, db.blocked_clients, db.notifications), db.changes
+    needs_saving = db.saver is not None and db.saver is not db.watches
     db.watches = db.blocked_clients = db.notifications = None
-    for key, (value, expiry_ms) in other.items():
+    if needs_saving or _compiled is None:
+        _exchange_keys(db, other)
+    else:
+        _compiled.exchange_keys(db, other)
+    db.watches, db.blocked_clients, db.notifications = listeners
+    db.count_changes(changes - db.changes)
+
+
+def _exchange_keys(db: Database, images: Images) -> None:
+    for key, (value, expiry_ms) in images.items():
         slot = slot_of(key)
         expiry_times = db.expires[slot]
-        present, present_ms = other[key] = db.values[slot].get(key), expiry_times.get(key) if expiry_times else None
+        present, present_ms = images[key] = db.values[slot].get(key), expiry_times.get(key) if expiry_times else None
         if value is None:
             if present is not None:
                 db.remove(slot, key)
@@ -293,5 +307,3 @@ def _exchange(db: Database, other: Images | Database) -> None:
                 db.remove_expiry(slot, key)
         elif expiry_ms != present_ms:
             db.set_expiry(key, expiry_ms)
-    db.watches, db.blocked_clients, db.notifications = listeners
-    db.count_changes(changes - db.changes)

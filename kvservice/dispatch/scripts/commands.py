@@ -25,6 +25,9 @@ from kvservice.protocol.session import Session
 from kvservice.protocol.table import Args, CommandSpec, CommandTable, SizeOf
 from kvservice.settings.config import Config
 from kvservice.state_machine.draft import Draft
+from persistence.compiled import load
+
+_compiled: Final = load("kvservice.dispatch.scripts.commands_compiled")
 
 UNKNOWN: Final = RequestError("Unknown Redis command called from script")
 WRONG_COUNT: Final = RequestError("Wrong number of args calling Redis command from script")
@@ -105,6 +108,11 @@ class ScriptCommands:
         """Whether the script has written. It is then no longer refused for lack of memory."""
         self.last_error: ErrorReply | None = None
         """The last error that the script got, which the statistics have counted."""
+        self._plain_calls = None if _compiled is None else _compiled.PlainCalls(self, draft)
+        self.call: Callable[[list[bytes], int], Reply] = self._call
+        """Runs a command that the script calls. Raises NoRoom."""
+        if self._plain_calls is not None:
+            self.call = self._plain_calls.call
         self.begin_batch(0, is_short_of_memory=False)
 
     def begin_batch(self, admitted_bytes: int, *, is_short_of_memory: bool) -> None:
@@ -122,8 +130,7 @@ class ScriptCommands:
         self._checks_each = self.is_short_of_memory or session.forbids is not None or self._observer is not None
         self.has_written, self.last_error = False, None
 
-    def call(self, args: list[bytes], _protocol: int) -> Reply:
-        """Run a command that the script calls; hot. Raise NoRoom."""
+    def _call(self, args: list[bytes], _protocol: int) -> Reply:
         usage = self._plain_by_name.get(args[0])
         if usage is not None and not self._checks_each:
             spec, size_bytes = usage.spec, sum(map(len, args))
@@ -269,6 +276,8 @@ class ScriptCommands:
 
     def update_statistics(self) -> None:
         """Add the commands that have run since the last call."""
+        if self._plain_calls is not None:
+            self._plain_calls.update_usages()
         for usage in self._used:
             self._stats.ran(usage.spec, usage.calls, usage.spent_ns, usage.spent_ns // usage.calls // 1000)
             usage.calls = usage.spent_ns = 0

@@ -1,0 +1,157 @@
+"""The fast path of ``redis.call``: a plain command that the node has seen before, from a script that needs no checks.
+
+It mirrors ``ScriptCommands._call`` and ``_run`` (commands.py) and the common cases of ``Draft.read``, ``Draft.write``,
+``Journal.save`` and ``Journal.open`` (state_machine). The state stays in those objects, whose methods handle the rest.
+
+Guarantees: the same replies, draft and statistics as the Python fallback.
+"""
+
+from kvservice.keyspace.database_compiled cimport Found, look_up, slot_at
+from posix.time cimport CLOCK_MONOTONIC, clock_gettime, timespec
+
+from kvservice.keyspace.value_types import VALUE_TYPES
+from kvservice.keyspace.values import cost_of
+from kvservice.protocol.long_reply import LongReply
+from kvservice.protocol.reply import OK, ErrorReply
+from kvservice.state_machine import draft as drafts
+from kvservice.state_machine.call_modes import DRAFT
+from kvservice.state_machine.digest import hash_of_reply
+from kvservice.state_machine.journal import KEY_BYTES, Journal
+
+cdef object _OK = OK, _ErrorReply = ErrorReply, _LongReply = LongReply, _DRAFT = DRAFT, _hash_of_reply = hash_of_reply
+cdef Py_ssize_t ARGUMENT_BYTES = drafts.ARGUMENT_BYTES, _KEY_BYTES = KEY_BYTES
+cdef object _save = Journal.save, _open = Journal.open
+
+
+cdef inline long long now_ns() noexcept:
+    cdef timespec now
+    clock_gettime(CLOCK_MONOTONIC, &now)
+    return now.tv_sec * 1_000_000_000LL + now.tv_nsec
+
+
+cdef int save_key(object save, object journal, object db, bytes key) except -1:
+    """Do what ``save(journal, db, key)`` does."""
+    cdef Found found
+    cdef dict images = (<dict?>journal._images).get(db)
+    if images is None or (save is not _save and save is not _open):
+        save(journal, db, key)
+        return 0
+    cdef bint is_saved = key in images
+    if save is _open:
+        place = db.index, key
+        if place in <set?>journal._copied:
+            return 0
+    elif is_saved:
+        return 0
+    look_up(<list?>db.values, <list?>db.expires, slot_at(key, len(key)), key, &found)
+    value = None if found.value == NULL else <object>found.value
+    if not is_saved:
+        (<set?>journal._slots).add(found.slot)
+        journal.saved_bytes += len(key) + _KEY_BYTES
+        images[key] = value, (<object>found.expiry_ms if found.has_expiry else None)
+    if save is _open:
+        (<set?>journal._copied).add(place)
+        if value is not None and (copy := VALUE_TYPES[type(value)].copied(value)) is not value:
+            db.exchange(key, copy)
+            db.resized(cost_of(value), cost_of(copy))
+    return 0
+
+
+cdef class Plain:
+    """A plain command, and how often it ran since ``update_usages``."""
+
+    cdef object usage, spec, sizes_after
+    cdef bint is_write
+    cdef Py_ssize_t arity_min, arity_max, last_key, key_step
+    cdef long long calls, spent_ns
+
+    def __init__(self, usage):
+        self.usage = usage
+        self.spec = spec = usage.spec
+        self.sizes_after = spec.sizes_after if spec.deny_oom else None
+        self.is_write, self.arity_min, self.arity_max = spec.is_write, spec.arity_min, spec.arity_max
+        self.last_key, self.key_step = spec.keys.last, spec.keys.step
+
+
+cdef class PlainCalls:
+    """The calls of one ``ScriptCommands``."""
+
+    cdef object commands, draft, context, machine_call
+    cdef dict by_name, savers
+    cdef list used, missed
+
+    def __init__(self, commands, draft):
+        self.commands, self.draft = commands, draft
+        self.context, self.machine_call = draft.context, draft._call
+        self.savers, self.missed = draft._savers, draft._missed
+        self.by_name, self.used = {}, []
+
+    def call(self, list args not None, protocol):
+        """Run a command that the script calls. Raise NoRoom."""
+        cdef Py_ssize_t size_bytes = 0
+        commands = self.commands
+        cdef Plain plain = self.by_name.get(args[0])
+        if plain is None and (usage := commands._plain_by_name.get(args[0])) is not None:
+            plain = self.by_name[args[0]] = Plain(usage)
+        for argument in args:
+            size_bytes += len(<bytes?>argument)
+        if (
+            plain is None
+            or commands._checks_each
+            or not plain.arity_min <= len(args) <= plain.arity_max
+            or size_bytes > <Py_ssize_t>commands._short_bytes
+            or (plain.is_write and commands._work.read_only)
+        ):
+            return commands._call(args, protocol)
+        cdef long long started_ns = now_ns()
+        if plain.is_write:
+            if plain.sizes_after is not None:
+                commands._count_growth(plain.sizes_after, args)
+            reply = self.write(plain, args, size_bytes)
+            if self.draft.size_bytes > commands._written_bytes_max:
+                commands.check_written()
+        else:
+            reply = self.machine_call(self.context, plain.spec, [args], _DRAFT)[0]
+            if self.missed or type(reply) is _LongReply:
+                reply = self.draft._after_read(reply)
+        if not plain.calls:
+            self.used.append(plain)
+        plain.calls += 1
+        plain.spent_ns += now_ns() - started_ns
+        if type(reply) is _ErrorReply:
+            commands._stats.failed(plain.spec, reply.cause)
+            commands.last_error = reply
+        elif plain.is_write:
+            commands.has_written = True
+        return reply
+
+    cdef object write(self, Plain plain, list args, Py_ssize_t size_bytes):
+        cdef Py_ssize_t at = 1, last = plain.last_key if plain.last_key >= 0 else len(args) + plain.last_key
+        draft, context, spec = self.draft, self.context, plain.spec
+        save = self.savers.get(spec)
+        if save is None:
+            return draft.write(spec, args, size_bytes)
+        db, journal = context.db, draft.journal
+        while at <= last and at < len(args):
+            save_key(save, journal, db, args[at])
+            at += plain.key_step
+        reply = self.machine_call(context, spec, [args], _DRAFT)[0]
+        if self.missed or type(reply) is _ErrorReply or context.effect is not None or db is not draft._selected:
+            return draft._after_write(db, args, size_bytes, reply, True)
+        if reply is not _OK:
+            draft._answers += reply if type(reply) is int else _hash_of_reply(reply)
+        (<list?>draft.writes).append(args)
+        draft.size_bytes += size_bytes + ARGUMENT_BYTES * len(args)
+        return reply
+
+    def update_usages(self):
+        """Add the commands that have run since the last call to those that Python has counted."""
+        cdef Plain plain
+        for plain in self.used:
+            usage = plain.usage
+            if not usage.calls:
+                self.commands._used.append(usage)
+            usage.calls += plain.calls
+            usage.spent_ns += plain.spent_ns
+            plain.calls = plain.spent_ns = 0
+        self.used.clear()
