@@ -1,11 +1,14 @@
 # cython: boundscheck=False, wraparound=False, cdivision=True, initializedcheck=False
-"""Compiled RESP encoding of arrays of strings, ten times as fast as Python. Encoding dominates a long LRANGE or XRANGE.
+"""Compiled RESP for arrays of strings, ten times as fast as Python. Encoding dominates a long LRANGE or XRANGE.
 
-The Python fallbacks are in encoding.py and, for ``measured``, in reply_size.py.
+The Python fallbacks are in encoding.py, parser.py (``one_command``), reply_size.py (``measured``) and reply_codec.py
+(``is_native``).
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.float cimport PyFloat_CheckExact
 from cpython.list cimport PyList_CheckExact, PyList_GET_SIZE
+from cpython.long cimport PyLong_AsLongAndOverflow, PyLong_CheckExact
 from cpython.object cimport PyObject
 from libc.string cimport memcpy
 
@@ -17,6 +20,9 @@ cdef extern from "Python.h":
 
 cdef int DEPTH_MAX = 8
 """More deeply nested lists are left to the Python fallback."""
+
+cdef int DIGITS_MAX = 9
+"""Of a length that is read, so that it cannot overflow."""
 
 # As in reply_size.py.
 cdef enum:
@@ -48,8 +54,14 @@ cdef inline char *put_number(char *out, char mark, Py_ssize_t number) noexcept:
     return out + digits + 3
 
 
+cdef inline long natural_of(object number) except? -1:
+    """Return an integer as it is, or a negative one if it is too large."""
+    cdef int overflow
+    return PyLong_AsLongAndOverflow(number, &overflow)
+
+
 cdef Py_ssize_t bytes_of(object items, Py_ssize_t null_size, int depth) except -2:
-    """Return the encoded size of a list's elements, or -1 if one is not a string, None or a list of those."""
+    """Return the encoded size of a list's elements, or -1 if ``put`` cannot write one of them."""
     cdef Py_ssize_t at, size, total = 0
     cdef PyObject *item
     for at in range(PyList_GET_SIZE(items)):
@@ -64,13 +76,15 @@ cdef Py_ssize_t bytes_of(object items, Py_ssize_t null_size, int depth) except -
             if size < 0:
                 return -1
             total += 1 + digits_of(PyList_GET_SIZE(<object>item)) + 2 + size
+        elif PyLong_CheckExact(<object>item) and natural_of(<object>item) >= 0:
+            total += 1 + digits_of(natural_of(<object>item)) + 2
         else:
             return -1
     return total
 
 
 cdef char *put(object items, char *out, bytes null) except NULL:
-    """Write strings, nulls and nested lists; return the end of the output."""
+    """Write strings, nulls, integers that are not negative, and nested lists; return the end of the output."""
     cdef Py_ssize_t at, size
     cdef PyObject *item
     for at in range(PyList_GET_SIZE(items)):
@@ -84,6 +98,8 @@ cdef char *put(object items, char *out, bytes null) except NULL:
             memcpy(out, PyBytes_AS_STRING(<object>item), size)
             memcpy(out + size, "\r\n", 2)
             out += size + 2
+        elif PyLong_CheckExact(<object>item):
+            out = put_number(out, c":", natural_of(<object>item))
         else:
             out = put(<object>item, put_number(out, c"*", PyList_GET_SIZE(<object>item)), null)
     return out
@@ -123,7 +139,7 @@ def measured(reply, set seen=None):
 
 
 def encoded(texts, bytes null):
-    """Encode strings and nested arrays, writing ``null`` for None. Return None if any other type is among them."""
+    """Encode strings, integers and nested arrays, writing ``null`` for None. Return None to leave them to Python."""
     cdef Py_ssize_t size = bytes_of(texts, PyBytes_GET_SIZE(null), 0)
     if size < 0:
         return None
@@ -141,3 +157,65 @@ def encoded_commands(list commands not None):
             if not PyBytes_CheckExact(argument):
                 return None
     return encoded(commands, b"")
+
+
+cdef inline const char *read_header(const char *at, const char *end, char mark, Py_ssize_t *number) noexcept:
+    """Read a type byte, a number without sign or leading zero, and CRLF. Return what follows them, or NULL."""
+    cdef const char *first = at + 1
+    if end - at < 4 or at[0] != mark:
+        return NULL
+    number[0] = 0
+    at = first
+    while at < end and at - first < DIGITS_MAX and c"0" <= at[0] <= c"9":
+        number[0] = 10 * number[0] + (at[0] - c"0")
+        at += 1
+    if at == first or (first[0] == c"0" and at - first > 1) or end - at < 2 or at[0] != c"\r" or at[1] != c"\n":
+        return NULL
+    return at + 2
+
+
+def one_command(chunk):
+    """Return the arguments of a chunk that is exactly one command in canonical form, and None for anything else."""
+    if not PyBytes_CheckExact(chunk):
+        return None
+    cdef const char *end = PyBytes_AS_STRING(chunk) + PyBytes_GET_SIZE(chunk)
+    cdef Py_ssize_t count = 0, size = 0, _position
+    cdef const char *first = read_header(PyBytes_AS_STRING(chunk), end, c"*", &count)
+    cdef const char *at = first
+    if first == NULL or not count:
+        return None
+    # Nothing is allocated until the whole chunk is checked.
+    for _position in range(count):
+        at = read_header(at, end, c"$", &size)
+        if at == NULL or end - at < size + 2 or at[size] != c"\r" or at[size + 1] != c"\n":
+            return None
+        at += size + 2
+    if at != end:
+        return None
+    cdef list args = []
+    at = first
+    for _position in range(count):
+        at = read_header(at, end, c"$", &size)
+        args.append(PyBytes_FromStringAndSize(at, size))
+        at += size + 2
+    return args
+
+
+cdef bint are_native(object items, int depth) noexcept:
+    cdef Py_ssize_t at
+    for at in range(PyList_GET_SIZE(items)):
+        item = <object>item_of(items, at)
+        if PyList_CheckExact(item):
+            if depth >= DEPTH_MAX or not are_native(item, depth + 1):
+                return False
+        elif not (
+            PyBytes_CheckExact(item) or PyLong_CheckExact(item) or PyFloat_CheckExact(item)
+            or item is None or item is True or item is False
+        ):
+            return False
+    return True
+
+
+def is_native(replies):
+    """Return True only if replies, with the arrays nested in them, consist of types that MessagePack has too."""
+    return isinstance(replies, list) and are_native(replies, 0)

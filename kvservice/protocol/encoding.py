@@ -67,15 +67,22 @@ def encode_resp2(replies: Sequence[Reply]) -> bytes:
     """Encode replies for a RESP2 connection."""
     if replies and replies[0] is replies[-1] is OK and replies.count(OK) == len(replies):
         return b"+OK\r\n" * len(replies)
-    out: list[bytes] = []
-    _encode_into(replies, out, 2, b"$-1\r\n")
-    return b"".join(out)
+    return _encoded(replies, 2, b"$-1\r\n")
 
 
 def encode_resp3(replies: Sequence[Reply]) -> bytes:
     """Encode replies for a RESP3 connection."""
+    return _encoded(replies, 3, b"_\r\n")
+
+
+def _encoded(replies: Sequence[Reply], protocol: int, null: bytes) -> bytes:
+    # ``_encode_into`` hands longer lists to the compiled encoder itself.
+    if compiled is not None and type(replies) is list and len(replies) < _MANY:
+        whole: bytes | None = compiled.encoded(replies, null)
+        if whole is not None:
+            return whole
     out: list[bytes] = []
-    _encode_into(replies, out, 3, b"_\r\n")
+    _encode_into(replies, out, protocol, null)
     return b"".join(out)
 
 
@@ -217,10 +224,10 @@ def encode_commands(commands: Iterable[Sequence[bytes]]) -> bytes:
     append = out.append
     for args in commands:
         count = len(args)
-        append(_NEXT_MULTIBULK_HEADS[count] if count < _TABLE_LENGTH else b"\r\n*%d" % count)
-        if count >= _TABLE_LENGTH and compiled is not None and (texts := compiled.encoded(list(args), b"")):
+        if count >= _TABLE_LENGTH and compiled is not None and (texts := compiled.encoded_commands([list(args)])):
             out += b"\r\n", memoryview(texts)[:-2]
             continue
+        append(_NEXT_MULTIBULK_HEADS[count] if count < _TABLE_LENGTH else b"\r\n*%d" % count)
         for argument in args:
             length = len(argument)
             append(_NEXT_BULK_HEADS[length] if length < _TABLE_LENGTH else b"\r\n$%d\r\n" % length)
@@ -237,6 +244,8 @@ def decode_commands(payload: bytes) -> list[list[bytes]]:
 
     An end marker is appended to the payload. It is parsed as the last item only if no command is truncated.
     """
+    if compiled is not None and (args := compiled.one_command(payload)) is not None:
+        return [args]
     commands: list[list[bytes]] = []
     try:
         for group, alike in groups_of(payload + b":%d\r\n" % _END_MARK):

@@ -4,6 +4,7 @@ Five fast readers are tried first. Each accepts only input that it provably read
 
 a. One short command: split at every CRLF, take every second piece as an argument, and compare each header with the one
    that the argument's length requires. If all match, the chunk is the canonical encoding of that command.
+   The compiled reader (bulk_strings.pyx) checks the same while it walks through the chunk.
 b. Many commands, with no RESP3 type byte anywhere: hiredis reads them. A secret integer is fed after the chunk, and
    comes back as the last item only if the chunk ends between commands. Every item must be a non-empty list of bytes.
    The bytes ``( + = % > | ~`` are excluded because hiredis also returns those types as bytes or lists. It skips the two
@@ -30,12 +31,14 @@ from __future__ import annotations
 
 import re
 import secrets
+from collections.abc import Callable
 from itertools import chain
 from typing import Final
 
 import hiredis
+from msgspec import Struct
 
-from kvservice.protocol.encoding import encode_commands
+from kvservice.protocol.encoding import compiled, encode_commands
 from kvservice.protocol.limits import (
     BULK_BYTES_FLOOR,
     HELD_PER_RECEIVED_MAX,
@@ -75,25 +78,20 @@ With a reader per connection, every connection would keep a buffer as large as i
 """
 
 
-class Parsed:
+class Parsed(Struct):
     """The result of parsing one chunk."""
 
-    __slots__ = ("are_alike", "commands", "error", "raw")
+    commands: list[Args]
+    """Complete commands in order, none empty."""
+    raw: bytes | None
+    """The RESP bytes of exactly these commands, if available without encoding; otherwise None."""
+    error: str | None = None
+    """The protocol error to send after the commands' replies (Latin-1, without ``ERR``), or None.
 
-    def __init__(
-        self, commands: list[Args], raw: bytes | None, error: str | None = None, are_alike: bool = False
-    ) -> None:
-        self.commands = commands
-        """Complete commands in order, none empty."""
-        self.are_alike = are_alike
-        """Whether the commands are known to have the same name and number of arguments."""
-        self.raw = raw
-        """The RESP bytes of exactly these commands, if available without encoding; otherwise None."""
-        self.error = error
-        """The protocol error to send after the commands' replies (Latin-1, without ``ERR``), or None.
-
-        An empty string means closing the connection without a message.
-        """
+    An empty string means closing the connection without a message.
+    """
+    are_alike: bool = False
+    """Whether the commands are known to have the same name and number of arguments."""
 
 
 class Parser:
@@ -140,11 +138,9 @@ class Parser:
         """Parse a chunk of received bytes. Hot path."""
         # Unauthenticated clients have tighter limits, which only the strict parser enforces.
         if self._strict is None and authenticated:
-            # Case a: a short chunk whose only array header is at its start.
-            if len(chunk) <= BULK_BYTES_FLOOR and chunk.rfind(b"*") == 0:
-                command = _read_one(chunk)
-                if command is not None:
-                    return Parsed([command], chunk)
+            # Case a.
+            if len(chunk) <= BULK_BYTES_FLOOR and (command := _one_command(chunk)) is not None:
+                return Parsed([command], chunk)
             return self._read_many(chunk)
         return self._resume(chunk, authenticated)
 
@@ -223,6 +219,9 @@ class Parser:
 
 def _read_one(chunk: bytes) -> list[bytes] | None:
     """Read a chunk that is one command in canonical form (case a), else return None."""
+    if chunk.rfind(b"*") != 0:
+        # Probably a pipeline, which is not worth splitting.
+        return None
     pieces = chunk.split(b"\r\n")
     count, heads = len(pieces), _BULK_HEADS
     if count == 6:
@@ -247,6 +246,9 @@ def _read_one(chunk: bytes) -> list[bytes] | None:
     if not args or pieces[0] != _MULTIBULK_HEADS[len(args)]:
         return None
     return args if pieces[1::2] == [heads[len(argument)] for argument in args] else None
+
+
+_one_command: Final[Callable[[bytes], list[bytes] | None]] = _read_one if compiled is None else compiled.one_command
 
 
 def _read_whole(chunk: bytes) -> list[Args] | None:

@@ -17,7 +17,7 @@ Reference: the MessagePack specification.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import lru_cache
 from itertools import chain
 from typing import Final, cast
@@ -41,6 +41,9 @@ from kvservice.protocol.reply import (
     Status,
     Verbatim,
 )
+from persistence.compiled import load
+
+_compiled: Final = load("kvservice.protocol.bulk_strings")
 
 _STATUS: Final = 1
 _ERROR: Final = 2
@@ -69,9 +72,17 @@ class RepliesDamaged(ValueError):  # noqa: N818 - named like the other errors
     """The bytes are no encoding of replies."""
 
 
+def _are_scalars(replies: Sequence[object]) -> bool:
+    return set(map(type, replies)) <= _NATIVE
+
+
+_is_native: Final[Callable[[Sequence[object]], bool]] = _compiled.is_native if _compiled else _are_scalars
+"""Returns True only for replies that need no conversion. The compiled function also looks into nested arrays."""
+
+
 def encode_replies(replies: Sequence[Reply]) -> bytes:
     """Encode replies. Hot path: 0.6 us for one bulk string, 2 us for 64 of them, 3 us for 64 OKs."""
-    if set(map(type, replies)) <= _NATIVE:
+    if _is_native(replies):
         try:
             return _encode(replies)
         except OverflowError:
@@ -83,7 +94,7 @@ def decode_replies(encoded: bytes) -> list[Reply]:
     """Decode replies; raises RepliesDamaged."""
     try:
         packed = _decode(encoded)
-        if set(map(type, packed)) <= _NATIVE:
+        if _is_native(packed):
             return cast("list[Reply]", packed)
         if packed.count("OK") == len(packed):
             return [OK] * len(packed)

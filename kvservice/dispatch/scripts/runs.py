@@ -88,7 +88,9 @@ class ScriptRuns:
             replies: list[Reply] = []
             done.append(replies)
             written_before_call = len(draft.writes)
-            for spec, args in zip(call.specs, call.commands, strict=True):
+            specs = call.specs
+            for args in call.commands:
+                spec = specs[len(replies)]
                 if not is_first:
                     pause()
                 written, bytes_left = len(draft.writes), self._replies_bytes_left
@@ -136,9 +138,10 @@ class ScriptRuns:
         except RedanError as error:
             reply = ErrorReply(error)
         ended_ns = perf_counter_ns()
-        self._stats.ran(spec, 1, ended_ns - started_ns, (ended_ns - call.arrived_ns) // 1000)
-        if ended_ns - started_ns >= self._meter.watched_ns:
-            self._meter.note_slow(spec, args, (ended_ns - started_ns) // 1000, call.session)
+        spent_ns = ended_ns - started_ns
+        self._stats.ran(spec, 1, spent_ns, (ended_ns - call.arrived_ns) // 1000)
+        if spent_ns >= self._meter.watched_ns:
+            self._meter.note_slow(spec, args, spent_ns // 1000, call.session)
         if type(reply) is ErrorReply:
             self._count_failure(spec, reply.cause)
         return reply

@@ -139,7 +139,8 @@ class ScriptScheduler:
             return self._running is not None
         node = self._router.node
         if self._sent is not None or node.applied_index != node.last_index:
-            if not self._is_polling:
+            # The end of the previous batch of scripts is reported, so it needs no timer.
+            if self._sent is None and not self._is_polling:
                 self._is_polling = True
                 self._timers.after(POLL_SECONDS, self._poll)
             return True

@@ -1,0 +1,69 @@
+"""The compiled readers and encoders give the same results as those in Python."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
+
+from kvservice.protocol import encoding, reply_codec
+from kvservice.protocol.encoding import compiled, decode_commands, encode_commands, encode_resp2, encode_resp3
+from kvservice.protocol.reply import MapReply, SetReply
+from kvservice.protocol.reply_codec import decode_replies, encode_replies
+from tests.harness.hostile import FRAGMENTS
+from tests.harness.resp2 import encode_command as plain_encoding
+from tests.kvservice.protocol.test_reply_codec import same, scalars
+from tests.kvservice.protocol.test_strict_parser import walked
+
+pytestmark = pytest.mark.skipif(compiled is None, reason="the compiled modules are not in use")
+
+PLAIN = st.recursive(st.binary(max_size=12) | st.integers() | st.none(), lambda inner: st.lists(inner, max_size=3))
+MIXED = st.recursive(
+    PLAIN | scalars,
+    lambda inner: st.lists(inner, max_size=3) | st.lists(inner, max_size=3).map(SetReply),
+    max_leaves=8,
+)
+REPLIES = st.lists(PLAIN, max_size=10) | st.lists(MIXED, max_size=4)
+EDGES = [[0, 9, 10, (1 << 63) - 1], [1 << 63], [[1 << 64]], [[-1]], [[True]], [MapReply([b"a", 1])]]
+
+
+@given(REPLIES)
+@example(EDGES)
+def test_replies_are_encoded_alike(values) -> None:
+    for some in (values, *([value] for value in values)):
+        found = encode_resp2(some), encode_resp3(some), encode_replies(some)
+        with patch.object(encoding, "compiled", None), patch.object(reply_codec, "_is_native", lambda _replies: False):
+            assert found == (encode_resp2(some), encode_resp3(some), encode_replies(some))
+            decoded = decode_replies(found[2])
+        assert same(decode_replies(found[2]), decoded)
+
+
+@given(st.lists(st.binary(max_size=12) | st.sampled_from(FRAGMENTS), min_size=1, max_size=30))
+def test_one_command_is_read_only_when_it_is_whole_and_alone(args: list[bytes]) -> None:
+    chunk = plain_encoding(args)
+    assert compiled.one_command(chunk) == args
+    assert compiled.one_command(chunk + chunk) is None
+    assert not any(compiled.one_command(chunk[:end]) for end in range(len(chunk)))
+    with patch.object(encoding, "compiled", None):
+        assert decode_commands(chunk) == [args]
+
+
+def test_a_changed_command_is_read_only_if_it_is_still_canonical() -> None:
+    chunk = plain_encoding([b"SET", b"", b"0123456789\r\n"])
+    for place in range(len(chunk) + 1):
+        for text in (b"", b"9" * 20, *(bytes([code]) for code in range(256))):
+            for changed in (chunk[:place] + text + chunk[place:], chunk[:place] + text + chunk[place + 1 :]):
+                if (args := compiled.one_command(changed)) is not None:
+                    assert plain_encoding(args) == changed
+                    assert walked([changed]) == ([args], None)
+    assert compiled.one_command(b"*0\r\n") is None
+
+
+@pytest.mark.parametrize("count", [2, 2000])
+def test_an_integer_is_no_argument_of_a_command(count: int) -> None:
+    args = (b"a",) * count
+    assert encode_commands((args, args)) == 2 * plain_encoding(list(args))
+    with pytest.raises(TypeError):
+        encode_commands([[*args, 1]])
