@@ -431,14 +431,16 @@ class Router:
             self._proposed = None
             self.schedule()
 
+    def committed(self, batch: Batch) -> None:
+        """Announce a commit to the followers with writes in the batch, so that they apply it while this node does."""
+        for forwarded in batch.forwarded:
+            forwarded.sender.announce_commit()
+
     def applied(self, batch: Batch) -> None:
         """Note that a batch was applied or refused, so that the open one need not wait for it."""
         self._on_ended(batch)
         self.scripts.ended(batch)
         self._with_command_batches.discard(batch)
-        # A follower answers its clients when it applies the entry, so it must not wait for the next append or tick.
-        for forwarded in batch.forwarded:
-            forwarded.sender.announce_commit()
         if self.is_forwarding:
             self.forwarder.resume()
         if batch is self._proposed:

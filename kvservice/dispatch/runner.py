@@ -37,6 +37,9 @@ from replication.errors import ReplicationError
 class BatchListener(Protocol):
     """What the runner reports back to the router (dispatch/router), which made the batches."""
 
+    def committed(self, batch: Batch) -> None:
+        """Note that the entry of a batch is about to be applied."""
+
     def applied(self, batch: Batch) -> None:
         """Note that the entry of a batch was applied."""
 
@@ -189,6 +192,8 @@ class Runner:
         """Apply a committed entry and answer its clients; return whether that continues in later turns."""
         if self.follow is not None:
             self.follow(entry)
+        if isinstance(batch, Batch):
+            self._router.committed(batch)
         return self.long_entries.apply(partial(self._apply, entry, batch))
 
     def _apply(self, entry: Entry, batch: object | None) -> None:

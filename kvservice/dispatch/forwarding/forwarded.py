@@ -192,7 +192,9 @@ class RemoteSession(CollectingSession[int]):
 class ForwardedStream:
     """The calls that come over one stream."""
 
-    def __init__(self, replica: Replica, peer: str, wake: Callable[[], None]) -> None:
+    def __init__(
+        self, replica: Replica, peer: str, wake: Callable[[], None], flush: Callable[[], None] | None = None
+    ) -> None:
         self.replica = replica
         self.connections = replica.connections
         self.peer = peer
@@ -205,7 +207,9 @@ class ForwardedStream:
         replica.status.on_leader_change.add(self._leader_changed)
         self._wake = wake
         """Called when ``next_response`` has something."""
-        self._batches = ReceivedBatches(replica, peer, self._wake_for_batches)
+        self._flush = flush or wake
+        """Called in place of ``wake`` when the response should not wait for the next event-loop turn."""
+        self._batches = ReceivedBatches(replica, peer, self._wake_for_batches, self._flush_for_batches)
         self._sessions: dict[int, RemoteSession] = {}
         """The sessions with pending calls, by their id on the other node."""
         self._has_ended = False
@@ -285,6 +289,10 @@ class ForwardedStream:
     def _wake_for_batches(self) -> None:
         if not self._has_ended:
             self._wake()
+
+    def _flush_for_batches(self) -> None:
+        if not self._has_ended:
+            self._flush()
 
     def _next_part(self, call_id: int, replies: list[Reply]) -> list[Reply]:
         """Take the replies that go into one response out of a long answer; the rest stays first in line."""

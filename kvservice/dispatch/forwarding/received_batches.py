@@ -26,7 +26,7 @@ from redan.raft.v1 import raft_pb2
 class ReceivedBatches:
     """The batches that arrive on one stream, and the next response about them."""
 
-    def __init__(self, replica: Replica, peer: str, wake: Callable[[], None]) -> None:
+    def __init__(self, replica: Replica, peer: str, wake: Callable[[], None], flush: Callable[[], None]) -> None:
         self.origin = b""
         self.response: raft_pb2.ForwardResponse | None = None
         """What the follower has not been sent yet."""
@@ -34,6 +34,7 @@ class ReceivedBatches:
         self._users = replica.machine.tables.of(UserTable)
         self._peer = peer
         self._wake = wake
+        self._flush = flush
         self._term = self._last_id = self._refusals = 0
 
     def received(self, request: raft_pb2.ForwardRequest, *, is_refusing: bool) -> None:
@@ -79,9 +80,12 @@ class ReceivedBatches:
         return size_bytes <= replica.admitted_writes.room_bytes and replica.reserve(size_bytes)
 
     def announce_commit(self) -> None:
-        """Send the commit index; hot."""
+        """Send the commit index now, because the follower's clients wait for it; hot."""
         if self._is_leading():
-            self._next_response().commit_index = self._replica.status.node.commit_index
+            if self.response is None:
+                self.response = raft_pb2.ForwardResponse()
+            self.response.commit_index = self._replica.status.node.commit_index
+            self._flush()
 
     def confirm(self, batch_id: int) -> None:
         """Let the follower run a batch of reads, and all earlier ones; hot."""

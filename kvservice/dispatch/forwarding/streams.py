@@ -106,7 +106,7 @@ def dial(forwarder: Forwarder, open_forward: OpenForward) -> None:
 async def serve_forward(replica: Replica, stream: ForwardStream) -> None:
     """Serve one stream of another node until it ends. Raises RpcRefused."""
     sender = _Sender()
-    forwarded = ForwardedStream(replica, stream.peer.name, sender.wake)
+    forwarded = ForwardedStream(replica, stream.peer.name, sender.wake, sender.flush)
     sender.pump = stream.pump(forwarded.received, forwarded.next_response)
     try:
         await sender.pump.run()

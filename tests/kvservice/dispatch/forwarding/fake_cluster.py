@@ -36,7 +36,8 @@ class WireLink:
         self.is_closed = False
         self.requests: list[bytes] = []
         self.responses: list[bytes] = []
-        self.stream = ForwardedStream(leader.replica, name, lambda: None)
+        self.on_flush: Callable[[], None] = lambda: None
+        self.stream = ForwardedStream(leader.replica, name, lambda: None, lambda: self.on_flush())
 
     def wake(self) -> None:
         """Be looked after by ``carry``."""

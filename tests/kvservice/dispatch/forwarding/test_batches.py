@@ -65,6 +65,19 @@ def test_the_writes_of_all_clients_travel_as_one_batch_and_no_reply_comes_back(c
     assert (one.taken(), other.taken()) == ([1, b"1"], [5])
 
 
+def test_the_leader_announces_a_commit_before_it_applies_the_entry(cluster: FakeCluster) -> None:
+    n1, link = cluster.benches["n1"], link_from(cluster, "n2")
+    request_for(cluster, cluster.benches["n2"].peer(), "SET k v")
+    link.arrive()
+    cluster.turn()
+    before, flushed = n1.machine.index, []
+    link.on_flush = lambda: flushed.append((link.stream.next_response().commit_index, n1.machine.index))
+    cluster.commit()
+    assert flushed == [(n1.node.commit_index, before)]
+    assert n1.machine.index > before
+    assert link.stream.next_response() is None
+
+
 def test_batches_of_two_followers_share_an_entry_with_the_calls_of_the_leader(cluster: FakeCluster) -> None:
     peers = {name: bench.peer() for name, bench in cluster.benches.items()}
     peers["n1"].db = 2
