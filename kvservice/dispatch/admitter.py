@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from kvservice.commands.internal.transactions import Whole
 from kvservice.dispatch.admission import (
     ANSWERED,
@@ -140,7 +142,7 @@ class Admitter:
                 specs[at], commands[at] = self.reserve(spec, args, self.growth_of(call.db, spec, args))
         if specs == call.specs:
             return call
-        return call._replace(specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)
+        return replace(call, specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)
 
     def _refused(self, spec: CommandSpec, args: Args, error: RedanError) -> tuple[CommandSpec, Args]:
         """Return the error reply that replaces a write which had passed ``admit``."""

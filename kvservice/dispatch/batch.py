@@ -14,6 +14,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple, Protocol
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from kvservice.dispatch.admission import ANSWERED, answered
 from kvservice.dispatch.unfolding import unfolded
 from kvservice.errors import RedanError
@@ -30,7 +33,7 @@ COMMAND_BYTES: Final = 100
 """The estimated memory of a write beyond its bytes: objects and a dictionary entry."""
 
 
-class Call(NamedTuple):
+class Call(Struct, frozen=True):
     """Commands of one session that run together; ``specs[i]`` is the spec of ``commands[i]``."""
 
     session: Session
@@ -92,7 +95,7 @@ class Call(NamedTuple):
             args if spec is ANSWERED else reply
             for spec, args in zip(self.specs[:end], self.commands[:end], strict=True)
         ] + self.commands[end:]
-        return self._replace(specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)
+        return replace(self, specs=specs, commands=commands, spec=specs[0] if len(specs) == 1 else None)
 
     def with_refusals(self, replies: list[Reply]) -> list[Reply]:
         """Return one reply for each command: ``replies`` of the admitted ones, and the refusals in their places."""

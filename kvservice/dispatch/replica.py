@@ -19,6 +19,8 @@ from collections.abc import Callable, Sequence
 from time import monotonic, perf_counter_ns
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.clients.blocked import BlockedClients
 from kvservice.dispatch.clients.lock_calls import LockCalls
@@ -186,7 +188,7 @@ class Replica:
         if answered:
             call.session.deliver(replies)
         if answered < len(call.commands):
-            rest = call._replace(specs=call.specs[answered:], commands=call.commands[answered:])
+            rest = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self.router.enqueue(rest, b"")
 
     def reserve(self, size_bytes: int) -> bool:

@@ -12,6 +12,8 @@ from functools import partial
 from time import perf_counter_ns, time_ns
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from kvservice.dispatch.admission import ANSWERED
 from kvservice.dispatch.batch import Batch, Call
 from kvservice.dispatch.command_batches import CommandBatchRunner
@@ -176,7 +178,7 @@ class Runner:
             # A read met a key whose expiry is not in the log yet, or is long. The rest runs with the next entry.
             if answered:
                 session.deliver(replies)
-                call = call._replace(specs=call.specs[answered:], commands=call.commands[answered:])
+                call = replace(call, specs=call.specs[answered:], commands=call.commands[answered:])
             self._router.wait_for_time(call)
         self._leader_ms = 0
         self.on_answered()

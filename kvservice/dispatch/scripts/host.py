@@ -9,6 +9,8 @@ from collections.abc import Callable, Collection
 from functools import cached_property, partial
 from typing import Final, Protocol, cast
 
+from msgspec.structs import replace
+
 from kvservice.commands.scripting.scripts import Work
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.leader.admitted_writes import LARGE_BYTES, Growth
@@ -140,7 +142,7 @@ class ScriptHost:
             # Further calls of the session must wait for all parts.
             session.lane = NO_LANE
             session = CallInParts(self._replica, call, later)
-        return call._replace(session=session, specs=call.specs[:count], commands=call.commands[:count])
+        return replace(call, session=session, specs=call.specs[:count], commands=call.commands[:count])
 
     def set_busy(self, is_busy: bool) -> None:
         """Begin or stop refusing commands as busy. Those that wait for the end of the script are refused too."""

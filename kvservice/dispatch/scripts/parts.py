@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from msgspec.structs import replace
+
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import NoLeader, OutcomeUnknownError
@@ -59,11 +61,11 @@ class CallInParts(Session):
             self._pass_on_later()
             return
         caller.deliver(replies)
-        self._unanswered = call._replace(specs=call.specs[count:], commands=call.commands[count:])
+        self._unanswered = replace(call, specs=call.specs[count:], commands=call.commands[count:])
         if caller.is_closed or self._has_lost_leadership:
             self._hand_over()
         else:
-            replica.router.enqueue_scripts(self._unanswered._replace(session=self))
+            replica.router.enqueue_scripts(replace(self._unanswered, session=self))
 
     def _hand_over(self) -> None:
         """Let the remaining commands run wherever the leader is, or refuse them."""

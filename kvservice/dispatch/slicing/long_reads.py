@@ -11,6 +11,8 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import Final, cast
 
+from msgspec.structs import replace
+
 from kvservice.dispatch.batch import Call
 from kvservice.dispatch.slicing.key_orders import KeyOrders
 from kvservice.dispatch.slicing.scheduler import SliceScheduler, Task
@@ -78,7 +80,7 @@ class LongReads:
             try:
                 is_done = walk.step(SLICE_KEYS)
                 if walk.used:
-                    self._touch(call._replace(commands=[[call.commands[0][0], *walk.used]]))
+                    self._touch(replace(call, commands=[[call.commands[0][0], *walk.used]]))
                 reply = walk.reply() if is_done else None
             except Exception as error:
                 machine.on_defect(call.specs[0], error)
