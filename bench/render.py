@@ -1,8 +1,8 @@
 """Fill the figures of docs from bench/results, so that no number there comes from memory.
 
 Usage: python -m bench.render [--check]. Between ``<!-- figures: NAME -->`` and ``<!-- /figures -->`` stands what NAME
-means: a result file, or ``compare`` or ``apps`` with one of its parts. The part ``headlines`` is the few figures that
-the README shows.
+means: a result file, or ``compare`` or ``apps`` with one of its parts. ``apps headlines`` is the few figures that the
+README shows.
 
 Guarantees: rendering the same results again changes nothing; --check writes nothing and ends with 1 if a page is stale.
 Leaves to the caller: the words around the tables.
@@ -26,9 +26,8 @@ from bench.lib.report import RESULTS, ROOT
 from bench.redis.compare import SECTIONS, TITLES
 
 PAGES: Final = ("README.md", "docs/performance.md", "docs/decisions.md")
-LOADS: Final = ("throughput", "limits", "connections", "grpc", "headlines")
+LOADS: Final = ("throughput", "limits", "connections", "grpc")
 """Parts whose figures are loads: one row for each."""
-HEADLINES: Final = tuple(f"{name}, durable, pipeline {length}" for name in ("SET", "GET") for length in (1, 16))
 APPS: Final[dict[str, Callable[[apps.Result], str]]] = {
     "one-node": partial(apps.beside_peers, nodes=1),
     "three-nodes": partial(apps.beside_peers, nodes=3),
@@ -71,10 +70,7 @@ def compared(runs: dict[str, Any], part: str) -> str:
         if section not in runs:
             continue
         figures = runs[section]["figures"]
-        if part == "headlines":
-            chosen = [figure for figure in figures if figure["name"] in HEADLINES]
-        else:
-            chosen = [figure for figure in figures if figure["section"] == part]
+        chosen = [figure for figure in figures if figure["section"] == part]
         if chosen:
             settings = runs[section]["settings"]
             title = f"{TITLES[part]}:\n\n" if part in TITLES else ""
