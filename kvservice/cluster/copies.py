@@ -26,8 +26,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvservice.cluster.bootstrap import ASK_SECONDS, BootstrapRefused, answer_of
 from kvservice.observability.logs import Event, Log
-from kvservice.settings.values import parse_address
 from replication.core import membership
+from replication.http2.connecting import accepting_address, host_and_port
 from replication.peer_greeting import ADVICE_FOR_COPIES, runs_already
 
 if TYPE_CHECKING:
@@ -154,10 +154,9 @@ async def _ask(plane: PeerPlane, name: str, address: str, timeout_seconds: float
 async def _takes_connections(address: str, timeout_seconds: float) -> bool:
     """Distinguish a silent process from a machine that is gone: the kernel accepts connections for the former."""
     try:
-        place = parse_address(address)
+        # Not `asyncio.open_connection`: a lookup by the event loop cannot be cancelled, and would delay the exit.
         async with asyncio.timeout(timeout_seconds):
-            _, writer = await asyncio.open_connection(place.host, place.port)
-    except (OSError, ValueError):
+            await accepting_address(*host_and_port(address))
+    except OSError:
         return False
-    writer.close()
     return True

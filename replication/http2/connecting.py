@@ -59,6 +59,13 @@ async def connect(host: str, port: int) -> socket.socket:
                 attempt.result().close()
 
 
+async def accepting_address(host: str, port: int) -> str:
+    """Return the ``ip:port`` at which a host accepts a connection, which is closed at once. Raise OSError."""
+    with await connect(host, port) as connected:
+        ip = connected.getpeername()[0]
+    return f"[{ip}]:{port}" if ":" in ip else f"{ip}:{port}"
+
+
 async def _connect_to(place: _Place) -> socket.socket:
     family, kind, protocol, _name, address = place
     made = socket.socket(family, kind, protocol)
