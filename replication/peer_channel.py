@@ -22,6 +22,8 @@ import grpc
 
 from replication.http2.calls import Limits, compiled, tls_context
 from replication.http2.client import Channel
+from replication.http2.connecting import host_and_port
+from replication.peer_aliases import Aliases
 from replication.peer_pems import PeerTls, check_pems, read_pems
 from replication.peer_secret import ClusterSecret, Proof, unproven
 
@@ -135,25 +137,40 @@ class Dialer:
     """Opens channels to other nodes."""
 
     def __init__(
-        self, options: PeerOptions, tls: PeerTls | None = None, *, name: str = "", secret: ClusterSecret | None = None
+        self,
+        options: PeerOptions,
+        tls: PeerTls | None = None,
+        *,
+        name: str = "",
+        secret: ClusterSecret | None = None,
+        aliases: Aliases | None = None,
     ) -> None:
         # name: this node's.
         self.options = options
         self._tls = tls
         self._name = name
         self._secret = secret
+        self._aliases = aliases
 
-    async def channel(self, address: str) -> grpc.aio.Channel:
-        """Return a new channel to ``host:port``. Its calls wait for the connection. Raise OSError for a PEM file."""
+    async def channel(self, address: str, timeout_seconds: float = 0.0) -> grpc.aio.Channel:
+        """Return a new channel to ``host:port``. Its calls wait for the connection.
+
+        Raise OSError for a PEM file, or if the host has an alias and neither name accepts a connection in time.
+        """
+        via = ""
+        if self._aliases is not None:
+            via = await self._aliases.find(address, timeout_seconds or self.options.greeting_seconds)
         if self.options.is_compiled:
             context = None if self._tls is None else await asyncio.to_thread(tls_context, self._tls)
-            return cast(grpc.aio.Channel, Channel(address, self.options.limits, context))
-        arguments = client_arguments(self.options)
+            return cast(grpc.aio.Channel, Channel(address, self.options.limits, context, via=via))
+        arguments: list[tuple[str, int | str]] = [*client_arguments(self.options)]
         if self._tls is None:
-            return grpc.aio.insecure_channel(address, options=arguments)
+            return grpc.aio.insecure_channel(via or address, options=arguments)
         key, certificate, authority = await asyncio.to_thread(read_pems, self._tls)
         credentials = grpc.ssl_channel_credentials(authority, key, certificate)
-        return grpc.aio.secure_channel(address, credentials, options=arguments)
+        if via:
+            arguments.append(("grpc.ssl_target_name_override", host_and_port(address)[0]))
+        return grpc.aio.secure_channel(via or address, credentials, options=arguments)
 
     async def proof(self, channel: grpc.aio.Channel, timeout_seconds: float = 0.0) -> Proof:
         """Return the credentials for the next call on a channel. Raise AioRpcError, SecretUnknown."""

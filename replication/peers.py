@@ -249,7 +249,7 @@ class Peers:
         self, address: str, method: str, request: Protobuf, kind: type[_Response], timeout_seconds: float
     ) -> _Response:
         """Make one unary call, on a connection of its own."""
-        channel = await self._dialer.channel(address)
+        channel = await self._dialer.channel(address, timeout_seconds)
         try:
             proof = await self._dialer.proof(channel, timeout_seconds)
             begin: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(f"/{SERVICE}/{method}")

@@ -192,6 +192,14 @@ def parse_host_names(value: object) -> tuple[str, ...]:
     return tuple(dict.fromkeys(names))
 
 
+def parse_domain(value: object) -> str:
+    """Parse a DNS domain, which may be empty. A final dot is kept: it stops the resolver from appending others."""
+    text = str(value).strip()
+    if text and not _HOST_NAME.fullmatch(text):
+        raise ValueError("not a domain; write it as example.com, without a leading dot or a port")
+    return text
+
+
 def parse_label(value: object) -> str:
     """Read a short text that is shown to people."""
     text = str(value).strip()

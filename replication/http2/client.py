@@ -34,8 +34,10 @@ STATUS_BY_RESET: Final = {
 class Channel:
     """One connection to ``host:port``."""
 
-    def __init__(self, address: str, limits: Limits, tls: object | None) -> None:
+    def __init__(self, address: str, limits: Limits, tls: object | None, *, via: str = "") -> None:
+        # via: where to connect, if not to ``address``, whose host the certificate must name in any case.
         self._address = address
+        self._via = via or address
         self._scheme = b"http" if tls is None else b"https"
         self._connection: Any = None
         self._problem = ""
@@ -46,8 +48,8 @@ class Channel:
 
     async def _connect(self, limits: Limits, tls: object | None) -> None:
         try:
-            host, port = host_and_port(self._address)
-            with await connect(host, port) as connected:
+            host, _ = host_and_port(self._address)
+            with await connect(*host_and_port(self._via)) as connected:
                 self._connection = compiled.Connection(connected, tls, host, limits)
         except OSError as error:
             self._problem = f"failed to connect to {self._address}: {error.strerror or error}"

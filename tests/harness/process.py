@@ -42,6 +42,8 @@ class NodeProcess:
         """Variables that the node gets beside those of the test; None takes one away."""
         self.code = ROOT
         """The checkout whose program runs."""
+        self.wrapper: tuple[str, ...] = ()
+        """A command that prepares the process and then executes its arguments."""
         self._process: subprocess.Popen[bytes] | None = None
         self.addresses: dict[str, tuple[str, int]] = {}
 
@@ -69,7 +71,7 @@ class NodeProcess:
         environment = {**os.environ, **self.environment}
         with self.log_path.open("wb") as output:
             self._process = subprocess.Popen(
-                [*command, *addresses, *self._options],
+                [*self.wrapper, *command, *addresses, *self._options],
                 cwd=self.code,
                 stdin=subprocess.DEVNULL,
                 stdout=output,

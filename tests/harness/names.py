@@ -1,0 +1,43 @@
+"""Host names that a test controls, and addresses that lose packets."""
+
+from __future__ import annotations
+
+import socket
+import subprocess
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.harness.process import TIMEOUT_S
+
+_ENTER: Final = 'mount --bind "$0/hosts" /etc/hosts && mount --bind "$0/resolv.conf" /etc/resolv.conf && exec "$@"'
+
+
+class HostsFile:
+    """The only names that a process under ``wrapper`` can resolve. Skips the test without a mount namespace."""
+
+    def __init__(self, folder: Path) -> None:
+        folder.mkdir(parents=True, exist_ok=True)
+        self._path = folder / "hosts"
+        self._addresses = {"localhost": "127.0.0.1"}
+        self.update({})
+        # Nothing listens there, so any other name fails at once.
+        (folder / "resolv.conf").write_text("nameserver 127.0.0.254\n")
+        self.wrapper = ("unshare", "--mount", "sh", "-c", _ENTER, str(folder))
+        if subprocess.run([*self.wrapper, "true"], check=False, capture_output=True).returncode:
+            pytest.skip("names need a mount namespace, and this user may have none")
+
+    def update(self, addresses: Mapping[str, str]) -> None:
+        """Add or change names, also for running processes."""
+        self._addresses |= addresses
+        self._path.write_text("".join(f"{address} {name}\n" for name, address in self._addresses.items()))
+
+
+@contextmanager
+def dropping_packets(host: str, port: int) -> Iterator[None]:
+    """Let an address neither accept nor refuse connections: Linux drops a SYN while the accept queue is full."""
+    with socket.create_server((host, port), backlog=0), socket.create_connection((host, port), TIMEOUT_S):
+        yield

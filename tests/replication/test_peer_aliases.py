@@ -1,0 +1,142 @@
+"""A peer is reached through its alias, whatever its own name resolves to, and through its name if the alias fails."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import AsyncExitStack, nullcontext
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+
+from redan.raft.v1 import raft_pb2
+from replication.peer_aliases import Aliases
+from tests.harness.certificates import OPENSSL, authority, certificate
+from tests.harness.names import dropping_packets
+from tests.harness.peer_nodes import WAIT_SECONDS, PeerNode, until
+from tests.harness.peer_transports import each_transport  # noqa: F401
+
+ALIASES = Aliases("pods.test", "services.test")
+NAME, ALIAS = "n2.pods.test", "n2.services.test"
+HERE, WRONG = "127.0.0.2", "127.0.0.3"
+SECRET = "a secret of the cluster"
+
+
+class Names(dict[str, str]):
+    """The IP address of each name; no other name exists."""
+
+    asked: list[str]
+
+
+@pytest.fixture
+def names(monkeypatch: pytest.MonkeyPatch) -> Names:
+    known, resolve = Names(), socket.getaddrinfo
+    known.asked = []
+
+    def getaddrinfo(host: str, *rest: Any, flags: int = 0, **more: Any) -> Any:
+        found = known.get(host, host) if not flags else host
+        if not flags:
+            known.asked.append(host)
+        return resolve(found, *rest, flags=socket.AI_NUMERICHOST, **more)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    return known
+
+
+def with_aliases(node: PeerNode) -> PeerNode:
+    node.dialer._aliases = ALIASES
+    return node
+
+
+def port_of(node: PeerNode) -> int:
+    return int(node.address.rpartition(":")[2])
+
+
+async def calls_of_every_kind_arrive(n1: PeerNode, n2: PeerNode) -> None:
+    async def topic(argument: bytes) -> bytes:
+        return argument
+
+    address = f"{NAME}:{port_of(n2)}"
+    n2.servicer.topics["echo"] = topic
+    n1.knows(n2, at={"n2": address})
+    await n1.has_opened(n2)
+    assert n1.peers.address_of("n2") == address
+    assert await n1.peers.inspect("n2", "echo", WAIT_SECONDS, b"hello") == b"hello"
+    assert (await n1.peers.join(address, raft_pb2.JoinRequest(name="n1"), WAIT_SECONDS)).leader == "n2"
+    async with await n1.forwarding("n2") as stream:
+        stream.write(raft_pb2.ForwardRequest(term=7))
+        assert (await stream.read()).term == 7
+
+
+@pytest.mark.usefixtures("each_transport")
+@pytest.mark.parametrize("cached", ["no address", "a closed port", "lost packets", "another cluster"])
+async def test_a_peer_is_reached_whatever_is_cached_for_its_name(tmp_path: Path, names: Names, cached: str) -> None:
+    names.update({ALIAS: HERE} | ({} if cached == "no address" else {NAME: WRONG}))
+    async with (
+        with_aliases(PeerNode("n1", tmp_path / "1", secret=SECRET)) as n1,
+        PeerNode("n2", tmp_path / "2", secret=SECRET, host=HERE) as n2,
+        AsyncExitStack() as stack,
+    ):
+        other = PeerNode("n2", tmp_path / "3", secret=SECRET, host=WRONG, port=port_of(n2), cluster_id="c2")
+        if cached == "another cluster":
+            await stack.enter_async_context(other)
+        elif cached == "lost packets":
+            stack.enter_context(dropping_packets(WRONG, port_of(n2)))
+        await calls_of_every_kind_arrive(n1, n2)
+        assert other.servicer.streams == 0
+
+
+@pytest.mark.usefixtures("each_transport")
+@pytest.mark.parametrize("alias_has", ["no address", "a closed port", "lost packets"])
+async def test_a_peer_is_reached_by_its_name_if_its_alias_fails(tmp_path: Path, names: Names, alias_has: str) -> None:
+    names.update({NAME: HERE} | ({} if alias_has == "no address" else {ALIAS: WRONG}))
+    async with (
+        with_aliases(PeerNode("n1", tmp_path / "1")) as n1,
+        PeerNode("n2", tmp_path / "2", host=HERE) as n2,
+    ):
+        with dropping_packets(WRONG, port_of(n2)) if alias_has == "lost packets" else nullcontext():
+            await calls_of_every_kind_arrive(n1, n2)
+
+
+async def test_an_attempt_whose_packets_are_lost_does_not_hold_up_the_new_address(names: Names) -> None:
+    names.update({NAME: WRONG, ALIAS: WRONG})
+    with socket.create_server((HERE, 0)) as listener, dropping_packets(WRONG, port := listener.getsockname()[1]):
+        with pytest.raises(TimeoutError, match=f"failed to connect to {NAME}:{port} or its alias: no answer"):
+            await ALIASES.find(f"{NAME}:{port}", 0.01)
+        finding = asyncio.create_task(ALIASES.find(f"{NAME}:{port}", WAIT_SECONDS))
+        await until(lambda: NAME in names.asked)
+        names[ALIAS] = HERE
+        assert await finding == f"{HERE}:{port}"
+        await until(lambda: asyncio.all_tasks() == {asyncio.current_task()}, "the other attempts end")
+
+
+async def test_a_peer_that_is_down_is_reported_with_the_error_of_its_own_name(names: Names) -> None:
+    names[NAME] = HERE
+    with socket.socket() as closed:
+        closed.bind((HERE, 0))
+        with pytest.raises(OSError, match=rf"failed to connect to {NAME}:\d+ or its alias: Connection refused"):
+            await ALIASES.find(f"{NAME}:{closed.getsockname()[1]}", WAIT_SECONDS)
+
+
+@pytest.mark.parametrize("host", ["n2.old.test", "n2.old.pods.test", "pods.test", "n2", "127.0.0.1", "[::1]"])
+async def test_an_address_outside_the_own_domain_has_no_alias(names: Names, host: str) -> None:
+    assert (await ALIASES.find(f"{host}:7401", WAIT_SECONDS), names.asked) == ("", [])
+
+
+@pytest.mark.skipif(OPENSSL is None, reason="openssl is not installed")
+@pytest.mark.usefixtures("each_transport")
+@pytest.mark.parametrize("valid_for", [f"DNS:{NAME}", "DNS:*.pods.test", f"DNS:{ALIAS},IP:{HERE},DNS:n3.pods.test"])
+async def test_the_certificate_is_verified_for_the_peers_own_name(tmp_path: Path, names: Names, valid_for: str) -> None:
+    names[ALIAS] = HERE
+    tls = certificate(tmp_path, "node", authority(tmp_path, "ours"), host=valid_for)
+    async with (
+        with_aliases(PeerNode("n1", tmp_path / "1", tls=tls)) as n1,
+        PeerNode("n2", tmp_path / "2", tls=tls, host=HERE) as n2,
+    ):
+        if ALIAS in valid_for:
+            with pytest.raises(grpc.aio.AioRpcError, match="UNAVAILABLE"):
+                await n1.peers.introduce(f"{NAME}:{port_of(n2)}", raft_pb2.IntroduceRequest(), WAIT_SECONDS)
+        else:
+            await calls_of_every_kind_arrive(n1, n2)
