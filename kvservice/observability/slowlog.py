@@ -47,7 +47,9 @@ class SlowLog:
     def note(self, args: Args, microseconds: int, session: Session | None) -> None:
         """Record a command that ran for ``slowlog_log_slower_than`` or more, unless the node itself issued it."""
         threshold_us = self._config.slowlog_log_slower_than
-        if threshold_us < 0 or microseconds < threshold_us or (session is not None and not session.address):
+        if threshold_us < 0 or microseconds < threshold_us:
+            return
+        if session is not None and (session.skips_slow_log or not session.address):
             return
         address, name = (session.address, session.name) if session is not None else ("", b"")
         entry = SlowCommand(self._next_number, int(time.time()), microseconds, trimmed(redacted(args)), address, name)

@@ -51,6 +51,8 @@ class Session:
     """The client's deadline on the monotonic clock. After it, commands are no longer proposed or forwarded."""
     is_stale: bool | None = None
     """Whether reads may be served from this node's applied state. None follows the setting `read_mode`."""
+    skips_slow_log = False
+    """Whether the commands are left out of the slow log, as the bounded scans of the HTTP API are."""
 
     def __init__(self, session_id: int, address: str, local_address: str, created_s: float) -> None:
         self.id = session_id

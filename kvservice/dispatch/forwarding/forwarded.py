@@ -19,7 +19,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from kvservice.dispatch.forwarding.pending_call import NO_TOUCH
+from kvservice.dispatch.forwarding.pending_call import NO_TOUCH, SKIPS_SLOW_LOG
 from kvservice.dispatch.forwarding.received_batches import ReceivedBatches
 from kvservice.dispatch.replica import Replica
 from kvservice.errors import Busy, OutcomeUnknownError, RequestError
@@ -140,6 +140,7 @@ class RemoteSession(CollectingSession[int]):
         # These are the same for all pending calls, because a client is held before it can change them.
         self.db = call.db
         self.no_touch = bool(call.flags & NO_TOUCH)
+        self.skips_slow_log = bool(call.flags & SKIPS_SLOW_LOG)
         self._stream.replica.this_node.rights.represent(self, call.user)
         self.waiting.append((len(commands), call.call_id))
         self.backlog.newest = call.call_id

@@ -21,6 +21,8 @@ OLD_LEADER_SECONDS: Final = 0.4
 knows within milliseconds, and a stopped one is not worth waiting for."""
 NO_TOUCH: Final = 1
 """Bit of ForwardCall.flags: the call does not count as a use of its keys (CLIENT NO-TOUCH)."""
+SKIPS_SLOW_LOG: Final = 2
+"""Bit of ForwardCall.flags: the call is left out of the slow log. An older leader ignores it."""
 
 
 class Link(Protocol):
@@ -82,7 +84,7 @@ class PendingCall:
     def message(self, call_id: int) -> raft_pb2.ForwardCall:
         """Return the call as the leader gets it; hot."""
         call, session = self.call, self.call.session
-        flags = NO_TOUCH if session.no_touch else 0
+        flags = (NO_TOUCH if session.no_touch else 0) | (SKIPS_SLOW_LOG if session.skips_slow_log else 0)
         message = raft_pb2.ForwardCall(
             call_id=call_id, session_id=session.id, db=call.db, commands=self.commands, flags=flags
         )

@@ -124,6 +124,7 @@ async def _page(call: Call, kind: str, query: ReadQuery, limit: int) -> tuple[li
     if kind in ("hash", "set"):
         if query.reverse:
             raise InvalidField("reverse", f"a {kind} has no order")
+        call.session.skips_slow_log = True  # as for the scans of http/api/listing
         options = (b"COUNT", b"%d" % limit, b"MATCH", query_bytes(query.match or "*"))
         following, elements = list_of(await call.run(b"HSCAN" if kind == "hash" else b"SSCAN", key, cursor, *options))
         return elements, None if following == b"0" else following.decode()

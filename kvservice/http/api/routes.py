@@ -52,6 +52,7 @@ _TRANSACTION: Final = {
 }
 ROUTES: Final = (
     Route("Keys", "GET", "/v1/keys", listing.list_keys),
+    Route("Keys", "GET", "/v1/count", listing.count_keys),
     Route("Keys", "GET", "/v1/key", reading.get_key),
     Route("Keys", "PUT", "/v1/key", writing.set_key, {"value": "hello"}),
     Route("Keys", "DELETE", "/v1/key", writing.delete_key),

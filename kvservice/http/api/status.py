@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from kvservice.health.answers import Activity, ClusterState, History, MemberState, SnapshotList
 from kvservice.http.api.call import Call
-from kvservice.http.api.listing import KeySummary
+from kvservice.http.api.listing import KeySummary, PrefixCount
 from kvservice.http.api.values import Bytes, Database, Strict, to_json
 from kvservice.node.info_fields import FIGURES, section_fields
 from kvservice.node.info_sample import Reading
@@ -45,13 +45,6 @@ class SurveyQuery(Strict):
     """Which database to describe."""
 
     db: Database = 0
-
-
-class PrefixCount(Struct):
-    """The number of keys with a prefix."""
-
-    prefix: Bytes
-    keys: int
 
 
 class Survey(Struct):

@@ -5,8 +5,9 @@ from urllib.parse import quote
 
 import pytest
 
-from kvservice.http.api.listing import EXAMINED_MAX
-from tests.kvservice.http.api.calling import refusal
+from kvservice.http.api.listing import EXAMINED_MAX, PREFIXES_MAX
+from tests.harness.cluster_processes import ClusterProcesses
+from tests.kvservice.http.api.calling import command, http_of, refusal
 
 KEY = "/v1/key?key=k"
 
@@ -133,7 +134,42 @@ def test_pages_of_keys_have_each_key_once(http, resp, asked):
 
 def test_a_search_without_hits_stops_at_its_budget(http, resp):
     resp.mset(dict.fromkeys(range(EXAMINED_MAX + 10), 1))
-    assert [page["examined"] for page in pages(http, "/v1/keys", prefix="none")] == [EXAMINED_MAX, 10]
+    for path in ("/v1/keys", "/v1/count"):
+        assert [page["examined"] for page in pages(http, path, prefix="none")] == [EXAMINED_MAX, 10]
+
+
+def test_the_first_page_has_the_size_of_the_database_if_the_user_may_know_it(http, resp):
+    resp.mset({"": 1, "a": 1, "b": 1})
+    found = list(pages(http, "/v1/keys", limit=2))
+    assert [(len(page["keys"]), page.get("total")) for page in found] == [(2, 3), (1, None)]
+    resp.execute_command("ACL", "SETUSER", "app", "on", ">pw", "+scan")
+    assert "total" not in http.get("/v1/keys", auth=("app", "pw")).raise_for_status().json()
+
+
+def test_keys_are_counted_and_grouped_by_the_next_part_of_their_names(http, resp):
+    resp.mset({f"läden:user:{n}:cart": 1 for n in range(150)} | {"läden:tax/lv": 1, "läden:open": 1, "other:a:1": 1})
+    [page] = pages(http, "/v1/count", prefix="läden:")
+    assert (page["keys"], page["examined"], page["has_more_prefixes"]) == (152, 153, False)
+    assert page["prefixes"] == [{"prefix": "läden:user:", "keys": 150}, {"prefix": "läden:tax/", "keys": 1}]
+    [page] = pages(http, "/v1/count", prefix="läden:user:")
+    assert (page["keys"], len(page["prefixes"]), page["has_more_prefixes"]) == (150, PREFIXES_MAX, True)
+    assert http.get("/v1/count?match=*:1?:cart").json()["keys"] == len(resp.keys("*:1?:cart")) == 10
+
+
+@pytest.mark.slow
+def test_the_scans_of_the_api_are_in_no_slow_log_even_if_they_are_forwarded(tmp_path):
+    # Under an LRU policy, a follower forwards reads too.
+    options = ("--slowlog-log-slower-than", "0", "--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru")
+    with ClusterProcesses(tmp_path, 3, *options) as cluster:
+        for node in (cluster.leader(), cluster.followers()[0]):
+            with http_of(node) as http:
+                cluster.until(lambda: command(http, "HSET", "k", "f", "v").is_success, "the first write")
+                for path in ("/v1/keys?prefix=k", "/v1/count", KEY):
+                    http.get(path).raise_for_status()
+                command(http, "SCAN", 0, "COUNT", 7)
+        with cluster.leader().client() as client:
+            logged = [entry["command"] for entry in client.slowlog_get(1000)]
+        assert [line for line in logged if b"SCAN" in line or b"DBSIZE" in line] == [b"SCAN 0 COUNT 7"] * 2
 
 
 @pytest.mark.parametrize(
