@@ -105,16 +105,32 @@ def all_ci_manifests() -> list[Manifest]:
     return list(seen.values())
 
 
-def pod_spec_of(manifest: Manifest) -> dict[str, Any] | None:
-    """Return the specification of the pods of an object; None if it has none."""
+def pod_of(manifest: Manifest) -> Manifest | None:
+    """Return the pod or the pod template of an object; None if it has none."""
     match manifest["kind"]:
         case "Pod":
-            spec = manifest["spec"]
+            return manifest
         case "StatefulSet" | "Job":
-            spec = manifest["spec"]["template"]["spec"]
+            return dict(manifest["spec"]["template"])
         case "CronJob":
-            spec = manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
-        case _:
-            return None
-    assert isinstance(spec, dict)
-    return spec
+            return dict(manifest["spec"]["jobTemplate"]["spec"]["template"])
+    return None
+
+
+def pod_spec_of(manifest: Manifest) -> dict[str, Any] | None:
+    """Return the specification of the pods of an object; None if it has none."""
+    pod = pod_of(manifest)
+    return dict(pod["spec"]) if pod else None
+
+
+def node_files(*options: str) -> dict[str, str]:
+    """Return the files in a node's /etc/redan, as the kubelet would project them."""
+    pod = one("StatefulSet", *options)["spec"]["template"]
+    (volume,) = [volume for volume in pod["spec"]["volumes"] if volume["name"] == "settings"]
+    files = {}
+    for source in volume["projected"]["sources"]:
+        if "configMap" in source:
+            files |= one("ConfigMap", *options, ends=source["configMap"]["name"])["data"]
+        for item in source.get("downwardAPI", {}).get("items", ()):
+            files[item["path"]] = pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]]
+    return files

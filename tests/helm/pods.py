@@ -27,7 +27,7 @@ from typing import Any, Final
 import pytest
 import redis
 
-from tests.helm.charts import RELEASE, ROOT, Manifest, one
+from tests.helm.charts import RELEASE, ROOT, Manifest, node_files, one
 
 READY_SECONDS_MAX: Final = 120.0
 POLL_SECONDS: Final = 0.05
@@ -39,7 +39,7 @@ CLUSTER_SECRET: Final = "correct horse battery staple"
 _ENTER: Final = 'mount --bind "$0" /etc/hosts && exec "$@"'
 
 
-def _path() -> str:
+def program_path() -> str:
     """Return a PATH on which python and redan are those of the tests, as they are those of the image in a pod."""
     return f"{Path(sys.executable).parent}:{os.environ['PATH']}"
 
@@ -105,7 +105,7 @@ class Pod:
     @property
     def environment(self) -> dict[str, str]:
         """The variables of its container."""
-        environment = {"PATH": _path(), "REDAN_LOG_FORMAT": "json"}
+        environment = {"PATH": program_path(), "REDAN_LOG_FORMAT": "json"}
         for variable in self._container["env"]:
             is_name = variable.get("valueFrom", {}).get("fieldRef", {}).get("fieldPath") == "metadata.name"
             environment[variable["name"]] = self.name if is_name else self._placed(variable["value"])
@@ -180,7 +180,7 @@ class Pod:
             self.is_wanted = False
         deadline = time.monotonic() + self._grace_seconds
         before = self._container["lifecycle"]["preStop"]["exec"]["command"]
-        subprocess.run(before, env={"PATH": _path()}, timeout=self._grace_seconds, check=True)
+        subprocess.run(before, env={"PATH": program_path()}, timeout=self._grace_seconds, check=True)
         self._process.send_signal(signal.SIGTERM)
         return self._process.wait(deadline - time.monotonic())
 
@@ -206,7 +206,7 @@ class PodSet:
             pytest.skip("names of pods need a mount namespace, and this user may have none")
         self._folder = folder
         self._stateful_set = one("StatefulSet", *options)
-        self._config_maps = [one("ConfigMap", *options, ends=end)["data"] for end in ("-settings", "-replicas")]
+        self._files = node_files(*options)
         self.domain = f"{self._stateful_set['spec']['serviceName']}.shop.svc.cluster.local"
         self.pods: list[Pod] = []
         # So that two tests at one time have addresses of their own.
@@ -215,13 +215,13 @@ class PodSet:
     def __enter__(self) -> PodSet:
         for place in ("etc", "secrets", "secrets-cluster", "secrets-peer-tls"):
             (self._folder / place).mkdir()
-        for files in self._config_maps:
-            for file_name, text in files.items():
-                (self._folder / "etc" / file_name).write_text(text)
+        for file_name, text in self._files.items():
+            (self._folder / "etc" / file_name).write_text(text)
         (self._folder / "secrets" / "password").write_text(PASSWORD)
         (self._folder / "secrets-cluster" / "secret").write_text(CLUSTER_SECRET)
         names = [f"{RELEASE}-redan-{ordinal}" for ordinal in range(PODS_MAX)]
         lines = [f"{self._network}.{ordinal + 1} {name}.{self.domain}" for ordinal, name in enumerate(names)]
+        lines += [f"{self._network}.{ordinal + 1} {self.domain}" for ordinal in range(3)]
         lines.append(f"{self._network}.1 {RELEASE}-redan")  # the service, as if it always chose the first pod
         (self._folder / "hosts").write_text("\n".join(["127.0.0.1 localhost", *lines]) + "\n")
         return self
@@ -245,6 +245,18 @@ class PodSet:
         for pod in self.pods:
             pod.wait_until_ready()
 
+    def wait_until_writable(self, pod: Pod) -> None:
+        """Wait until a write through this pod succeeds."""
+        deadline = time.monotonic() + READY_SECONDS_MAX
+        while True:
+            try:
+                pod.client().set("writable", "yes")
+                return
+            except redis.RedisError:
+                if time.monotonic() > deadline:
+                    raise
+                time.sleep(POLL_SECONDS)
+
     @property
     def folder(self) -> Path:
         """Where everything of the pods lies."""
@@ -267,7 +279,7 @@ class PodSet:
             cwd=ROOT,
             capture_output=True,
             text=True,
-            env={"PATH": _path()},
+            env={"PATH": program_path()},
             timeout=READY_SECONDS_MAX,
             check=False,
         )

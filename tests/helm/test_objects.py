@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import re
 from typing import Any
 
@@ -37,8 +38,6 @@ def test_scaling_replaces_no_pod() -> None:
     assert three["spec"]["template"] == five["spec"]["template"]
     assert three["spec"]["volumeClaimTemplates"] == five["spec"]["volumeClaimTemplates"]
     assert one("ConfigMap", "--set", "replicaCount=5", ends="-replicas")["data"] == {"replicas": "5"}
-    settings = [one("ConfigMap", "--set", f"replicaCount={count}", ends="-settings") for count in (3, 5)]
-    assert settings[0] == settings[1]
 
 
 def test_other_settings_do_replace_the_pods() -> None:
@@ -52,7 +51,8 @@ def test_other_settings_do_replace_the_pods() -> None:
 @pytest.mark.parametrize(("replicas", "away"), [(3, 1), (5, 2), (7, 3)])
 def test_evictions_leave_a_majority(replicas: int, away: int) -> None:
     budget = one("PodDisruptionBudget", "--set", f"replicaCount={replicas}")
-    assert budget["spec"]["maxUnavailable"] == away
+    # Kubernetes rounds up, and takes the number of pods from the StatefulSet.
+    assert replicas - math.ceil(replicas * int(budget["spec"]["minAvailable"].removesuffix("%")) / 100) == away
     assert replicas - away > replicas / 2
     labels = one("StatefulSet")["spec"]["template"]["metadata"]["labels"]
     assert budget["spec"]["selector"]["matchLabels"].items() <= labels.items()
@@ -206,9 +206,13 @@ def test_no_render_holds_a_secret_or_any_chance() -> None:
     for name in CI_FILES:
         assert "Secret" not in {manifest["kind"] for manifest in manifests(*ci_options(name))}
     templates = "".join(path.read_text() for path in (CHART / "templates").rglob("*") if path.is_file())
-    for function in ("rand", "genPrivateKey", "genSelfSignedCert", "uuidv4", "lookup", "now", "IsInstall", "IsUpgrade"):
+    for function in ("rand", "genPrivateKey", "genSelfSignedCert", "uuidv4", "now", "IsInstall", "IsUpgrade"):
         assert f"{function} " not in templates.replace(f"is {function} ", ""), function
     assert "Release.Revision" not in templates
+    # `helm template` sees no cluster, so only these, which no pod depends on, may be read from it.
+    assert templates.count("lookup ") == 1
+    read = set(re.findall(r'"redan.installedObject" \(list \S+ "\S+" "(\w+)"', templates))
+    assert read == {"StatefulSet", "ConfigMap", "PersistentVolumeClaim"}
 
 
 def test_the_job_that_makes_the_secrets_may_create_secrets_and_nothing_else() -> None:
@@ -232,10 +236,8 @@ def test_the_number_of_nodes_changes_no_object_but_those_that_count() -> None:
     assert changed == {
         "StatefulSet/keys-redan",
         "ConfigMap/keys-redan-replicas",
-        "PodDisruptionBudget/keys-redan",
         "CronJob/keys-redan-snap",
         "Pod/keys-redan-check",
-        "Pod/keys-redan-rollback",
     }
 
 

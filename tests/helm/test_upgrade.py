@@ -1,120 +1,208 @@
-"""An upgrade or a rollback leaves all voters and volumes and a majority, or does not begin."""
+"""An upgrade or a rollback makes the pods the members and keeps a majority, or does not begin."""
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
 import pytest
 import yaml
 
-from helm.redan.files import check_majority
-from helm.redan.files.check_majority import refusal, scaling_refusal
+from helm.redan.files import prepare
+from helm.redan.files.prepare import Release, rollout_refusal, shrink_refusal
 from tests.helm.charts import CHART, HELMS, RELEASE, manifests, one, ran, tool
-from tests.helm.pods import PodSet, ctl
+from tests.helm.pods import PodSet, ctl, program_path
 from tests.released.releases import RELEASES, label
 
 
-def nodes(*states: str) -> list[dict[str, object]]:
-    """Return what is said of n1, n2 …: each is up, down, loading, or a learner that is down."""
-    said = {
+def nodes(states: str) -> list[prepare.Node]:
+    """Return what is known of the nodes n-0, n-1 and so on."""
+    known = {
         "up": {"voter": True, "answers": True, "not_ready": [], "quarantined": False},
         "loading": {"voter": True, "answers": True, "not_ready": ["loading"], "quarantined": False},
-        "down": {"voter": True, "answers": False},
+        "down": {"voter": True, "answers": False, "active": False, "state": "replicate"},
+        "moved": {"voter": True, "answers": False, "active": True, "state": "replicate"},
         "learner": {"voter": False, "answers": False},
     }
-    return [{"name": f"n{number}", **said[state]} for number, state in enumerate(states, 1)]
+    return [{"name": f"n-{ordinal}", **known[state]} for ordinal, state in enumerate(states.split())]
+
+
+def release(replicas: int) -> Release:
+    return Release("n", "peers", replicas)
 
 
 @pytest.mark.parametrize(
-    ("states", "named"),
+    ("states", "replicas", "named"),
     [
-        (("up",), ""),
-        (("up", "up", "up"), ""),
-        (("up", "up", "up", "learner"), ""),
-        (("up", "down", "up"), "n2"),
-        (("up", "up", "loading"), "n3"),
-        (("up", "down", "down"), ""),  # there is none to take
-        (("up", "up", "up", "up", "down"), ""),
-        (("up", "up", "up", "down", "down"), "n4, n5"),
+        ("up", 1, ""),
+        ("up up up", 3, ""),
+        ("up up up learner", 5, ""),
+        ("up down up", 3, "n-1"),
+        ("loading up up", 3, "n-0"),
+        ("moved up up", 3, ""),
+        ("up up down", 3, ""),  # the first to be replaced: this upgrade is the repair
+        ("up up loading", 3, ""),
+        ("up down down", 3, ""),  # there is no majority to lose
+        ("down up up up up", 5, ""),
+        ("down up up up down", 5, ""),
+        ("up up up down down", 5, ""),
+        ("up down down up up", 5, "n-1, n-2"),
+        ("down up up up up", 3, "n-0"),  # five could spare it, but three are replaced
     ],
 )
-def test_what_would_take_the_majority_is_refused_by_name(states: tuple[str, ...], named: str) -> None:
-    assert refusal(nodes(*states)).partition(" of ")[0] == named
+def test_a_rollout_that_would_lose_the_majority_is_refused_by_name(states: str, replicas: int, named: str) -> None:
+    assert rollout_refusal(release(replicas), nodes(states)).partition(" of ")[0] == named
 
 
 @pytest.mark.parametrize(
-    ("node", "is_refused"),
+    ("states", "replicas", "is_refused"),
     [
-        ({"name": "keys-redan-2", "voter": True}, False),
-        ({"name": "keys-redan-3", "voter": True}, True),
-        ({"name": "keys-redan-10", "voter": True}, True),
-        ({"name": "keys-redan-3", "voter": False, "match_index": 7}, False),  # a learner
-        ({"name": "keys-redan-3", "role": "follower"}, False),  # was removed, and still runs
-        ({"name": "keys-redan-3", "match_index": 7}, True),  # only the leader knows of it yet
-        ({"name": "keys-redan-3", "voter": False, "role": "leader"}, True),
-        ({"name": "outside", "voter": True}, False),
+        ("up up up", 1, False),
+        ("up down up", 1, False),
+        ("down up up", 1, True),
+        ("loading up up", 1, True),
+        ("learner up up", 1, True),
+        ("up up down up up", 3, False),
+        ("up down down up up", 3, True),
+        ("up learner learner up up", 3, True),
+        ("up down down learner learner", 3, False),  # no voter goes
     ],
 )
-def test_only_pods_without_a_vote_may_be_scaled_away(node: dict[str, object], is_refused: bool) -> None:
-    said = scaling_refusal({"leader": "keys-redan-0", "nodes": [node]}, 3, [])
-    assert (f"would stop the voters {node['name']}," in said) == is_refused
-    assert bool(said) == is_refused
+def test_voters_go_only_if_a_majority_of_the_others_is_ready(states: str, replicas: int, is_refused: bool) -> None:
+    assert bool(shrink_refusal(release(replicas), nodes(states))) == is_refused
 
 
-@pytest.mark.parametrize(("pods", "named"), [(0, ""), (3, ""), (5, "keys-redan-3, keys-redan-4")])
+@pytest.mark.parametrize(("pods", "named"), [(0, ""), (3, ""), (5, "n-3, n-4")])
 def test_without_a_leader_no_pod_that_exists_may_go(monkeypatch: pytest.MonkeyPatch, pods: int, named: str) -> None:
-    hosts = [f"keys-redan-{ordinal}.keys-redan-peers" for ordinal in range(7)]
-    monkeypatch.setattr(check_majority, "resolves", hosts[:pods].__contains__)
-    said = scaling_refusal({"leader": "", "nodes": []}, 3, hosts)
+    hosts = [f"n-{ordinal}.peers" for ordinal in range(pods)]
+    monkeypatch.setattr(prepare, "addresses_of", lambda host: ["127.0.0.1"] * (host in hosts))
+    said = prepare.leaderless_refusal(release(3))
     assert said.partition(", and no leader")[0].removeprefix("replicaCount=3 would stop ") == named
 
 
-def run_hook(pods: PodSet, event: str, replicas: int, *more: str) -> tuple[int, str]:
-    """Run the pod that Helm runs at this event on its way to a revision; return its exit code and complaint."""
+def test_the_members_are_those_of_the_leader_whichever_node_was_asked() -> None:
+    seen = [
+        {"name": "leads", "answers": True, "role": "leader", "voter": False},
+        {"name": "removed", "answers": True, "role": "follower", "voter": True},
+        {"name": "promoted", "answers": True, "role": "follower", "match_index": 7},
+        {"name": "learns", "answers": True, "role": "learner", "voter": False, "match_index": 7},
+        {"name": "down", "answers": False, "voter": True, "match_index": 7},
+    ]
+    members = prepare.members_of({"leader": "leads", "nodes": seen})
+    votes = {node["name"]: node["voter"] for node in members}
+    assert votes == {"leads": True, "promoted": True, "learns": False, "down": True}
+
+
+class RecordedCluster:
+    def __init__(self, leader: str, members: list[prepare.Node]) -> None:
+        self.leader, self.members, self.steps = leader, members, []
+
+    def change(self, *words: str) -> str:
+        self.steps.append(" ".join(words[:2]))
+        return ""
+
+
+@pytest.mark.parametrize(
+    ("states", "leader", "replicas", "steps"),
+    [
+        ("up up up", "n-2", 3, ""),
+        ("up up up up up", "n-1", 3, "remove n-4, remove n-3"),
+        ("up up up up up", "n-3", 3, "transfer n-0, remove n-4, remove n-3"),
+        ("up down up", "n-0", 1, "remove n-1, remove n-2"),
+        ("up up up learner", "n-0", 3, "remove n-3"),
+        ("up up up learner", "n-0", 5, "add n-4"),
+    ],
+)
+def test_the_steps_lead_from_the_members_to_the_pods(states: str, leader: str, replicas: int, steps: str) -> None:
+    cluster = RecordedCluster(leader, [*nodes(states), {**nodes("up")[0], "name": "elsewhere-6"}][::-1])
+    prepare.change_members(release(replicas), cluster)
+    assert ", ".join(cluster.steps) == steps
+
+
+def hook_command(event: str, values: str) -> list[str]:
+    """Return the command of the pod that Helm runs at this event on its way to a revision."""
     (hook,) = [
         manifest
-        for manifest in manifests("--set", f"replicaCount={replicas}")
+        for manifest in manifests("--set", values)
         if manifest["kind"] == "Pod" and event in manifest["metadata"]["annotations"]["helm.sh/hook"].split(",")
     ]
     (container,) = hook["spec"]["containers"]
-    ended = pods.execute(*container["command"], *container["args"], *more)
+    return [*container["command"], *container["args"]]
+
+
+def run_hook(pods: PodSet, event: str, values: str, *more: str) -> tuple[int, str]:
+    ended = pods.execute(*hook_command(event, values), *more)
     return ended.returncode, ended.stderr
 
 
-def test_the_hooks_let_pods_go_only_after_their_nodes_were_removed(tmp_path: Path) -> None:
+def members(pods: PodSet) -> list[str]:
+    return sorted(member["name"][-1] for member in json.loads(ctl(pods, "members", "--output=json")))
+
+
+@pytest.mark.timeout(300)
+def test_the_hook_removes_nodes_before_their_pods_go_and_adds_them_if_they_stay(tmp_path: Path) -> None:
     with PodSet(tmp_path) as pods:
         pods.scale(3)
         pods.wait_until_ready()
-        assert run_hook(pods, "pre-upgrade", 3) == (0, "")
-        for event in ("pre-upgrade", "pre-rollback"):
-            code, text = run_hook(pods, event, 1)
-            assert (code, "would stop the voters keys-redan-1, keys-redan-2," in text) == (1, True), text
+        assert pods.pods[0].client().set("kept", "yes")
 
         # An upgrade that forgets the values forgets the name of the secret too.
         (tmp_path / "another").write_text("another password")
-        code, text = run_hook(pods, "pre-upgrade", 1, f"--password-file={tmp_path / 'another'}")
+        code, text = run_hook(pods, "pre-upgrade", "replicaCount=1", f"--password-file={tmp_path / 'another'}")
         assert (code, "no leader can be asked" in text) == (1, True), text
+        code, text = run_hook(pods, "pre-upgrade", "replicaCount=1,settings.heartbeat_interval_ms=1000")
+        assert (code, "would not start" in text) == (1, True), text
 
         pods.pods[0].kill()
-        code, text = run_hook(pods, "pre-upgrade", 1)
-        assert (code, "would stop the voters" in text) == (1, True), text
-        code, text = run_hook(pods, "pre-upgrade", 3)
+        pods.wait_until_writable(pods.pods[1])
+        code, text = run_hook(pods, "pre-upgrade", "replicaCount=1")
+        assert (code, "leave 0 ready voters" in text) == (1, True), text
+        code, text = run_hook(pods, "pre-rollback", "replicaCount=3")
         assert (code, text.startswith("keys-redan-0 of 3 voters down")) == (1, True), text
-        assert run_hook(pods, "pre-rollback", 3) == (0, ""), "a rollback repairs an upgrade that left a pod down"
 
         pods.pods[0].start()
         pods.wait_until_ready()
-        ctl(pods, "remove", "keys-redan-2")
-        ctl(pods, "remove", "keys-redan-1")
-        assert run_hook(pods, "pre-upgrade", 1) == (0, "")
+        assert members(pods) == ["0", "1", "2"], "a refusal changes nothing"
+        ctl(pods, "transfer", "keys-redan-2")
+        pods.pods[1].kill()
+        assert run_hook(pods, "pre-rollback", "replicaCount=1") == (0, "")
+        assert members(pods) == ["0"]
+        assert pods.pods[0].client().set("alone", "yes")
+
+        # That rollback has failed, so one pod still runs and the other restarts on its volume.
+        pods.pods[1].start()
+        assert run_hook(pods, "pre-upgrade", "replicaCount=3") == (0, "")
+        pods.wait_until_ready()
+        assert members(pods) == ["0", "1", "2"]
+        for pod in pods.pods:
+            pods.wait_until_writable(pod)
+            assert pod.client().mget("kept", "alone") == [b"yes", b"yes"]
 
 
-def test_the_hooks_ask_as_many_pods_as_a_release_can_have() -> None:
+def test_the_hook_of_an_install_tries_the_settings_and_the_variables() -> None:
+    def tried(values: str, *variables: str) -> tuple[int, str]:
+        return ran("env", f"PATH={program_path()}", *variables, *hook_command("pre-install", values))
+
+    assert tried("settings.heartbeat_interval_ms=100") == (0, "")
+    code, text = tried("settings.heartbeat_interval_ms=100", "REDAN_ELECTION_TIMEOUT_MS=150")
+    assert (code, "less than twice heartbeat_interval_ms" in text) == (1, True), text
+
+
+def test_the_hook_knows_how_many_pods_a_release_can_have() -> None:
     schema = yaml.safe_load((CHART / "values.schema.json").read_text(encoding="utf-8"))
-    (container,) = one("Pod", "--set", "replicaCount=1", ends="-check")["spec"]["containers"]
-    endpoints = [argument for argument in container["args"] if argument.startswith("--endpoint=")]
-    assert len(endpoints) == max(schema["properties"]["replicaCount"]["enum"])
+    assert max(schema["properties"]["replicaCount"]["enum"]) == prepare.PODS_MAX
+
+
+def test_a_pod_brings_its_settings_and_its_entry_point_with_it() -> None:
+    """Whatever an upgrade changes outside the pod template, a pod of the old revision reads when it restarts."""
+
+    def outside(size: str) -> list[dict[str, object]]:
+        found = manifests("--set", f"settings.maxmemory={size}")
+        return [manifest for manifest in found if manifest["kind"] not in ("StatefulSet", "Pod")]
+
+    assert outside("1gb") == outside("2gb")
+    assert "import " not in json.dumps(one("ConfigMap"))
 
 
 @pytest.mark.parametrize("helm", HELMS)

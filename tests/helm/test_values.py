@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -12,8 +13,10 @@ import yaml
 
 from helm.redan import generate
 from kvservice.settings.sources import load_config
-from tests.helm.charts import CHART, CI_FILES, HELMS, NAMESPACE, RELEASE, ci_options, one, ran, rendered, tool
+from tests.helm.charts import CHART, CI_FILES, HELMS, NAMESPACE, RELEASE, ci_options, node_files, ran, rendered, tool
 from tests.released.releases import RELEASES, label
+
+BOUNDS = ("script_memory_max", "query_buffer_bytes_max", "output_buffer_bytes_max")
 
 
 def refusal(helm: str, *options: str) -> str:
@@ -100,7 +103,7 @@ def test_a_value_without_a_comment_is_found() -> None:
 
 
 def test_every_part_of_the_schema_is_closed_where_the_names_are_the_chart_s() -> None:
-    open_by_nature = {"global", "affinity"}
+    open_by_nature = {"global", "affinity", "podSecurityContext", "containerSecurityContext"}
 
     def open_parts(schema: dict[str, Any], path: str) -> list[str]:
         found = [] if "properties" not in schema or schema.get("additionalProperties") is False else [path]
@@ -118,40 +121,44 @@ def test_every_part_of_the_schema_is_closed_where_the_names_are_the_chart_s() ->
 
 @pytest.mark.parametrize("name", CI_FILES)
 def test_a_node_takes_the_settings_file_that_the_chart_writes(name: str, tmp_path: Path) -> None:
-    settings = one("ConfigMap", *ci_options(name), ends="-settings")["data"]["redan.toml"]
+    settings = node_files(*ci_options(name))["redan.toml"]
     (tmp_path / "redan.toml").write_text(settings)
     loaded = load_config({}, {"REDAN_CONFIG": str(tmp_path / "redan.toml")})
     wanted = yaml.safe_load((CHART / "ci" / name).read_text()).get("settings") or {"maxmemory": "512mb"}
     written = {field for field, origin in loaded.origins.items() if origin.startswith("file")}
-    assert written == {*wanted, "script_memory_max"}
+    assert written == {*wanted, *BOUNDS}
 
 
 @pytest.mark.parametrize(
     ("values", "expected"),
     [
-        ({}, ["64mb"]),
-        ({"resources": {"limits": {"memory": "1.5Gi"}}}, ["96mb"]),
-        ({"resources": {"limits": {"memory": "128Mi"}}}, ["16mb"]),
-        ({"resources": {"limits": {"memory": "32G"}}}, ["256mb"]),
-        ({"resources": {"limits": None}}, []),
-        ({"settings": {"script_memory_max": "1gb"}}, ["1gb"]),
+        ({}, "64mb 64mb 64mb"),
+        ({"resources": {"limits": {"memory": "1.5Gi"}}}, "96mb 96mb 96mb"),
+        ({"resources": {"limits": {"memory": "128Mi"}}}, "16mb 32mb 32mb"),
+        ({"resources": {"limits": {"memory": "32G"}}}, "256mb 1024mb 256mb"),
+        ({"resources": {"limits": {"memory": 2**31}}}, "128mb 128mb 128mb"),
+        ({"resources": {"limits": None}}, ""),
+        ({"settings": {"script_memory_max": "1gb"}}, "1gb 64mb 64mb"),
+        ({"settings": {"value_bytes_max": "512mb"}}, "64mb 1024mb 1024mb"),
+        ({"settings": {"value_bytes_max": 50 * 2**20}}, "64mb 100mb 100mb"),
     ],
 )
-def test_the_memory_of_scripts_follows_the_limit_of_the_container(
-    values: dict[str, object], expected: list[str], tmp_path: Path
+def test_the_memory_of_scripts_and_clients_follows_the_limit_of_the_container(
+    values: dict[str, object], expected: str, tmp_path: Path
 ) -> None:
     (tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
-    settings = one("ConfigMap", "--values", str(tmp_path / "values.yaml"), ends="-settings")["data"]["redan.toml"]
-    assert [line.split('"')[1] for line in settings.splitlines() if line.startswith("script_memory_max")] == expected
+    settings = node_files("--values", str(tmp_path / "values.yaml"))["redan.toml"]
+    written = tomllib.loads(settings)
+    assert " ".join(written[name] for name in BOUNDS if name in written) == expected
+    (tmp_path / "redan.toml").write_text(settings)
+    load_config({}, {"REDAN_CONFIG": str(tmp_path / "redan.toml")})
 
 
 def test_whole_numbers_reach_the_settings_file_as_they_are(tmp_path: Path) -> None:
     # From a file: there every number is a float to Helm, and those of --set are not.
     values = {"maxclients": 1_000_000, "maxmemory": 4_294_967_296, "grpc_reflection": False}
     (tmp_path / "values.yaml").write_text(yaml.safe_dump({"settings": values}))
-    lines = one("ConfigMap", "--values", str(tmp_path / "values.yaml"), ends="-settings")["data"][
-        "redan.toml"
-    ].splitlines()
+    lines = node_files("--values", str(tmp_path / "values.yaml"))["redan.toml"].splitlines()
     assert {"maxclients = 1000000", "maxmemory = 4294967296", "grpc_reflection = false"} <= set(lines)
 
 

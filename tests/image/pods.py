@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from tests.helm.charts import Manifest, manifests, one
+from tests.helm.charts import Manifest, node_files, one
 from tests.image.containers import Container, Mount, Security, built_image
 
 PASSWORD: Final = "correct horse battery staple"
@@ -103,9 +103,7 @@ class Pod:
         path.mkdir(parents=True)
         volume = {found["name"]: found for found in self._spec["volumes"]}.get(name)
         if volume is not None and "emptyDir" not in volume:
-            sources = volume["projected"]["sources"] if "projected" in volume else [volume]
-            for source in sources:
-                self._fill(path, source)
+            self._fill(path, volume)
         # What the kubelet does for fsGroup: the group gets the volume, and what will be made in it.
         for found in (path, *path.rglob("*")):
             os.chown(found, 0, self.security.groups[0])
@@ -113,13 +111,10 @@ class Pod:
         return path
 
     def _fill(self, path: Path, source: Mapping[str, Any]) -> None:
-        """Write the files of a config map or of a secret."""
-        if "configMap" in source:
-            name = source["configMap"]["name"]
-            for found in manifests(*self._options):
-                if found["kind"] == "ConfigMap" and found["metadata"]["name"] == name:
-                    for file_name, text in found["data"].items():
-                        (path / file_name).write_text(text)
+        """Write the files of the settings or of a secret."""
+        if source["name"] == "settings":
+            for file_name, text in node_files(*self._options).items():
+                (path / file_name).write_text(text)
             return
         # No manifest has the texts of secrets.
         for item in source["secret"]["items"]:

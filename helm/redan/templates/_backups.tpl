@@ -41,8 +41,6 @@ second cluster, so there must be no other node. */ -}}
 {{- fail "restore: set toIndex or toTime, not both" -}}
 {{- end -}}
 - name: restore
-  image: {{ include "redan.image" . }}
-  imagePullPolicy: {{ .Values.image.pullPolicy }}
   command: [redan, restore]
   args:
     - {{ include "redan.backupTarget" $restore }}
@@ -62,8 +60,6 @@ second cluster, so there must be no other node. */ -}}
   {{- end }}
   resources:
     {{- toYaml .Values.resources | nindent 4 }}
-  securityContext:
-    {{- include "redan.containerSecurity" . | nindent 4 }}
   volumeMounts:
     - name: data
       mountPath: /data

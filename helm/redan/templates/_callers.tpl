@@ -6,16 +6,10 @@ other ports are closed. Until then some pods may have no TLS yet. Each list belo
 {{- end -}}
 
 {{- define "redan.callerArgs" -}}
-{{- include "redan.callerArgsFor" (list . .Values.replicaCount) -}}
-{{- end -}}
-
-{{- /* Takes (list CONTEXT NUMBER-OF-PODS). */ -}}
-{{- define "redan.callerArgsFor" -}}
-{{- $context := index . 0 -}}
-{{- range $ordinal := until (int (index . 1)) }}
-- --endpoint={{ include "redan.fullname" $context }}-{{ $ordinal }}.{{ include "redan.domain" $context }}:{{ include "redan.callerPort" $context }}
+{{- range $ordinal := until (int .Values.replicaCount) }}
+- --endpoint={{ include "redan.fullname" $ }}-{{ $ordinal }}.{{ include "redan.domain" $ }}:{{ include "redan.callerPort" $ }}
 {{- end }}
-{{- if $context.Values.auth.enabled }}
+{{- if .Values.auth.enabled }}
 - --password-file=/run/secrets/redan/password
 {{- end }}
 {{- end -}}

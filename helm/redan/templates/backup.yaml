@@ -2,6 +2,7 @@
 {{- $backup := .Values.backup -}}
 {{- $name := printf "%s-backup" (include "redan.fullname" .) -}}
 {{- if $backup.enabled }}
+{{- $pod := include "redan.pod" (list . "task" (include "redan.backupPod" .)) }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -20,50 +21,7 @@ spec:
       backoffLimit: 2
       activeDeadlineSeconds: {{ int64 $backup.deadlineSeconds }}
       template:
-        metadata:
-          labels:
-            {{- include "redan.selector" (list . "task") | nindent 12 }}
-        spec:
-          restartPolicy: Never
-          serviceAccountName: {{ include "redan.fullname" . }}
-          automountServiceAccountToken: false
-          enableServiceLinks: false
-          {{- with include "redan.pullSecrets" . }}{{ nindent 10 . }}{{ end }}
-          securityContext:
-            {{- include "redan.podSecurity" . | nindent 12 }}
-          containers:
-            - name: backup
-              image: {{ include "redan.image" . }}
-              imagePullPolicy: {{ .Values.image.pullPolicy }}
-              command: [redan, backup]
-              args:
-                - {{ include "redan.backupTarget" $backup }}
-                - --from-follower
-                - --keep={{ int64 $backup.keep }}
-                {{- include "redan.callerArgs" . | trim | nindent 16 }}
-              {{- with print (include "redan.callerEnv" .) (include "redan.s3Env" $backup.s3) }}
-              env:
-                {{- trim . | nindent 16 }}
-              {{- end }}
-              resources:
-                {{- toYaml $backup.resources | nindent 16 }}
-              securityContext:
-                {{- include "redan.containerSecurity" . | nindent 16 }}
-              {{- if or (include "redan.callerVolumes" .) (not $backup.s3.url) }}
-              volumeMounts:
-                {{- with include "redan.callerMounts" . }}{{ trim . | nindent 16 }}{{ end }}
-                {{- if not $backup.s3.url }}
-                - name: backup
-                  mountPath: /backup
-                {{- end }}
-          volumes:
-            {{- with include "redan.callerVolumes" . }}{{ trim . | nindent 12 }}{{ end }}
-            {{- if not $backup.s3.url }}
-            - name: backup
-              persistentVolumeClaim:
-                claimName: {{ $backup.existingClaim | default $name }}
-            {{- end }}
-              {{- end }}
+        {{- $pod | nindent 8 }}
 {{- if not (or $backup.s3.url $backup.existingClaim) }}
 ---
 apiVersion: v1
@@ -84,5 +42,57 @@ spec:
   resources:
     requests:
       storage: {{ $backup.size }}
+{{- /* Most storage classes bind a claim only when a pod uses it, and `helm --wait` waits for that before any hook. */}}
+{{- $claim := include "redan.installedObject" (list . "v1" "PersistentVolumeClaim" $name) | fromYaml }}
+{{- if ne (dig "status" "phase" "" $claim) "Bound" }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # The pod of a job cannot change, so another pod needs another name.
+  name: {{ include "redan.fullname" . }}-first-backup-{{ sha256sum $pod | trunc 5 }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "redan.labels" (list . "task") | nindent 4 }}
+spec:
+  # Ten minutes of retries, because the nodes may be starting too.
+  backoffLimit: 6
+  activeDeadlineSeconds: {{ int64 $backup.deadlineSeconds }}
+  template:
+    {{- $pod | nindent 4 }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "redan.backupPod" }}
+{{- $backup := .Values.backup }}
+spec:
+  restartPolicy: Never
+  containers:
+    - name: backup
+      command: [redan, backup]
+      args:
+        - {{ include "redan.backupTarget" $backup }}
+        - --from-follower
+        - --keep={{ int64 $backup.keep }}
+        {{- include "redan.callerArgs" . | trim | nindent 8 }}
+      {{- with print (include "redan.callerEnv" .) (include "redan.s3Env" $backup.s3) }}
+      env:
+        {{- trim . | nindent 8 }}
+      {{- end }}
+      resources:
+        {{- toYaml $backup.resources | nindent 8 }}
+      volumeMounts:
+        {{- with include "redan.callerMounts" . }}{{ trim . | nindent 8 }}{{ end }}
+        {{- if not $backup.s3.url }}
+        - name: backup
+          mountPath: /backup
+        {{- end }}
+  volumes:
+    {{- with include "redan.callerVolumes" . }}{{ trim . | nindent 4 }}{{ end }}
+    {{- if not $backup.s3.url }}
+    - name: backup
+      persistentVolumeClaim:
+        claimName: {{ $backup.existingClaim | default (printf "%s-backup" (include "redan.fullname" .)) }}
+    {{- end }}
 {{- end }}

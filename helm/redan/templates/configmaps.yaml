@@ -1,18 +1,4 @@
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ include "redan.fullname" . }}-settings
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "redan.labels" (list . "node") | nindent 4 }}
-data:
-  redan.toml: |
-    # Written by the chart from its value "settings".
-    {{- include "redan.toml" . | nindent 4 }}
-  start.py: |
-    {{- .Files.Get "files/start.py" | nindent 4 }}
----
-# Apart from the settings, and in no checksum: what changes here must not replace pods.
+# What changes here replaces no pod. The settings are in the pods themselves; see statefulset.yaml.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -22,3 +8,21 @@ metadata:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 data:
   replicas: {{ .Values.replicaCount | quote }}
+{{- /* Pods of earlier chart versions read their settings from this ConfigMap. It stays as it is until they are gone. */}}
+{{- $name := printf "%s-settings" (include "redan.fullname" .) }}
+{{- $old := include "redan.installedObject" (list . "v1" "ConfigMap" $name) | fromYaml }}
+{{- $set := include "redan.installed" . | fromYaml }}
+{{- $isOld := dig "spec" "template" "metadata" "annotations" "checksum/settings" "" $set }}
+{{- $isUpdating := ne (dig "status" "currentRevision" "" $set) (dig "status" "updateRevision" "" $set) }}
+{{- if and (hasKey ($old.data | default dict) "start.py") (or $isOld $isUpdating) }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels:
+    {{- include "redan.labels" (list . "node") | nindent 4 }}
+data:
+  {{- toYaml $old.data | nindent 2 }}
+{{- end }}

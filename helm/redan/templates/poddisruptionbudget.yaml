@@ -7,8 +7,9 @@ metadata:
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
 spec:
-  # What a majority can do without: 1 of 3, 2 of 5, 3 of 7.
-  maxUnavailable: {{ div (sub .Values.replicaCount 1) 2 }}
+  # A majority of the pods that the StatefulSet has at the moment: 2 of 3, 3 of 5, 4 of 7. A new node is not ready until
+  # it votes, so that is also a majority of the voters while the cluster grows.
+  minAvailable: 51%
   selector:
     matchLabels:
       {{- include "redan.selector" (list . "node") | nindent 6 }}

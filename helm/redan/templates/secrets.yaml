@@ -72,51 +72,50 @@ spec:
   backoffLimit: 4
   activeDeadlineSeconds: 300
   template:
-    metadata:
-      labels:
-        {{- include "redan.selector" (list . "task") | nindent 8 }}
-    spec:
-      restartPolicy: Never
-      serviceAccountName: {{ $name }}
-      automountServiceAccountToken: true
-      enableServiceLinks: false
-      {{- with include "redan.pullSecrets" . }}{{ nindent 6 . }}{{ end }}
-      securityContext:
-        {{- include "redan.podSecurity" . | nindent 8 }}
-      containers:
-        - name: secrets
-          image: {{ include "redan.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          command:
-            - python
-            - -c
-            - {{ .Files.Get "files/make_secret.py" | toYaml | nindent 14 | trim }}
-          args:
-            - --namespace={{ .Release.Namespace }}
-            {{- if $password }}
-            - --secret={{ include "redan.secret" . }}/{{ .Values.auth.secretKey }}
-            {{- end }}
-            {{- if $ofNodes }}
-            - --secret={{ include "redan.clusterSecret" . }}/{{ .Values.clusterSecret.secretKey }}
-            {{- end }}
-            {{- if $clientTls }}
-            - --client-tls={{ include "redan.clientTlsSecret" . }}/{{ include "redan.certificateNames" . }}
-            {{- end }}
-            {{- if $peerTls }}
-            - --peer-tls={{ include "redan.peerTlsSecret" . }}/*.{{ include "redan.domain" . }}
-            {{- end }}
-            - --instance={{ .Release.Name }}
-          resources:
-            {{- include "redan.shortResources" . | nindent 12 }}
-          securityContext:
-            {{- include "redan.containerSecurity" . | nindent 12 }}
-          volumeMounts:
-            - name: tmp
-              mountPath: /tmp
-      volumes:
-        # In memory, because openssl writes private keys there.
+    {{- $needs := dict "password" $password "ofNodes" $ofNodes "clientTls" $clientTls "peerTls" $peerTls }}
+    {{- include "redan.pod" (list . "task" (include "redan.secretsPod" (list . $name $needs))) | nindent 4 }}
+{{- end }}
+
+{{- /* Takes (list CONTEXT SERVICE-ACCOUNT NEEDS). */}}
+{{- define "redan.secretsPod" }}
+{{- $name := index . 1 }}
+{{- $needs := index . 2 }}
+{{- with index . 0 }}
+spec:
+  restartPolicy: Never
+  serviceAccountName: {{ $name }}
+  automountServiceAccountToken: true
+  containers:
+    - name: secrets
+      command:
+        - python
+        - -c
+        - {{ .Files.Get "files/make_secret.py" | toYaml | nindent 10 | trim }}
+      args:
+        - --namespace={{ .Release.Namespace }}
+        {{- if $needs.password }}
+        - --secret={{ include "redan.secret" . }}/{{ .Values.auth.secretKey }}
+        {{- end }}
+        {{- if $needs.ofNodes }}
+        - --secret={{ include "redan.clusterSecret" . }}/{{ .Values.clusterSecret.secretKey }}
+        {{- end }}
+        {{- if $needs.clientTls }}
+        - --client-tls={{ include "redan.clientTlsSecret" . }}/{{ include "redan.certificateNames" . }}
+        {{- end }}
+        {{- if $needs.peerTls }}
+        - --peer-tls={{ include "redan.peerTlsSecret" . }}/*.{{ include "redan.domain" . }}
+        {{- end }}
+        - --instance={{ .Release.Name }}
+      resources:
+        {{- include "redan.shortResources" . | nindent 8 }}
+      volumeMounts:
         - name: tmp
-          emptyDir:
-            medium: Memory
-            sizeLimit: 1Mi
+          mountPath: /tmp
+  volumes:
+    # In memory, because openssl writes private keys there.
+    - name: tmp
+      emptyDir:
+        medium: Memory
+        sizeLimit: 1Mi
+{{- end }}
 {{- end }}

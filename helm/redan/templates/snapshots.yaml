@@ -18,27 +18,18 @@ spec:
       backoffLimit: 2
       activeDeadlineSeconds: 3600
       template:
-        metadata:
-          labels:
-            {{- include "redan.selector" (list . "task") | nindent 12 }}
-        spec:
-          restartPolicy: Never
-          serviceAccountName: {{ include "redan.fullname" . }}
-          automountServiceAccountToken: false
-          enableServiceLinks: false
-          {{- with include "redan.pullSecrets" . }}{{ nindent 10 . }}{{ end }}
-          securityContext:
-            {{- include "redan.podSecurity" . | nindent 12 }}
-          containers:
-            - name: snapshot
-              image: {{ include "redan.image" . }}
-              imagePullPolicy: {{ .Values.image.pullPolicy }}
-              command: [redan, ctl, snapshot]
-              args:
-                {{- include "redan.callerArgs" . | trim | nindent 16 }}
-              resources:
-                {{- include "redan.shortResources" . | nindent 16 }}
-              securityContext:
-                {{- include "redan.containerSecurity" . | nindent 16 }}
-          {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 10 }}{{ end }}
+        {{- include "redan.pod" (list . "task" (include "redan.snapshotPod" .)) | nindent 8 }}
+{{- end }}
+
+{{- define "redan.snapshotPod" }}
+spec:
+  restartPolicy: Never
+  containers:
+    - name: snapshot
+      command: [redan, ctl, snapshot]
+      args:
+        {{- include "redan.callerArgs" . | trim | nindent 8 }}
+      resources:
+        {{- include "redan.shortResources" . | nindent 8 }}
+  {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}
 {{- end }}

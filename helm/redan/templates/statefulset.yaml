@@ -1,9 +1,6 @@
 {{- include "redan.addDefaults" . -}}
+{{- include "redan.checkVolumes" . -}}
 {{- $selector := include "redan.selector" (list . "node") -}}
-{{- $domain := include "redan.domain" . -}}
-{{- $peerTls := include "redan.peerTlsSecret" . -}}
-{{- $clientTls := include "redan.clientTlsSecret" . -}}
-{{- $plainHost := .Values.clientTls.only | ternary "127.0.0.1" "[::]" -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -29,302 +26,8 @@ spec:
     {{- /* Earlier charts had Delete as their default, which --reuse-values and copies of their values.yaml keep. */}}
     whenScaled: {{ if .Values.persistence.retention.confirmDeleteWhenScaled }}{{ .Values.persistence.retention.whenScaled }}{{ else }}Retain{{ end }}
   {{- end }}
-  # Nothing below may depend on replicaCount: scaling must not replace pods.
   template:
-    metadata:
-      labels:
-        {{- $selector | nindent 8 }}
-        {{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-      annotations:
-        kubectl.kubernetes.io/default-container: redan
-        checksum/settings: {{ printf "%s%s" (include "redan.toml" .) (.Files.Get "files/start.py") | sha256sum }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-    spec:
-      serviceAccountName: {{ include "redan.fullname" . }}
-      automountServiceAccountToken: false
-      enableServiceLinks: false
-      {{- with include "redan.pullSecrets" . }}{{ nindent 6 . }}{{ end }}
-      {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
-      {{- end }}
-      # The sum of what a stop may take, so that nothing is killed on its way.
-      terminationGracePeriodSeconds: {{ add .Values.shutdown.waitSeconds .Values.shutdown.drainSeconds .Values.shutdown.snapshotSeconds }}
-      securityContext:
-        {{- include "redan.podSecurity" . | nindent 8 }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.affinity }}
-      affinity:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- $keys := dict "machines" "kubernetes.io/hostname" "zones" "topology.kubernetes.io/zone" }}
-      {{- if or (ne .Values.spread.machines "none") (ne .Values.spread.zones "none") }}
-      topologySpreadConstraints:
-        {{- range $over, $key := $keys }}
-        {{- $how := index $.Values.spread $over }}
-        {{- if ne $how "none" }}
-        - topologyKey: {{ $key }}
-          maxSkew: 1
-          whenUnsatisfiable: {{ eq $how "hard" | ternary "DoNotSchedule" "ScheduleAnyway" }}
-          labelSelector:
-            matchLabels:
-              {{- $selector | nindent 14 }}
-        {{- end }}
-        {{- end }}
-      {{- end }}
-      {{- if or .Values.restore.existingClaim .Values.restore.s3.url }}
-      initContainers:
-        {{- include "redan.restoreContainer" . | nindent 8 }}
-      {{- else if or .Values.restore.toIndex .Values.restore.toTime }}
-      {{- fail "restore.toIndex and restore.toTime need restore.existingClaim or restore.s3.url" }}
-      {{- end }}
-      containers:
-        - name: redan
-          image: {{ include "redan.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          # Becomes `redan serve`, as process 1.
-          # A stop that comes before start.py can hear it waits.
-          command: [env, --block-signal=TERM, python, /etc/redan/start.py]
-          args:
-            - --domain={{ $domain }}
-            - --replicas-file=/etc/redan/replicas
-            {{- if .Values.clientTls.only }}
-            - --grpc-port=7443
-            {{- end }}
-          env:
-            - name: REDAN_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            - name: REDAN_CONFIG
-              value: /etc/redan/redan.toml
-            - name: REDAN_DATA_DIR
-              value: /data
-            - name: REDAN_RESP_ADDR
-              value: "{{ $plainHost }}:6379"
-            - name: REDAN_GRPC_ADDR
-              value: "{{ $plainHost }}:7400"
-            - name: REDAN_PEER_ADDR
-              value: "[::]:7401"
-            - name: REDAN_ADMIN_ADDR
-              value: "{{ $plainHost }}:7402"
-            - name: REDAN_ADVERTISE_RESP_ADDR
-              value: $(REDAN_NAME).{{ $domain }}:6379
-            - name: REDAN_ADVERTISE_GRPC_ADDR
-              value: $(REDAN_NAME).{{ $domain }}:7400
-            - name: REDAN_ADVERTISE_PEER_ADDR
-              value: $(REDAN_NAME).{{ $domain }}:7401
-            - name: REDAN_ADMIN_HOSTS
-              value: {{ include "redan.adminHosts" . | quote }}
-            - name: REDAN_CLUSTER_NAME
-              value: {{ .Values.console.clusterName | default (printf "%s/%s" .Release.Namespace .Release.Name | trunc 100) | quote }}
-            - name: REDAN_SHUTDOWN_TIMEOUT_SECONDS
-              value: {{ .Values.shutdown.drainSeconds | quote }}
-            {{- if .Values.auth.enabled }}
-            - name: REDAN_REQUIREPASS_FILE
-              value: /run/secrets/redan/password
-            {{- else }}
-            # Whoever has no password here has asked for that.
-            - name: REDAN_PROTECTED_MODE
-              value: "no"
-            {{- end }}
-            {{- if .Values.clusterSecret.enabled }}
-            - name: REDAN_CLUSTER_SECRET_FILE
-              value: /run/secrets/redan-cluster/secret
-            {{- end }}
-            {{- if $peerTls }}
-            - name: REDAN_PEER_TLS_CERT
-              value: /run/secrets/redan-peer-tls/tls.crt
-            - name: REDAN_PEER_TLS_KEY
-              value: /run/secrets/redan-peer-tls/tls.key
-            - name: REDAN_PEER_TLS_CA
-              value: /run/secrets/redan-peer-tls/ca.crt
-            {{- end }}
-            {{- if $clientTls }}
-            - name: REDAN_RESP_TLS_ADDR
-              value: "[::]:6380"
-            - name: REDAN_GRPC_TLS_ADDR
-              value: "[::]:7443"
-            - name: REDAN_ADMIN_TLS_ADDR
-              value: "[::]:7444"
-            - name: REDAN_ADVERTISE_RESP_TLS_ADDR
-              value: $(REDAN_NAME).{{ $domain }}:6380
-            - name: REDAN_ADVERTISE_GRPC_TLS_ADDR
-              value: $(REDAN_NAME).{{ $domain }}:7443
-            - name: REDAN_TLS_CERT
-              value: /run/secrets/redan-tls/tls.crt
-            - name: REDAN_TLS_KEY
-              value: /run/secrets/redan-tls/tls.key
-            - name: REDAN_TLS_AUTH_CLIENTS
-              value: {{ .Values.clientTls.authClients | quote }}
-            {{- if ne .Values.clientTls.authClients "no" }}
-            - name: REDAN_TLS_CA
-              value: /run/secrets/redan-tls/ca.crt
-            {{- end }}
-            {{- end }}
-            {{- if .Values.users.existingSecret }}
-            - name: REDAN_ACLFILE
-              value: /run/secrets/redan-users/users.acl
-            {{- end }}
-            {{- if .Values.clientTls.only }}
-            - name: REDANCTL_ENDPOINT
-              value: $(REDAN_NAME).{{ $domain }}:7443
-            {{- end }}
-            {{- with include "redan.callerEnv" . }}{{ trim . | nindent 12 }}{{ end }}
-          ports:
-            - name: grpc-peer
-              containerPort: 7401
-            {{- if not .Values.clientTls.only }}
-            - name: resp
-              containerPort: 6379
-            - name: grpc-client
-              containerPort: 7400
-            - name: http-admin
-              containerPort: 7402
-            {{- end }}
-            {{- if $clientTls }}
-            - name: resp-tls
-              containerPort: 6380
-            - name: grpc-tls
-              containerPort: 7443
-            - name: https-admin
-              containerPort: 7444
-            {{- end }}
-          startupProbe:
-            httpGet:
-              path: /startupz
-              {{- include "redan.probePort" . | nindent 14 }}
-            {{- toYaml .Values.probes.startup | nindent 12 }}
-          livenessProbe:
-            httpGet:
-              path: /livez
-              {{- include "redan.probePort" . | nindent 14 }}
-            {{- toYaml .Values.probes.liveness | nindent 12 }}
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              {{- include "redan.probePort" . | nindent 14 }}
-            {{- toYaml .Values.probes.readiness | nindent 12 }}
-          lifecycle:
-            # Only waits, until no client is sent here any more; who belongs to the cluster is not touched.
-            preStop:
-              exec:
-                command: [python, -c, "import time; time.sleep({{ .Values.shutdown.waitSeconds }})"]
-          resources:
-            {{- toYaml .Values.resources | nindent 12 }}
-          securityContext:
-            {{- include "redan.containerSecurity" . | nindent 12 }}
-          volumeMounts:
-            - name: data
-              mountPath: /data
-            - name: tmp
-              mountPath: /tmp
-            - name: settings
-              mountPath: /etc/redan
-              readOnly: true
-            {{- with include "redan.callerMounts" . }}{{ trim . | nindent 12 }}{{ end }}
-            {{- if .Values.users.existingSecret }}
-            - name: users
-              mountPath: /run/secrets/redan-users
-              readOnly: true
-            {{- end }}
-            {{- if .Values.clusterSecret.enabled }}
-            - name: cluster-secret
-              mountPath: /run/secrets/redan-cluster
-              readOnly: true
-            {{- end }}
-            {{- if $peerTls }}
-            - name: peer-tls
-              mountPath: /run/secrets/redan-peer-tls
-              readOnly: true
-            {{- end }}
-            {{- if $clientTls }}
-            - name: client-tls
-              mountPath: /run/secrets/redan-tls
-              readOnly: true
-            {{- end }}
-      volumes:
-        - name: tmp
-          emptyDir:
-            sizeLimit: 64Mi
-        # The number of replicas is a file that changes without a new pod.
-        - name: settings
-          projected:
-            sources:
-              - configMap:
-                  name: {{ include "redan.fullname" . }}-settings
-              - configMap:
-                  name: {{ include "redan.fullname" . }}-replicas
-        {{- with include "redan.callerVolumes" . }}{{ trim . | nindent 8 }}{{ end }}
-        {{- with .Values.users.existingSecret }}
-        - name: users
-          secret:
-            secretName: {{ . }}
-            defaultMode: 0440
-            items:
-              - key: {{ $.Values.users.secretKey }}
-                path: users.acl
-        {{- end }}
-        {{- with .Values.restore.existingClaim }}
-        - name: backup
-          persistentVolumeClaim:
-            claimName: {{ . }}
-            readOnly: true
-        {{- end }}
-        {{- if .Values.clusterSecret.enabled }}
-        - name: cluster-secret
-          secret:
-            secretName: {{ include "redan.clusterSecret" . }}
-            defaultMode: 0440
-            items:
-              - key: {{ .Values.clusterSecret.secretKey }}
-                path: secret
-        {{- end }}
-        {{- with $peerTls }}
-        - name: peer-tls
-          secret:
-            secretName: {{ . }}
-            defaultMode: 0440
-            items:
-              - key: tls.crt
-                path: tls.crt
-              - key: tls.key
-                path: tls.key
-              - key: ca.crt
-                path: ca.crt
-        {{- end }}
-        {{- with .Values.clientTls }}
-        {{- if $clientTls }}
-        - name: client-tls
-          secret:
-            secretName: {{ $clientTls }}
-            defaultMode: 0440
-            items:
-              - key: tls.crt
-                path: tls.crt
-              - key: tls.key
-                path: tls.key
-              {{- if ne .authClients "no" }}
-              - key: ca.crt
-                path: ca.crt
-              {{- end }}
-        {{- end }}
-        {{- end }}
-        {{- if not .Values.persistence.enabled }}
-        - name: data
-          emptyDir:
-            sizeLimit: {{ .Values.persistence.size }}
-        {{- end }}
+    {{- include "redan.pod" (list . "node" (include "redan.nodePod" .)) | nindent 4 }}
   {{- if .Values.persistence.enabled }}
   volumeClaimTemplates:
     - apiVersion: v1
@@ -347,3 +50,281 @@ spec:
           requests:
             storage: {{ .Values.persistence.size }}
   {{- end }}
+
+{{- /* Nothing in the pod may depend on replicaCount: scaling must not replace pods. */}}
+{{- define "redan.nodePod" }}
+{{- $selector := include "redan.selector" (list . "node") }}
+{{- $domain := include "redan.domain" . }}
+{{- $peerTls := include "redan.peerTlsSecret" . }}
+{{- $clientTls := include "redan.clientTlsSecret" . }}
+{{- $plainHost := .Values.clientTls.only | ternary "127.0.0.1" "[::]" }}
+metadata:
+  annotations:
+    kubectl.kubernetes.io/default-container: redan
+    # These files belong to the pod, so a pod that an upgrade has not reached yet restarts with what it had before.
+    redan/settings: {{ include "redan.toml" . | toJson }}
+    redan/start: {{ .Files.Get "files/start.py" | toJson }}
+spec:
+  # The sum of what a stop may take, so that nothing is killed on its way.
+  terminationGracePeriodSeconds: {{ add .Values.shutdown.waitSeconds .Values.shutdown.drainSeconds .Values.shutdown.snapshotSeconds }}
+  {{- $keys := dict "machines" "kubernetes.io/hostname" "zones" "topology.kubernetes.io/zone" }}
+  {{- if or (ne .Values.spread.machines "none") (ne .Values.spread.zones "none") }}
+  topologySpreadConstraints:
+    {{- range $over, $key := $keys }}
+    {{- $how := index $.Values.spread $over }}
+    {{- if ne $how "none" }}
+    - topologyKey: {{ $key }}
+      maxSkew: 1
+      whenUnsatisfiable: {{ eq $how "hard" | ternary "DoNotSchedule" "ScheduleAnyway" }}
+      labelSelector:
+        matchLabels:
+          {{- $selector | nindent 10 }}
+    {{- end }}
+    {{- end }}
+  {{- end }}
+  {{- if or .Values.restore.existingClaim .Values.restore.s3.url }}
+  initContainers:
+    {{- include "redan.restoreContainer" . | nindent 4 }}
+  {{- else if or .Values.restore.toIndex .Values.restore.toTime }}
+  {{- fail "restore.toIndex and restore.toTime need restore.existingClaim or restore.s3.url" }}
+  {{- end }}
+  containers:
+    - name: redan
+      # Becomes `redan serve`, as process 1.
+      # A stop that comes before start.py can hear it waits.
+      command: [env, --block-signal=TERM, python, /etc/redan/start.py]
+      args:
+        - --domain={{ $domain }}
+        - --replicas-file=/etc/redan/replicas
+        {{- if .Values.clientTls.only }}
+        - --grpc-port=7443
+        {{- end }}
+      env:
+        - name: REDAN_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
+        - name: REDAN_CONFIG
+          value: /etc/redan/redan.toml
+        - name: REDAN_DATA_DIR
+          value: /data
+        - name: REDAN_RESP_ADDR
+          value: "{{ $plainHost }}:6379"
+        - name: REDAN_GRPC_ADDR
+          value: "{{ $plainHost }}:7400"
+        - name: REDAN_PEER_ADDR
+          value: "[::]:7401"
+        - name: REDAN_ADMIN_ADDR
+          value: "{{ $plainHost }}:7402"
+        - name: REDAN_ADVERTISE_RESP_ADDR
+          value: $(REDAN_NAME).{{ $domain }}:6379
+        - name: REDAN_ADVERTISE_GRPC_ADDR
+          value: $(REDAN_NAME).{{ $domain }}:7400
+        - name: REDAN_ADVERTISE_PEER_ADDR
+          value: $(REDAN_NAME).{{ $domain }}:7401
+        - name: REDAN_ADMIN_HOSTS
+          value: {{ include "redan.adminHosts" . | quote }}
+        - name: REDAN_CLUSTER_NAME
+          value: {{ .Values.console.clusterName | default (printf "%s/%s" .Release.Namespace .Release.Name | trunc 100) | quote }}
+        - name: REDAN_SHUTDOWN_TIMEOUT_SECONDS
+          value: {{ .Values.shutdown.drainSeconds | quote }}
+        {{- if .Values.auth.enabled }}
+        - name: REDAN_REQUIREPASS_FILE
+          value: /run/secrets/redan/password
+        {{- else }}
+        # Whoever has no password here has asked for that.
+        - name: REDAN_PROTECTED_MODE
+          value: "no"
+        {{- end }}
+        {{- if .Values.clusterSecret.enabled }}
+        - name: REDAN_CLUSTER_SECRET_FILE
+          value: /run/secrets/redan-cluster/secret
+        {{- end }}
+        {{- if $peerTls }}
+        - name: REDAN_PEER_TLS_CERT
+          value: /run/secrets/redan-peer-tls/tls.crt
+        - name: REDAN_PEER_TLS_KEY
+          value: /run/secrets/redan-peer-tls/tls.key
+        - name: REDAN_PEER_TLS_CA
+          value: /run/secrets/redan-peer-tls/ca.crt
+        {{- end }}
+        {{- if $clientTls }}
+        - name: REDAN_RESP_TLS_ADDR
+          value: "[::]:6380"
+        - name: REDAN_GRPC_TLS_ADDR
+          value: "[::]:7443"
+        - name: REDAN_ADMIN_TLS_ADDR
+          value: "[::]:7444"
+        - name: REDAN_ADVERTISE_RESP_TLS_ADDR
+          value: $(REDAN_NAME).{{ $domain }}:6380
+        - name: REDAN_ADVERTISE_GRPC_TLS_ADDR
+          value: $(REDAN_NAME).{{ $domain }}:7443
+        - name: REDAN_TLS_CERT
+          value: /run/secrets/redan-tls/tls.crt
+        - name: REDAN_TLS_KEY
+          value: /run/secrets/redan-tls/tls.key
+        - name: REDAN_TLS_AUTH_CLIENTS
+          value: {{ .Values.clientTls.authClients | quote }}
+        {{- if ne .Values.clientTls.authClients "no" }}
+        - name: REDAN_TLS_CA
+          value: /run/secrets/redan-tls/ca.crt
+        {{- end }}
+        {{- end }}
+        {{- if .Values.users.existingSecret }}
+        - name: REDAN_ACLFILE
+          value: /run/secrets/redan-users/users.acl
+        {{- end }}
+        {{- if .Values.clientTls.only }}
+        - name: REDANCTL_ENDPOINT
+          value: $(REDAN_NAME).{{ $domain }}:7443
+        {{- end }}
+        {{- with include "redan.callerEnv" . }}{{ trim . | nindent 8 }}{{ end }}
+      ports:
+        - name: grpc-peer
+          containerPort: 7401
+        {{- if not .Values.clientTls.only }}
+        - name: resp
+          containerPort: 6379
+        - name: grpc-client
+          containerPort: 7400
+        - name: http-admin
+          containerPort: 7402
+        {{- end }}
+        {{- if $clientTls }}
+        - name: resp-tls
+          containerPort: 6380
+        - name: grpc-tls
+          containerPort: 7443
+        - name: https-admin
+          containerPort: 7444
+        {{- end }}
+      startupProbe:
+        httpGet:
+          path: /startupz
+          {{- include "redan.probePort" . | nindent 10 }}
+        {{- toYaml .Values.probes.startup | nindent 8 }}
+      livenessProbe:
+        httpGet:
+          path: /livez
+          {{- include "redan.probePort" . | nindent 10 }}
+        {{- toYaml .Values.probes.liveness | nindent 8 }}
+      readinessProbe:
+        httpGet:
+          path: /readyz
+          {{- include "redan.probePort" . | nindent 10 }}
+        {{- toYaml .Values.probes.readiness | nindent 8 }}
+      lifecycle:
+        # Only waits, until no client is sent here any more; who belongs to the cluster is not touched.
+        preStop:
+          exec:
+            command: [python, -c, "import time; time.sleep({{ .Values.shutdown.waitSeconds }})"]
+      resources:
+        {{- toYaml .Values.resources | nindent 8 }}
+      volumeMounts:
+        - name: data
+          mountPath: /data
+        - name: tmp
+          mountPath: /tmp
+        - name: settings
+          mountPath: /etc/redan
+          readOnly: true
+        {{- with include "redan.callerMounts" . }}{{ trim . | nindent 8 }}{{ end }}
+        {{- if .Values.users.existingSecret }}
+        - name: users
+          mountPath: /run/secrets/redan-users
+          readOnly: true
+        {{- end }}
+        {{- if .Values.clusterSecret.enabled }}
+        - name: cluster-secret
+          mountPath: /run/secrets/redan-cluster
+          readOnly: true
+        {{- end }}
+        {{- if $peerTls }}
+        - name: peer-tls
+          mountPath: /run/secrets/redan-peer-tls
+          readOnly: true
+        {{- end }}
+        {{- if $clientTls }}
+        - name: client-tls
+          mountPath: /run/secrets/redan-tls
+          readOnly: true
+        {{- end }}
+  volumes:
+    - name: tmp
+      emptyDir:
+        sizeLimit: 64Mi
+    # The number of replicas is a file that changes without a new pod.
+    - name: settings
+      projected:
+        sources:
+          - downwardAPI:
+              items:
+                - path: redan.toml
+                  fieldRef:
+                    fieldPath: metadata.annotations['redan/settings']
+                - path: start.py
+                  fieldRef:
+                    fieldPath: metadata.annotations['redan/start']
+          - configMap:
+              name: {{ include "redan.fullname" . }}-replicas
+    {{- with include "redan.callerVolumes" . }}{{ trim . | nindent 4 }}{{ end }}
+    {{- with .Values.users.existingSecret }}
+    - name: users
+      secret:
+        secretName: {{ . }}
+        defaultMode: 0440
+        items:
+          - key: {{ $.Values.users.secretKey }}
+            path: users.acl
+    {{- end }}
+    {{- with .Values.restore.existingClaim }}
+    - name: backup
+      persistentVolumeClaim:
+        claimName: {{ . }}
+        readOnly: true
+    {{- end }}
+    {{- if .Values.clusterSecret.enabled }}
+    - name: cluster-secret
+      secret:
+        secretName: {{ include "redan.clusterSecret" . }}
+        defaultMode: 0440
+        items:
+          - key: {{ .Values.clusterSecret.secretKey }}
+            path: secret
+    {{- end }}
+    {{- with $peerTls }}
+    - name: peer-tls
+      secret:
+        secretName: {{ . }}
+        defaultMode: 0440
+        items:
+          - key: tls.crt
+            path: tls.crt
+          - key: tls.key
+            path: tls.key
+          - key: ca.crt
+            path: ca.crt
+    {{- end }}
+    {{- with .Values.clientTls }}
+    {{- if $clientTls }}
+    - name: client-tls
+      secret:
+        secretName: {{ $clientTls }}
+        defaultMode: 0440
+        items:
+          - key: tls.crt
+            path: tls.crt
+          - key: tls.key
+            path: tls.key
+          {{- if ne .authClients "no" }}
+          - key: ca.crt
+            path: ca.crt
+          {{- end }}
+    {{- end }}
+    {{- end }}
+    {{- if not .Values.persistence.enabled }}
+    - name: data
+      emptyDir:
+        sizeLimit: {{ .Values.persistence.size }}
+    {{- end }}
+{{- end }}

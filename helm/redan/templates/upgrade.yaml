@@ -1,57 +1,64 @@
 {{- include "redan.addDefaults" . -}}
-{{- /* Helm runs the hooks of the revision that it goes to, so each pod knows the number of replicas afterwards. */ -}}
-{{- range $name, $hook := dict "check" "pre-upgrade" "rollback" "pre-rollback" }}
-{{- with $ }}
+{{- /* Helm runs the hooks of the revision that it goes to, so this pod has the values that apply afterwards. */ -}}
+apiVersion: v1
+kind: Pod
+{{- include "redan.pod" (list . "task" (include "redan.checkPod" .)) | nindent 0 }}
 ---
 apiVersion: v1
 kind: Pod
+{{- include "redan.pod" (list . "task" (include "redan.installPod" .)) | nindent 0 }}
+
+{{- define "redan.checkPod" }}
 metadata:
-  name: {{ include "redan.fullname" . }}-{{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels:
-    {{- include "redan.labels" (list . "task") | nindent 4 }}
-  annotations:
-    helm.sh/hook: {{ $hook }}
-    # After the secrets, which it needs.
-    helm.sh/hook-weight: "10"
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-output-log-policy: hook-failed
+  {{- include "redan.hookMetadata" (list . "check" "pre-upgrade,pre-rollback") | nindent 2 }}
 spec:
   restartPolicy: Never
   activeDeadlineSeconds: 300
-  serviceAccountName: {{ include "redan.fullname" . }}
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with include "redan.pullSecrets" . }}{{ nindent 2 . }}{{ end }}
-  {{- with .Values.nodeSelector }}
-  nodeSelector:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.tolerations }}
-  tolerations:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  securityContext:
-    {{- include "redan.podSecurity" . | nindent 4 }}
   containers:
     - name: check
-      image: {{ include "redan.image" . }}
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
-      command:
-        - python
-        - -c
-        - {{ .Files.Get "files/check_majority.py" | toYaml | nindent 10 | trim }}
+      command: [python, -c, {{ .Files.Get "files/prepare.py" | toJson }}]
       args:
+        - {{ printf "--settings=%s" (include "redan.toml" .) | toJson }}
+        - --name={{ include "redan.fullname" . }}
+        - --domain={{ include "redan.domain" . }}
         - --replicas={{ .Values.replicaCount }}
-        {{- if eq $hook "pre-rollback" }}
-        - --rollback
+        - --port={{ include "redan.callerPort" . }}
+        {{- if .Values.auth.enabled }}
+        - --password-file=/run/secrets/redan/password
         {{- end }}
-        {{- /* As many pods as the schema allows: the running release may have more than this revision. */}}
-        {{- include "redan.callerArgsFor" (list . 7) | trim | nindent 8 }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
-      securityContext:
-        {{- include "redan.containerSecurity" . | nindent 8 }}
   {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}
 {{- end }}
+
+{{- /* Bad settings at an install would stop all pods, and no rolling update gets past a pod without a majority. */}}
+{{- define "redan.installPod" }}
+metadata:
+  {{- include "redan.hookMetadata" (list . "install" "pre-install") | nindent 2 }}
+spec:
+  restartPolicy: Never
+  activeDeadlineSeconds: 300
+  # The chart's own does not exist yet.
+  serviceAccountName: default
+  containers:
+    - name: check
+      command: [python, -c, {{ .Files.Get "files/prepare.py" | toJson }}]
+      args:
+        - {{ printf "--settings=%s" (include "redan.toml" .) | toJson }}
+      resources:
+        {{- include "redan.shortResources" . | nindent 8 }}
+{{- end }}
+
+{{- /* Takes (list CONTEXT NAME EVENTS). */}}
+{{- define "redan.hookMetadata" -}}
+name: {{ include "redan.fullname" (index . 0) }}-{{ index . 1 }}
+namespace: {{ (index . 0).Release.Namespace }}
+labels:
+  {{- include "redan.labels" (list (index . 0) "task") | nindent 2 }}
+annotations:
+  helm.sh/hook: {{ index . 2 }}
+  # After the secrets, which the check needs.
+  helm.sh/hook-weight: "10"
+  helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  helm.sh/hook-output-log-policy: hook-failed
 {{- end }}

@@ -1,6 +1,9 @@
 {{- include "redan.addDefaults" . -}}
 apiVersion: v1
 kind: Pod
+{{- include "redan.pod" (list . "task" (include "redan.testPod" .)) | nindent 0 }}
+
+{{- define "redan.testPod" }}
 metadata:
   name: {{ include "redan.fullname" . }}-test
   namespace: {{ .Release.Namespace }}
@@ -11,16 +14,8 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   restartPolicy: Never
-  serviceAccountName: {{ include "redan.fullname" . }}
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with include "redan.pullSecrets" . }}{{ nindent 2 . }}{{ end }}
-  securityContext:
-    {{- include "redan.podSecurity" . | nindent 4 }}
   containers:
     - name: round-trip
-      image: {{ include "redan.image" . }}
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
       command:
         - python
         - -c
@@ -33,6 +28,5 @@ spec:
         {{- end }}
       resources:
         {{- include "redan.shortResources" . | nindent 8 }}
-      securityContext:
-        {{- include "redan.containerSecurity" . | nindent 8 }}
   {{- with include "redan.callerAccess" . }}{{ trimPrefix "\n" . | nindent 2 }}{{ end }}
+{{- end }}

@@ -1,0 +1,237 @@
+"""Prepares the cluster for an upgrade or a rollback, or refuses it. Helm runs this before it changes any object.
+
+Guarantees: nothing is changed unless all of these hold; otherwise the exit code is 1, with the reason:
+    - this image accepts the new settings;
+    - if pods go, a leader answers, and enough of the pods that stay are ready voters;
+    - replacing the pods one at a time keeps a majority that exists now.
+    Then the nodes of the pods that go are removed, one at a time, and every pod that stays or comes is made a member.
+    The steps follow from the members and the new number of pods alone, so the next run completes or undoes a run that
+    was interrupted, or whose upgrade failed later.
+Leaves to the caller: stopping and starting pods. New members become voters by themselves (promote_learners). Arguments
+    other than those below are passed to `redan ctl`.
+"""
+
+import argparse
+import json
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+PEER_PORT = 7401
+PODS_MAX = 7
+DNS_SECONDS = 40  # cluster DNS usually keeps the old address of a pod for 30 s
+COMMAND_SECONDS_MAX = 120
+POLL_SECONDS = 0.5
+
+Node = dict[str, Any]  # a node in the output of `redan ctl status`
+
+
+@dataclass(frozen=True)
+class Release:
+    """The pods of the revision that Helm is about to apply."""
+
+    name: str
+    domain: str
+    replicas: int
+
+    def pod(self, ordinal: int) -> str:
+        """Return the name of a pod and of its node."""
+        return f"{self.name}-{ordinal}"
+
+    def ordinal(self, node: Node) -> int:
+        """Return the ordinal of a node's pod; -1 for a member that runs outside the release."""
+        stem, _, ordinal = node["name"].rpartition("-")
+        return int(ordinal) if stem == self.name and ordinal.isdecimal() else -1
+
+    def loses(self, node: Node) -> bool:
+        """Return whether the pod of a node goes."""
+        return self.ordinal(node) >= self.replicas
+
+
+def is_up(node: Node) -> bool:
+    """Return whether a node counts toward a majority. One that only the leader reaches has a stale name in DNS."""
+    if node["answers"]:
+        return not node["not_ready"] and not node["quarantined"]
+    return bool(node.get("active")) and node.get("state") == "replicate"
+
+
+def names(nodes: Sequence[Node]) -> str:
+    """Return the names of nodes, for a message."""
+    return ", ".join(node["name"] for node in nodes)
+
+
+def shrink_refusal(release: Release, members: Sequence[Node]) -> str:
+    """Return why the voters whose pods go must not be removed; "" if they may."""
+    leaving = [node for node in members if node["voter"] and release.loses(node)]
+    ready = [node for node in members if node["voter"] and not release.loses(node) and is_up(node)]
+    staying = sum(node["voter"] and not release.loses(node) for node in members)
+    needed = max(staying, release.replicas) // 2 + 1
+    if not leaving or len(ready) >= needed:
+        return ""
+    return (
+        f"replicaCount={release.replicas} would remove {names(leaving)} and leave {len(ready)} ready voters, where a "
+        f"majority needs {needed}. Keep replicaCount (helm upgrade --reuse-values) until the other pods are ready"
+    )
+
+
+def rollout_refusal(release: Release, members: Sequence[Node]) -> str:
+    """Return why pods must not be replaced now; "" if they may.
+
+    Kubernetes replaces pods from the highest ordinal down, and waits for each to be ready. So only the voters below the
+    highest healthy one are still down when a healthy one is stopped. Those above it are what an upgrade repairs.
+    """
+    voters = [node for node in members if node["voter"] and not release.loses(node)]
+    healthy = [release.ordinal(node) for node in voters if is_up(node)]
+    majority = len(voters) // 2 + 1
+    if len(healthy) < majority:
+        return ""  # there is none to lose
+    down = [node for node in voters if not is_up(node) and release.ordinal(node) < max(healthy)]
+    if not down or len(voters) - len(down) > majority:
+        return ""
+    return (
+        f"{names(down)} of {len(voters)} voters down: {release.pod(max(healthy))} would be replaced first, which "
+        "leaves no majority. Wait until all are ready. To go ahead and accept the outage, add --no-hooks"
+    )
+
+
+def leaderless_refusal(release: Release) -> str:
+    """Return why the number of pods must not change while the members are unknown; "" if no pod goes."""
+    pods = [release.pod(ordinal) for ordinal in range(release.replicas, PODS_MAX)]
+    leaving = [pod for pod in pods if addresses_of(f"{pod}.{release.domain}")]
+    if not leaving:
+        return ""
+    return (
+        f"replicaCount={release.replicas} would stop {', '.join(leaving)}, and no leader can be asked to remove them. "
+        "Keep replicaCount (helm upgrade --reuse-values), and change it in a step of its own when the cluster works"
+    )
+
+
+def addresses_of(host: str) -> list[str]:
+    """Return the addresses of a name, as hosts of endpoints. The peer service has a name for each pod, ready or not."""
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except socket.gaierror as error:
+        if error.errno in (socket.EAI_NONAME, socket.EAI_NODATA):
+            return []
+        sys.exit(f"cannot tell which pods exist: {host}: {error.strerror}")
+    return sorted(
+        {f"[{address[0]}]" if family == socket.AF_INET6 else str(address[0]) for family, *_, address in found}
+    )
+
+
+def redan(*arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
+    """Run the program of this image."""
+    return subprocess.run(
+        ["redan", *arguments], input=given, capture_output=True, text=True, timeout=COMMAND_SECONDS_MAX, check=False
+    )
+
+
+def check_settings(text: str) -> None:
+    """Exit if a node would refuse these settings, together with the REDAN_ variables of this container."""
+    tried = redan("config", "print", "--config", "/dev/stdin", given=text)
+    if tried.returncode:
+        sys.exit(
+            f"a node would not start with these settings:\n{tried.stderr.replace('/dev/stdin', 'settings').strip()}"
+        )
+
+
+class Cluster:
+    """The running nodes, through `redan ctl`."""
+
+    def __init__(self, release: Release, port: int, options: Sequence[str]) -> None:
+        # Not by the names of pods: DNS would remember that those of new pods do not exist, which delays their start.
+        self._endpoints = [f"--endpoint={address}:{port}" for address in addresses_of(release.domain)]
+        self._options = options
+        self.leader = ""
+        self.members: list[Node] = []
+
+    def refresh(self) -> None:
+        """Find the leader and its members. Both are empty if no leader answers."""
+        deadline = time.monotonic() + DNS_SECONDS
+        self.leader, self.members = "", []
+        attempts = 0
+        while self._endpoints:
+            # The exit code says that some node has a problem, which is for this program to judge.
+            asked = redan("ctl", "status", "--output=json", *self._endpoints, *self._options)
+            if not asked.stdout:
+                print(f"no node answers: {asked.stderr.strip()}", file=sys.stderr)
+                return
+            status = json.loads(asked.stdout)
+            if status["leader"]:
+                self.leader, self.members = status["leader"], members_of(status)
+                return
+            attempts += 1
+            is_expected = any(node.get("leader") for node in status["nodes"])
+            if time.monotonic() > deadline or (attempts >= len(self._endpoints) and not is_expected):
+                return
+            # The first node to answer decides which cluster is meant, and one that is still joining knows none.
+            self._endpoints.append(self._endpoints.pop(0))
+            time.sleep(POLL_SECONDS)
+
+    def change(self, *words: str) -> str:
+        """Run a command of `redan ctl`; return its complaint, "" if it succeeded."""
+        print(*words, flush=True)
+        done = redan("ctl", *words, f"--timeout={DNS_SECONDS}", *self._endpoints, *self._options)
+        return f"redan ctl {' '.join(words)} failed: {done.stderr.strip()}" if done.returncode else ""
+
+
+def members_of(status: dict[str, Any]) -> list[Node]:
+    """Return the leader's members. The field `voter` comes from the node that was asked first, which may lag."""
+    return [
+        {**node, "voter": node["role"] != "learner" if node["answers"] else node.get("voter", True)}
+        for node in status["nodes"]
+        if node["name"] == status["leader"] or "match_index" in node
+    ]
+
+
+def change_members(release: Release, cluster: Cluster) -> None:
+    """Make the pods of the release the members of the cluster. Exits if a step fails."""
+    # Those that are down go first, so that no step needs a larger share of the healthy ones than the one before.
+    leaving = sorted(filter(release.loses, cluster.members), key=lambda node: (is_up(node), -release.ordinal(node)))
+    if any(node["name"] == cluster.leader for node in leaving):
+        staying = [node for node in cluster.members if node["voter"] and is_up(node) and not release.loses(node)]
+        # The pod with the lowest ordinal is the last that an upgrade replaces.
+        successor = min(staying, key=lambda node: (release.ordinal(node) < 0, release.ordinal(node)))
+        if problem := cluster.change("transfer", successor["name"]):
+            sys.exit(problem)
+    known = {node["name"] for node in cluster.members}
+    for node in leaving:
+        if problem := cluster.change("remove", node["name"]):
+            cluster.refresh()  # an attempt whose reply was lost may have succeeded
+            if not cluster.leader or any(member["name"] == node["name"] for member in cluster.members):
+                sys.exit(problem)
+    # A node that was removed never joins again by itself, and its pod or its volume may still be there.
+    for pod in map(release.pod, range(release.replicas)):
+        if pod not in known and (problem := cluster.change("add", pod, f"{pod}.{release.domain}:{PEER_PORT}")):
+            sys.exit(problem)
+
+
+def main() -> None:
+    """Exit with code 1 if the release must not be changed."""
+    parser = argparse.ArgumentParser(description="Prepare an install, an upgrade or a rollback.", allow_abbrev=False)
+    parser.add_argument("--settings", required=True, help="text of the new settings file")
+    parser.add_argument("--name", help="name of the StatefulSet; without it, only the settings are checked")
+    parser.add_argument("--domain", help="name of the service that gives each pod a name")
+    parser.add_argument("--replicas", type=int, help="number of pods afterwards")
+    parser.add_argument("--port", type=int, help="gRPC port of the nodes")
+    arguments, for_ctl = parser.parse_known_args()
+    check_settings(arguments.settings)
+    if not arguments.name:
+        return
+    release = Release(arguments.name, arguments.domain, arguments.replicas)
+    cluster = Cluster(release, arguments.port, for_ctl)
+    cluster.refresh()
+    if not cluster.leader:
+        # The cluster is down, which this upgrade may repair, or the new values have other credentials than the nodes.
+        sys.exit(leaderless_refusal(release) or 0)
+    if reason := shrink_refusal(release, cluster.members) or rollout_refusal(release, cluster.members):
+        sys.exit(reason)
+    change_members(release, cluster)
+
+
+if __name__ == "__main__":
+    main()

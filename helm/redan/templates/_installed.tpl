@@ -1,0 +1,30 @@
+{{- /* What the chart reads from the cluster. `helm template`, and so Argo CD, finds nothing here, and the chart must work
+without it: no pod template and no secret may depend on it. */ -}}
+
+{{- /* Takes (list CONTEXT API-VERSION KIND NAME); returns the object as YAML, an empty map if there is none. */ -}}
+{{- define "redan.installedObject" -}}
+{{- lookup (index . 1) (index . 2) (index . 0).Release.Namespace (index . 3) | toYaml -}}
+{{- end -}}
+
+{{- /* The StatefulSet as it is before this upgrade. */ -}}
+{{- define "redan.installed" -}}
+{{- include "redan.installedObject" (list . "apps/v1" "StatefulSet" (include "redan.fullname" .)) -}}
+{{- end -}}
+
+{{- /* Kubernetes refuses another claim template, but only after the hooks have run and other objects have changed. */ -}}
+{{- define "redan.checkVolumes" -}}
+{{- with (include "redan.installed" . | fromYaml).spec -}}
+{{- $wanted := $.Values.persistence -}}
+{{- if ne (not .volumeClaimTemplates) (not $wanted.enabled) -}}
+{{- fail "persistence.enabled cannot change in an installed release. Keep it (helm upgrade --reuse-values)" -}}
+{{- end -}}
+{{- range .volumeClaimTemplates -}}
+{{- $size := .spec.resources.requests.storage -}}
+{{- if ne (include "redan.bytes" $size) (include "redan.bytes" $wanted.size) -}}
+{{- fail (printf "persistence.size is %v in the StatefulSet, where Kubernetes lets no upgrade change it. Keep it, or follow \"Grow the volumes\" in the chart's README" $size) -}}
+{{- else if ne (.spec.storageClassName | default "") ($wanted.storageClassName | default "") -}}
+{{- fail (printf "persistence.storageClassName is %q in the StatefulSet, where Kubernetes lets no upgrade change it. Keep it (helm upgrade --reuse-values)" (.spec.storageClassName | default "")) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}

@@ -1,0 +1,108 @@
+{{- /* Every pod of the chart is written by redan.pod, so that the user's values reach all of them.
+
+Takes (list CONTEXT COMPONENT TEXT). COMPONENT is "node" or "task"; TEXT is YAML with the `metadata` and `spec` that are
+particular to this pod. Returns both, completed. Containers get the image and the security context here. */ -}}
+{{- define "redan.pod" -}}
+{{- $context := index . 0 -}}
+{{- $component := index . 1 -}}
+{{- $pod := index . 2 | fromYaml -}}
+{{- with $pod.Error }}{{ fail . }}{{ end -}}
+{{- $values := include "redan.podValues" (list $context $component) | fromYaml -}}
+
+{{- $metadata := $pod.metadata | default dict -}}
+{{- $selector := include "redan.selector" (list $context $component) | fromYaml -}}
+{{- $_ := set $metadata "labels" (merge dict $selector ($metadata.labels | default dict) ($values.podLabels | default dict)) -}}
+{{- with merge dict ($metadata.annotations | default dict) ($values.podAnnotations | default dict) -}}
+{{- $_ := set $metadata "annotations" . -}}
+{{- end -}}
+
+{{- $spec := $pod.spec -}}
+{{- $_ := merge $spec (dict "serviceAccountName" (include "redan.fullname" $context)) -}}
+{{- $_ := set $spec "automountServiceAccountToken" ($spec.automountServiceAccountToken | default false) -}}
+{{- $_ := set $spec "enableServiceLinks" false -}}
+{{- $_ := set $spec "securityContext" (include "redan.podSecurity" $values | fromYaml) -}}
+{{- range $name := list "imagePullSecrets" "priorityClassName" "nodeSelector" "tolerations" "affinity" -}}
+{{- with get $values $name }}{{ $_ := set $spec $name . }}{{ end -}}
+{{- end -}}
+{{- include "redan.append" (list $spec "volumes" "name" $values.extraVolumes) -}}
+
+{{- range $container := concat ($spec.initContainers | default list) $spec.containers -}}
+{{- $_ := set $container "image" (include "redan.image" $context) -}}
+{{- $_ := set $container "imagePullPolicy" $context.Values.image.pullPolicy -}}
+{{- $_ := set $container "securityContext" (include "redan.containerSecurity" $values | fromYaml) -}}
+{{- include "redan.append" (list $container "env" "name" $values.extraEnv) -}}
+{{- include "redan.append" (list $container "envFrom" "" $values.extraEnvFrom) -}}
+{{- include "redan.append" (list $container "volumeMounts" "mountPath" $values.extraVolumeMounts) -}}
+{{- end -}}
+
+{{- /* As init containers that keep running, sidecars start first and do not keep a job from completing. */ -}}
+{{- $first := list -}}
+{{- range $values.sidecars -}}
+{{- $defaults := dict "restartPolicy" "Always" "securityContext" (include "redan.containerSecurity" $values | fromYaml) -}}
+{{- $first = append $first (include "redan.override" (list $defaults .) | fromYaml) -}}
+{{- end -}}
+{{- with concat $first ($spec.initContainers | default list) }}{{ $_ := set $spec "initContainers" . }}{{ end -}}
+
+{{- toYaml (dict "metadata" $metadata "spec" $spec) -}}
+{{- end -}}
+
+{{- /* The values for the pods of a component. Takes (list CONTEXT COMPONENT). */ -}}
+{{- define "redan.podValues" -}}
+{{- $values := toYaml (index . 0).Values | fromYaml -}}
+{{- if eq (index . 1) "node" -}}
+{{- toYaml $values -}}
+{{- else -}}
+{{- /* Anti-affinity keeps nodes apart. With a node on every machine, it would leave no machine for a job. */ -}}
+{{- $_ := set $values "affinity" (omit ($values.affinity | default dict) "podAntiAffinity") -}}
+{{- include "redan.override" (list $values $values.jobs) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Takes (list MAP CHANGES). Unlike with `merge`, false and empty values count, and nested maps are replaced whole. */ -}}
+{{- define "redan.override" -}}
+{{- $result := deepCopy (index . 0) -}}
+{{- range $name, $value := index . 1 }}{{ $_ := set $result $name $value }}{{ end -}}
+{{- toYaml $result -}}
+{{- end -}}
+
+{{- /* Takes (list MAP FIELD KEY ITEMS) and appends the items to the list MAP.FIELD, in which KEY is unique. */ -}}
+{{- define "redan.append" -}}
+{{- $field := index . 1 -}}
+{{- $key := index . 2 -}}
+{{- $items := get (index . 0) $field | default list -}}
+{{- range $new := index . 3 -}}
+{{- range $items -}}
+{{- if and $key (eq (get . $key) (get $new $key)) -}}
+{{- fail (printf "%s would have the %s %s twice: the chart sets it, or the values repeat it" $field $key (get $new $key)) -}}
+{{- end -}}
+{{- end -}}
+{{- $items = append $items $new -}}
+{{- end -}}
+{{- if $items }}{{ $_ := set (index . 0) $field $items }}{{ else }}{{ $_ := unset (index . 0) $field }}{{ end -}}
+{{- end -}}
+
+{{- /* By default what Pod Security calls restricted, and a read-only root directory. Both take the pod's values. */ -}}
+{{- define "redan.podSecurity" -}}
+{{- $defaults := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- if not .omitUserIds -}}
+{{- $_ := merge $defaults (dict "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001) -}}
+{{- end -}}
+{{- include "redan.override" (list $defaults .podSecurityContext) -}}
+{{- end -}}
+
+{{- define "redan.containerSecurity" -}}
+{{- $defaults := dict "allowPrivilegeEscalation" false "privileged" false "readOnlyRootFilesystem" true "runAsNonRoot" true -}}
+{{- $_ := set $defaults "capabilities" (dict "drop" (list "ALL")) -}}
+{{- include "redan.override" (list $defaults .containerSecurityContext) -}}
+{{- end -}}
+
+{{- /* A container that runs for seconds. */ -}}
+{{- define "redan.shortResources" -}}
+requests:
+  cpu: 50m
+  memory: 64Mi
+  ephemeral-storage: 16Mi
+limits:
+  memory: 256Mi
+  ephemeral-storage: 64Mi
+{{- end -}}

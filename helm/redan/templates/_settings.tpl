@@ -1,0 +1,32 @@
+{{- /* The settings file of a node. */ -}}
+{{- define "redan.toml" -}}
+# Written by the chart from its value "settings".
+{{- range $name, $value := include "redan.override" (list (include "redan.memoryBounds" . | fromYaml) .Values.settings) | fromYaml }}
+{{- /* Every number in YAML is a float here, and whole numbers must not become 1e+06. */}}
+{{ $name }} = {{ if kindIs "float64" $value }}{{ int64 $value }}{{ else }}{{ toJson $value }}{{ end }}
+{{- end }}
+{{ end -}}
+
+{{- /* Defaults that fit the container's memory limit, half of which is meant for maxmemory. A script can take three
+times its bound, and all clients together twice theirs. No bound exceeds the node's own default. */ -}}
+{{- define "redan.memoryBounds" -}}
+{{- with get (get (.Values.resources | default dict) "limits" | default dict) "memory" -}}
+{{- $share := div (include "redan.bytes" . | int64) (mul 16 1024 1024) -}}
+{{- /* A node refuses buffers that cannot hold the largest value. */ -}}
+{{- $value := get ($.Values.settings | default dict) "value_bytes_max" | default "16mb" -}}
+{{- $least := div (include "redan.bytes" $value | int64) (mul 512 1024) | max 32 -}}
+script_memory_max: {{ $share | max 16 | min 256 }}mb
+query_buffer_bytes_max: {{ $share | max $least | min 1024 }}mb
+output_buffer_bytes_max: {{ $share | min 256 | max $least }}mb
+{{- end -}}
+{{- end -}}
+
+{{- /* The bytes of a Kubernetes quantity (1.5Gi, 500M, 1e9) or of a size in the settings (16mb). */ -}}
+{{- define "redan.bytes" -}}
+{{- $text := toString . -}}
+{{- $unit := regexFind "[A-Za-z]*$" $text -}}
+{{- $bytes := trimSuffix $unit $text | float64 -}}
+{{- $power := get (dict "k" 1 "m" 2 "g" 3 "t" 4 "p" 5) (trunc 1 $unit | lower) | default 0 -}}
+{{- range until $power }}{{ $bytes = mulf $bytes (eq (len $unit) 2 | ternary 1024 1000) }}{{ end -}}
+{{- int64 $bytes -}}
+{{- end -}}

@@ -1,0 +1,93 @@
+"""The values for pods reach every pod, hook and job."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.helm.charts import CHART, HELMS, Manifest, ci_options, manifests, pod_of
+from tests.helm.test_values import refusal
+
+CUSTOM = ci_options("custom-pods-values.yaml")
+VALUES = yaml.safe_load(Path(CUSTOM[1]).read_text())
+
+
+def pods(*options: str) -> dict[str, Manifest]:
+    found = {manifest["metadata"]["name"]: pod_of(manifest) for manifest in manifests(*options) if pod_of(manifest)}
+    assert len(found) == 8, "nodes, secrets, two checks, test, snapshots, backups and the first backup"
+    return found
+
+
+def own_containers(pod: Manifest) -> list[Manifest]:
+    return [*pod["spec"].get("initContainers", [])[len(VALUES["sidecars"]) :], *pod["spec"]["containers"]]
+
+
+@pytest.mark.parametrize("more", ["replicaCount=3", "replicaCount=1,restore.existingClaim=old"])
+def test_every_pod_gets_every_value(more: str) -> None:
+    for name, pod in pods(*CUSTOM, "--set", more).items():
+        spec = pod["spec"]
+        assert VALUES["podLabels"].items() <= pod["metadata"]["labels"].items(), name
+        assert VALUES["podAnnotations"].items() <= pod["metadata"]["annotations"].items(), name
+        for value in ("tolerations", "nodeSelector", "priorityClassName", "imagePullSecrets"):
+            assert spec[value] == VALUES[value], name
+        assert spec["affinity"]["nodeAffinity"] == VALUES["affinity"]["nodeAffinity"], name
+        assert spec["volumes"][-1:] == VALUES["extraVolumes"], name
+        assert VALUES["podSecurityContext"].items() <= spec["securityContext"].items(), name
+        sidecar = spec["initContainers"][0]
+        assert (sidecar["name"], sidecar["restartPolicy"]) == ("proxy", "Always"), "or a job would never complete"
+        assert sidecar["image"] == VALUES["sidecars"][0]["image"]
+        for container in own_containers(pod):
+            assert container["env"][-1:] == VALUES["extraEnv"], name
+            assert container["envFrom"] == VALUES["extraEnvFrom"], name
+            assert container["volumeMounts"][-1:] == VALUES["extraVolumeMounts"], name
+            assert VALUES["containerSecurityContext"].items() <= container["securityContext"].items(), name
+
+
+def test_only_nodes_keep_away_from_nodes() -> None:
+    assert [name for name, pod in pods(*CUSTOM).items() if "podAntiAffinity" in pod["spec"]["affinity"]] == [
+        "keys-redan"
+    ]
+
+
+def test_jobs_can_have_other_values_than_nodes() -> None:
+    for name, pod in pods(*CUSTOM, "--set-json", 'jobs={"sidecars":[],"nodeSelector":{"pool":"jobs"}}').items():
+        is_node = name == "keys-redan"
+        assert ('"proxy"' in json.dumps(pod)) == is_node
+        assert pod["spec"]["nodeSelector"] == (VALUES["nodeSelector"] if is_node else {"pool": "jobs"})
+        assert pod["spec"]["tolerations"] == VALUES["tolerations"]
+
+
+def test_user_ids_can_be_changed_or_left_to_the_platform() -> None:
+    for pod in pods(
+        *CUSTOM, "--set", "omitUserIds=true,containerSecurityContext.readOnlyRootFilesystem=false"
+    ).values():
+        assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(pod["spec"]["securityContext"])
+        assert pod["spec"]["securityContext"]["runAsNonRoot"] is True
+        assert pod["spec"]["containers"][0]["securityContext"]["readOnlyRootFilesystem"] is False
+    for pod in pods(*CUSTOM, "--set", "podSecurityContext.runAsUser=1000680000").values():
+        assert repr(pod["spec"]["securityContext"]["runAsUser"]) == "1000680000"
+        assert pod["spec"]["securityContext"]["fsGroup"] == 10001
+
+
+@pytest.mark.parametrize("helm", HELMS)
+def test_what_the_chart_sets_cannot_be_set_again(helm: str) -> None:
+    assert "REDAN_NAME twice" in refusal(helm, "--set", "extraEnv[0].name=REDAN_NAME")
+    assert "data twice" in refusal(helm, "--set", "extraVolumeMounts[0].name=x,extraVolumeMounts[0].mountPath=/data")
+    assert "tolerations" in refusal(helm, "--set", "jobs.tolerations=none")
+
+
+def test_the_first_backup_is_a_backup_like_the_others_and_uses_the_new_claim() -> None:
+    found = pods(*CUSTOM)
+    (first,) = [name for name in found if "-first-backup-" in name]
+    assert found[first] == found["keys-redan-backup"]
+    assert first not in pods(*CUSTOM, "--set", "backup.keep=3"), "Kubernetes refuses another pod in the same job"
+    for elsewhere in ("backup.existingClaim=mine", "backup.s3.url=s3://bucket/keys"):
+        assert "first-backup" not in json.dumps(manifests(*CUSTOM, "--set", elsewhere))
+
+
+def test_no_template_writes_a_container_without_the_shared_one() -> None:
+    texts = {path.name: path.read_text() for path in (CHART / "templates").rglob("*.*")}
+    assert [name for name, text in texts.items() if 'include "redan.image"' in text] == ["_pods.tpl"]
