@@ -4,7 +4,8 @@ A contained node refuses data commands, drops blocked and subscribed clients, re
 leadership and leaves elections to others. It keeps voting, storing the log and applying it, because its state may turn
 out to be the correct one.
 
-Nodes send each other a `Status` with each digest. It also coordinates repairs (cluster/repair).
+Nodes send each other a `Status` with each digest. It also coordinates repairs (cluster/repair) and promotions
+(cluster/promotion).
 
 Guarantees: containment is durable before it takes effect. A restart does not end it; only matching digests do. A node
 claims to have acknowledged no write since the digests last matched only if that is certain: after a kill, every entry
@@ -50,7 +51,7 @@ log = Log("cluster")
 
 
 class Status(Struct, frozen=True, omit_defaults=True):
-    """The containment and repair status that a node broadcasts. Unknown fields are ignored, so versions may differ."""
+    """The status that a node broadcasts with its digest. Unknown fields are ignored, so versions may differ."""
 
     is_contained: bool = False
     is_repairing: bool = False
@@ -58,6 +59,8 @@ class Status(Struct, frozen=True, omit_defaults=True):
     """The member from which this node is requesting a snapshot."""
     order: tuple[str, str] | None = None
     """An operator's request that this node coordinates: the member to repair next, and the trusted member."""
+    wants_vote: bool = False
+    """Whether this node is a learner that has caught up and asks to be promoted."""
 
 
 class Containment:

@@ -26,7 +26,8 @@ from kvservice.cluster.feature_level import Levels
 from kvservice.cluster.members import Members
 from kvservice.cluster.opening import Opened, Opening, cluster_meta_of, set_aside_snapshots
 from kvservice.cluster.peer_plane import PeerPlane
-from kvservice.cluster.readiness import reasons_of
+from kvservice.cluster.promotion import Promotion
+from kvservice.cluster.readiness import AWAITING_PROMOTION, reasons_of
 from kvservice.cluster.removal import Removal
 from kvservice.cluster.repair import Repair
 from kvservice.cluster.repair_transfers import RepairTransfers
@@ -108,6 +109,7 @@ class RaftGroup:
         self._report = b""
         """What this node last reported of its health."""
         self.repairs: Repairs | None = None
+        self._promotion: Promotion | None = None
         self._transfers: RepairTransfers | None = None
         self._reader: ThreadedReader | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -223,6 +225,9 @@ class RaftGroup:
         self._peers.on_useless_snapshot = self._snapshot_useless
         self._peers.attach(node, lambda stream: serve_forward(replica, stream), self._digest_received)
         self._members.is_contained = self._loader.containment.is_contained
+        self._promotion = Promotion(
+            node, self._loader.containment, self._level_announced_by, is_enabled=self._config.promote_learners
+        )
         self._transfers = RepairTransfers(
             node, self._peers, self._directory, self._disk, self.snapshots, self._broadcast
         )
@@ -254,6 +259,8 @@ class RaftGroup:
             reasons.append("diverged")
         if self._removal.is_removed or (self._members.cluster_id and self._members.name not in self._members):
             reasons.append("not a member")
+        if not reasons and self._promotion is not None and self._promotion.is_awaited:
+            reasons.append(AWAITING_PROMOTION)
         return reasons
 
     @property
@@ -302,8 +309,10 @@ class RaftGroup:
     def _exchange_digests(self) -> None:
         """Compare the peer checkpoints that were ahead of this node, act on the result, and broadcast our newest."""
         assert self.repairs is not None
+        assert self._promotion is not None
         self._loader.containment.check()
         self.repairs.repair.check()
+        self._promotion.check()
         self._report = self._peers.own_report()
         self._broadcast()
 

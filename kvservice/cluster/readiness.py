@@ -15,6 +15,8 @@ LAG_ENTRIES_MAX: Final = 1000
 """Far above the lag of a healthy follower, which is one heartbeat interval's worth: some 40 entries at 400 a second,
 about the highest rate of three nodes on two cores. A follower that was down for three seconds at that rate exceeds it.
 """
+AWAITING_PROMOTION: Final = "awaiting promotion"
+"""The reason of a learner with ``promote_learners`` (cluster/promotion)."""
 
 
 def reasons_of(node: Node | None) -> list[str]:

@@ -177,6 +177,10 @@ class Config(BaseModel):
         (), "Peer addresses of members of a running cluster for this node to join, as host:port,…. Used only when the "
         "data directory is empty or damaged.",
     )  # fmt: skip
+    promote_learners: Switch = _cluster(
+        False, "Whether this node, while it is a learner, is promoted to a voter once it has caught up. It is not "
+        "ready until then. A single voter waits for two such learners.",
+    )  # fmt: skip
     advertise_peer_addr: OptionalAddress = _cluster(
         None, "Address at which other nodes reach this one, if it differs from peer_addr. A host name is resolved "
         "again for each connection.",
