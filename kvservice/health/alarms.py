@@ -7,7 +7,7 @@ Leaves to the caller: calling `Alarms.update` every few seconds, and every secon
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -24,7 +24,13 @@ BACKUP_SECONDS: Final = 26 * 3600
 """One day between daily backups, plus two hours for a backup to run."""
 MEMORY_SHARE: Final = 0.9
 DISK_MARGIN: Final = 2
-START: Final = "systemctl start redan"
+START: Final = {"systemd": "systemctl start redan", "kubernetes": "kubectl describe pod {name}"}
+DISABLE: Final = {"systemd": "systemctl disable --now redan"}
+SNAPSHOT_LOG: Final = {
+    "systemd": "journalctl -u redan -g snapshot",
+    "kubernetes": "kubectl logs {name} | grep snapshot",
+}
+"""These three are commands by supervisor. For a node that was started in another way, no command is known."""
 
 
 class Kind(NamedTuple):
@@ -84,14 +90,19 @@ def causes(facts: Facts) -> Iterator[Alarm]:
         yield from _of_members(facts)
         yield from _of_service(facts)
     elif "not a member" in facts.own.not_ready:
-        text = "Stop this node, and point its clients at a member of the cluster."
-        yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, "systemctl disable --now redan")
+        text = f"Stop the node on {facts.node}'s machine, and point its clients at a member of the cluster."
+        yield _alarm("removed", facts.node, f"{facts.node} is not a member", text, *_for(facts, DISABLE, facts.node))
     for name, report in facts.reports.items():
         yield from _of_files(name, report, facts)
 
 
 def _alarm(kind: str, node: str, title: str, text: str, *commands: str, level: Level = "attention") -> Alarm:
     return Alarm(KINDS[kind].section, kind, node, level, title, text, list(commands))
+
+
+def _for(facts: Facts, commands: Mapping[str, str], name: str) -> list[str]:
+    """Return the one of ``commands`` that fits the supervisor, for the member ``name``; nothing if none fits."""
+    return [commands[facts.supervisor].format(name=name)] if facts.supervisor in commands else []
 
 
 def _of_members(facts: Facts) -> Iterator[Alarm]:
@@ -104,12 +115,16 @@ def _of_members(facts: Facts) -> Iterator[Alarm]:
     for member in facts.members:
         name = member.name
         if not member.is_up and may_fail >= 0:
-            text = (
-                "The other nodes are still serving. Restart it with the same settings and data, and it will catch up. "
-                "If its machine is permanently lost, remove the member and add a new one."
-            )
-            remove = f"redan ctl remove {name} {facts.ctl_options}"
-            alarm = _alarm("member_down", name, f"{name} is not responding", text, START, remove)
+            text, commands = "The other nodes are still serving. ", _for(facts, START, name)
+            if facts.supervisor == "kubernetes":
+                text += "Check why its pod is not running. It will catch up when it is back."
+            else:
+                text += (
+                    f"On {name}'s machine, start it with the same settings and data, and it will catch up. "
+                    "If that machine is permanently lost, remove the member and add a new one."
+                )
+                commands.append(f"redan ctl remove {name} {facts.ctl_options}")
+            alarm = _alarm("member_down", name, f"{name} is not responding", text, *commands)
             yield replace(alarm, since=int(facts.now_s - member.silent_s))
         elif member.not_ready and facts.leader is not None and name not in facts.diverged:
             text = f"It reports: {', '.join(member.not_ready)}. If it makes no progress, check its disk and network."
@@ -139,9 +154,9 @@ def _no_majority(facts: Facts) -> Alarm:
     text = f"{facts.majority} of {len(facts.voters)} nodes are needed. "
     if len(gone) >= missing:
         which = " or ".join(gone) if missing == 1 else f"{missing} of {', '.join(gone)}"
-        text += f"Start {which} with the existing data, and do not delete any. "
+        text += f"Start {which}, each on its own machine and with its existing data. Do not delete any data. "
         text += f"If they are already running, {facts.node} cannot reach them."
-        commands = [START]
+        commands = _for(facts, START, " ".join(gone))
     else:
         text += "Too many have lost their data and cannot vote. Reattach their old disks, or recover from one node."
         commands = ["redan recover --help"]
@@ -181,13 +196,15 @@ def _of_files(name: str, report: Report, facts: Facts) -> Iterator[Alarm]:
     if (disk := report.disk) is not None and disk.free_bytes < DISK_MARGIN * disk.needed_bytes:
         text = (
             f"{human_size(disk.free_bytes)} are free, and the log and the next snapshot need "
-            f"{human_size(disk.needed_bytes)}. A full disk stops the node. Free up space, but do not delete anything "
-            "in wal/ or snapshots/."
+            f"{human_size(disk.needed_bytes)}. A full disk stops the node. Free up space on {name}'s machine, but do "
+            "not delete anything in wal/ or snapshots/."
         )
-        yield _alarm("disk", name, f"The disk of {name} is nearly full", text, "df -h")
+        commands = [] if facts.supervisor == "kubernetes" else ["df -h"]
+        yield _alarm("disk", name, f"The disk of {name} is nearly full", text, *commands)
     if report.snapshot_failed:
-        text = "No data is lost, but the Raft log grows until one succeeds. The snapshot_failed message says why."
-        yield _alarm("snapshot_failed", name, f"{name} cannot write snapshots", text, "journalctl -u redan -g snapshot")
+        text = "No data is lost, but the Raft log grows until one succeeds. "
+        text += f"The snapshot_failed message on {name}'s machine says why."
+        yield _alarm("snapshot_failed", name, f"{name} cannot write snapshots", text, *_for(facts, SNAPSHOT_LOG, name))
     for purpose, end_s in report.certificate_ends.items():
         left_s = end_s - facts.now_s
         if purpose in _CERTIFICATES and left_s < CERTIFICATE_SECONDS:

@@ -2,10 +2,22 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Literal, TypeAlias
+
 from msgspec import Struct
 
 from kvservice.health.report import Report
 from kvservice.health.traffic import NO_TRAFFIC, Traffic
+
+Supervisor: TypeAlias = Literal["systemd", "kubernetes", ""]
+
+
+def supervisor_of(name: str, environment: Mapping[str, str]) -> Supervisor:
+    """Return what has started the node `name`. Kubernetes counts only if the node is named after its pod."""
+    if "KUBERNETES_SERVICE_HOST" in environment and environment.get("HOSTNAME") == name:
+        return "kubernetes"
+    return "systemd" if environment.get("NOTIFY_SOCKET") else ""
 
 
 class MemberFacts(Struct, frozen=True):
@@ -40,6 +52,8 @@ class Facts(Struct, frozen=True):
     usual_ms: float | None = None
     backup_s: float | None = None
     """When a backup was last reported; None if there never was one."""
+    supervisor: Supervisor = ""
+    """What has started this node. Advice assumes that the other members are started in the same way."""
 
     @property
     def can_judge(self) -> bool:

@@ -74,7 +74,8 @@ def _explained(facts: Facts, symptom: str, latency_ms: float) -> Slowness:
     disks = {name: report.sync_ms for name, report in reports if name in voters and report.sync_ms >= least_ms}
     if len(disks) > max(0, facts.may_fail):
         cause = f"Writes are waiting for the disk of {' and '.join(disks)}"
-        advice = f"A sync of the log took over {max(disks.values())} ms. Check what else is using the disk."
+        advice = f"A sync of the log took over {max(disks.values())} ms. "
+        advice += "On each of these machines, check what else is using the disk."
         return Slowness(symptom, cause, advice, ["iostat -x 1 5"])
     for name, report in reports:
         if report.stall_ms >= least_ms:

@@ -6,7 +6,7 @@ import pytest
 
 from kvservice.health.alarms import DAY_SECONDS, KINDS, Alarms
 from kvservice.health.events import EVENTS_MAX, Events
-from kvservice.health.facts import Facts, MemberFacts
+from kvservice.health.facts import Facts, MemberFacts, supervisor_of
 from kvservice.health.report import DiskSpace, Report
 from kvservice.health.speed import speed_in_words
 from kvservice.health.summary import verdict_of
@@ -129,6 +129,27 @@ def test_every_kind_of_alarm_has_a_scene_and_a_section_of_the_manual():
     assert {alarm.kind for scene, _ in ALARMS for alarm in lasting(60, **scene)} == KINDS.keys()
     headings = re.findall(r"^## (.+)$", (ROOT / "docs" / "trouble.md").read_text(), re.MULTILINE)
     assert {kind.section for kind in KINDS.values()} <= {heading.lower().replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize(
+    ("environment", "commands"),
+    [
+        ({}, ["redan ctl remove n3 --endpoint h:7400"]),
+        ({"NOTIFY_SOCKET": "/run/systemd/notify"}, ["systemctl start redan", "redan ctl remove n3 --endpoint h:7400"]),
+        ({"KUBERNETES_SERVICE_HOST": "api", "HOSTNAME": "n1"}, ["kubectl describe pod n3"]),
+        ({"KUBERNETES_SERVICE_HOST": "api", "HOSTNAME": "workspace"}, ["redan ctl remove n3 --endpoint h:7400"]),
+    ],
+)
+def test_the_advice_for_a_stopped_node_fits_the_way_it_was_started(environment, commands):
+    [alarm] = lasting(60, gone="n3", supervisor=supervisor_of("n1", environment))
+    assert alarm.commands == commands
+    assert ("pod" if "kubectl" in commands[0] else "On n3's machine") in alarm.text
+
+
+@pytest.mark.parametrize("supervisor", ["", "kubernetes"])
+def test_no_alarm_advises_systemd_to_a_node_that_runs_without_it(supervisor):
+    alarms = [alarm for scene, _ in ALARMS for alarm in lasting(60, **scene, supervisor=supervisor)]
+    assert not re.search("systemctl|journalctl", " ".join(command for alarm in alarms for command in alarm.commands))
 
 
 def test_since_stays_while_the_cause_lasts_and_begins_anew_with_it():
