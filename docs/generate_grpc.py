@@ -80,6 +80,14 @@ $ buf curl --protocol grpc --http2-prior-knowledge http://127.0.0.1:7400/redan.k
 The second call returns `"value": "UmlnYQ=="`. With a password, add `--header 'authorization: Bearer PASSWORD'`.
 For a [named user](security.md#set-a-password), send `Basic` and the base64 of `NAME:PASSWORD` instead.
 
+Plain text in such a field is decoded as base64 too, often without an error: `"key": "city"` writes the key `r+r`. To
+type keys and values as they are, use the text format of [grpcurl](https://github.com/fullstorydev/grpcurl):
+
+```
+$ grpcurl -plaintext -format text -d 'key:"city" value:"Riga"' 127.0.0.1:7400 redan.kv.v1.KVService/Set
+$ grpcurl -plaintext -format text -d 'key:"city"' 127.0.0.1:7400 redan.kv.v1.KVService/Get
+```
+
 ## Common fields and behaviour
 
 | field | in | meaning |
@@ -94,7 +102,11 @@ For a [named user](security.md#set-a-password), send `Basic` and the base64 of `
 LIMITS: Final = """\
 **Limits**: a request is limited to `grpc_max_message_bytes`, a key to `key_bytes_max`, and a value to
 `value_bytes_max`. A node runs up to `maxclients` calls at a time, whose requests can total `query_buffer_bytes_max`.
-Each limit has its own error reason.
+Each limit has its own error reason. The reply of a script can be nested 49 arrays or 32 maps deep, because protobuf
+libraries decode no more; a deeper one fails with `REPLY_TOO_LARGE`. A connection carries 1,000 calls at a time, and can
+cancel 10,000 a second.
+
+**Shutdown**: a stopping node sends GOAWAY in two steps, so a call that is already on its way gets a status.
 
 **Slow clients**: a slow client does not delay others. ScanStream scans only as fast as its client reads. Pipeline stops
 accepting batches while 64 of them, or 16 MiB, are unanswered or unread. Watch fails if its client falls so far behind

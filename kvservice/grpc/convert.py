@@ -4,7 +4,8 @@
 encodes the common types by hand: for 256 replies of 64 bytes, 80 ns per reply against at best 250 ns with the generated
 classes.
 
-Guarantees: every reply can be converted, and the output of ``encode_values`` decodes to what ``to_value`` builds.
+Guarantees: every reply that protobuf libraries can decode is converted, and the output of ``encode_values`` decodes to
+what ``to_value`` builds.
 Leaves to the caller: what a command's error means for the call as a whole (grpc/status).
 Reference: Protocol Buffers encoding; redan.kv.v1.Value.
 """
@@ -22,6 +23,9 @@ from redan.kv.v1 import kv_pb2
 
 INT64_MIN: Final = -(1 << 63)
 INT64_MAX: Final = (1 << 63) - 1
+
+LEVELS_MAX: Final = 100
+"""Protobuf libraries refuse messages that are nested deeper. An array takes two levels, and a map three."""
 
 UNREAD: Final = "too many answers have not been read (output-buffer-bytes-max)"
 
@@ -58,8 +62,21 @@ class ReplyDropped(ReplyTooLarge):
         OutcomeUnknownError.__init__(self, f"the command was executed, but {UNREAD}")
 
 
-def to_value(reply: Reply) -> kv_pb2.Value:
-    """Return any reply as a message."""
+class ReplyTooDeep(ReplyTooLarge):
+    """The script ran, and its reply is nested too deeply for protobuf."""
+
+    def __init__(self) -> None:
+        arrays, maps = (LEVELS_MAX - 2) // 2, (LEVELS_MAX - 2) // 3
+        text = (
+            f"the command was executed, but its reply is nested deeper than gRPC allows: {arrays} arrays or {maps} maps"
+        )
+        OutcomeUnknownError.__init__(self, text)
+
+
+def to_value(reply: Reply, level: int = 1) -> kv_pb2.Value:
+    """Return any reply as a message, which will be nested ``level`` deep in a response. Raise ReplyTooDeep."""
+    if level >= LEVELS_MAX:
+        raise ReplyTooDeep
     if reply is None or isinstance(reply, NullArray):
         return kv_pb2.Value(null="NULL_VALUE")
     if isinstance(reply, bytes):
@@ -76,18 +93,15 @@ def to_value(reply: Reply) -> kv_pb2.Value:
         return kv_pb2.Value(error=to_error(reply.cause))
     if isinstance(reply, Verbatim):
         return kv_pb2.Value(verbatim=kv_pb2.Verbatim(format="txt", text=reply.text))
-    if isinstance(reply, dict):
-        pairs = [kv_pb2.MapEntry(key=to_value(key), value=to_value(value)) for key, value in reply.items()]
-        return kv_pb2.Value(map=kv_pb2.MapValue(entries=pairs))
-    if isinstance(reply, MapReply):
+    if isinstance(reply, (dict, MapReply)):
+        items = reply.items() if isinstance(reply, dict) else zip(reply[::2], reply[1::2], strict=True)
         pairs = [
-            kv_pb2.MapEntry(key=to_value(key), value=to_value(value))
-            for key, value in zip(reply[::2], reply[1::2], strict=True)
+            kv_pb2.MapEntry(key=to_value(key, level + 3), value=to_value(value, level + 3)) for key, value in items
         ]
         return kv_pb2.Value(map=kv_pb2.MapValue(entries=pairs))
     if isinstance(reply, PairsReply):
         reply = reply.pairs()
-    values = kv_pb2.ArrayValue(values=[to_value(item) for item in reply])
+    values = kv_pb2.ArrayValue(values=[to_value(item, level + 2) for item in reply])
     return kv_pb2.Value(set=values) if isinstance(reply, SetReply) else kv_pb2.Value(array=values)
 
 
@@ -115,7 +129,7 @@ def varint(number: int) -> bytes:
 def encode_values(replies: Iterable[Reply], limit_bytes: int, head: bytes = b"") -> bytes:
     """Return ``head`` followed by the replies, encoded as the field ``values`` of PipelineResponse. Hot path.
 
-    A reply that would take the total over ``limit_bytes`` is replaced by the error ReplyTooLarge.
+    A reply that would take the total over ``limit_bytes``, or is nested too deeply, is replaced by ReplyTooLarge.
     """
     out = [head]
     append = out.append
@@ -148,12 +162,16 @@ def encode_values(replies: Iterable[Reply], limit_bytes: int, head: bytes = b"")
             total -= size_of(reply)
             append(_framed(kv_pb2.Value(error=to_error(too_large))))
             continue
-        _put_value(out, VALUES_TAG, reply)
+        place = len(out)
+        try:
+            _put_value(out, VALUES_TAG, reply, 1)
+        except ReplyTooDeep as too_deep:
+            out[place:] = [_framed(kv_pb2.Value(error=to_error(too_deep)))]
     return b"".join(out)
 
 
-def _put_value(out: list[bytes], tag: bytes, reply: Reply) -> int:
-    """Append a reply as a Value field, and return the field's length.
+def _put_value(out: list[bytes], tag: bytes, reply: Reply, level: int) -> int:
+    """Append a reply as a Value field, and return the field's length. Raise ReplyTooDeep.
 
     Strings and arrays of strings are not copied; the generated classes would copy each string four times.
     """
@@ -164,12 +182,14 @@ def _put_value(out: list[bytes], tag: bytes, reply: Reply) -> int:
         length = len(reply)
         kind = _BULK_TAG + varint(length)
     elif type(reply) is list:
-        length = 0
+        length, inner = 0, level + 2
+        if inner >= LEVELS_MAX and reply:
+            raise ReplyTooDeep
         for element in reply:
-            length += _put_value(out, _ELEMENT_TAG, element)
+            length += _put_value(out, _ELEMENT_TAG, element, inner)
         kind = _ARRAY_TAG + varint(length)
     else:
-        length, kind = 0, to_value(reply).SerializeToString()
+        length, kind = 0, to_value(reply, level).SerializeToString()
     out[place] = tag + varint(len(kind) + length) + kind
     return len(out[place]) + length
 

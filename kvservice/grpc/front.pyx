@@ -68,6 +68,10 @@ cdef enum:
     READ_BYTES = 256 * 1024
     # Concurrent streams per connection; beyond that, clients wait or open another connection.
     STREAMS_MAX = 1000
+    # Cancellations beyond these end a connection. libnghttp2's defaults, 1,000 and 33, are too low for a proxy, which
+    # may cancel all its streams several times a second while there is no leader.
+    RESETS_AT_ONCE_MAX = 100 * STREAMS_MAX
+    RESETS_A_SECOND_MAX = 10 * STREAMS_MAX
     WINDOW_BYTES = 1024 * 1024
     # The header list size that is advertised and enforced. gRPC's own libraries have the same limit.
     HEADER_BYTES_MAX = 16 * 1024
@@ -86,6 +90,9 @@ ANSWER_TICKS = 4
 """Time for the client to answer that ping: 20 s."""
 LINGER_TICKS = 2
 """How long a closing connection lingers, so that the client can read the last frames."""
+
+cdef const char* STOP_PING = "stopping"
+"""The eight bytes of the ping that follows the first GOAWAY. Keepalive pings have zeros."""
 
 cdef char[READ_BYTES] _received
 cdef nghttp2_session_callbacks* _callbacks
@@ -126,6 +133,8 @@ cdef class Connection:
     cdef long long _last_input_tick
     """The tick at which input last arrived."""
     cdef bint _has_sent_settings
+    cdef bint _is_stopping
+    """Whether the first GOAWAY has been submitted, and the second has not."""
     cdef bint _is_touched
     cdef bint _waits_for_room
 
@@ -218,6 +227,16 @@ cdef class Connection:
             # nghttp2 is done with the session, as after a GOAWAY, and everything has been sent.
             return self._linger()
         self._update_epoll(self._size > 0 or wants_write)
+        return 0
+
+    cdef int _refuse_new_calls(self) except -1:
+        """Send the second GOAWAY, which names the last call that will be answered."""
+        cdef int32_t last
+        if self._is_stopping and self._session != NULL:
+            self._is_stopping = False
+            last = nghttp2_session_get_last_proc_stream_id(self._session)
+            nghttp2_submit_goaway(self._session, NGHTTP2_FLAG_NONE, last, NGHTTP2_NO_ERROR, NULL, 0)
+            self._touch()
         return 0
 
     cdef void _update_epoll(self, bint for_room) noexcept:
@@ -399,7 +418,9 @@ cdef class Front:
             if count < EVENTS or taken >= POLL_BYTES:
                 break
         if self._ready:
-            calls, self._ready = self._ready, []
+            # A call that was cancelled or refused within this poll has no `on_closed` yet that could stop its servicer.
+            calls = [call for call in self._ready if not (call._is_closed or call._is_finished)]
+            self._ready = []
             self._on_calls(calls)
         if self._with_messages:
             # After `on_calls`, which is where a new request stream gets its `on_message` callback.
@@ -434,20 +455,24 @@ cdef class Front:
             connection._on_tick()
         self.flush()
 
-    def send_goaway(self) -> None:
-        """Send GOAWAY to all clients: no new calls are accepted, and running calls continue."""
+    def announce_stop(self) -> None:
+        """Tell all clients to begin no more calls, but still accept the calls that are on their way (RFC 9113, 6.8).
+
+        A ping follows this first GOAWAY. Once a client has answered it, all its calls have arrived.
+        """
         cdef Connection connection
         for connection in [*self._connections]:
             if connection._session != NULL:
-                nghttp2_submit_goaway(
-                    connection._session,
-                    NGHTTP2_FLAG_NONE,
-                    nghttp2_session_get_last_proc_stream_id(connection._session),
-                    NGHTTP2_NO_ERROR,
-                    NULL,
-                    0,
-                )
+                connection._is_stopping = True
+                nghttp2_submit_shutdown_notice(connection._session)
                 connection._touch()
+        self.flush()
+
+    def refuse_new_calls(self) -> None:
+        """Stop waiting for the clients that have not answered the ping of ``announce_stop``. Running calls continue."""
+        cdef Connection connection
+        for connection in [*self._connections]:
+            connection._refuse_new_calls()
         self.flush()
 
     def close(self) -> None:
@@ -469,6 +494,7 @@ nghttp2_option_set_no_auto_window_update(_option, 1)
 nghttp2_option_set_no_closed_streams(_option, 1)
 # Some clients send metadata with leading or trailing whitespace, for example with an empty token.
 redan_h2_allow_blanks(_option)
+redan_h2_limit_resets(_option, RESETS_AT_ONCE_MAX, RESETS_A_SECOND_MAX)
 nghttp2_session_callbacks_new(&_callbacks)
 nghttp2_session_callbacks_set_on_begin_headers_callback(_callbacks, _on_begin_headers)
 nghttp2_session_callbacks_set_on_header_callback(_callbacks, _on_header)

@@ -615,6 +615,9 @@ cdef int _on_frame(nghttp2_session* session, const nghttp2_frame* frame, void* u
     cdef Call call
     if frame.hd.type == NGHTTP2_SETTINGS:
         (<Connection>user_data)._has_sent_settings = True
+    elif frame.hd.type == NGHTTP2_PING and frame.hd.flags & NGHTTP2_FLAG_ACK:
+        if memcmp(frame.ping.opaque_data, STOP_PING, 8) == 0:
+            (<Connection>user_data)._refuse_new_calls()
     if frame.hd.type != NGHTTP2_DATA and frame.hd.type != NGHTTP2_HEADERS:
         return 0
     found = nghttp2_session_get_stream_user_data(session, frame.hd.stream_id)
@@ -627,9 +630,12 @@ cdef int _on_frame(nghttp2_session* session, const nghttp2_frame* frame, void* u
 
 
 cdef int _on_sent(nghttp2_session* session, const nghttp2_frame* frame, void* user_data) noexcept:
-    """After a call's last frame, reset the stream if the client is still sending, as gRPC requires."""
     cdef void* found
-    if frame.hd.type == NGHTTP2_HEADERS and frame.hd.flags & NGHTTP2_FLAG_END_STREAM:
+    if frame.hd.type == NGHTTP2_GOAWAY and (<Connection>user_data)._is_stopping:
+        # Submitted any earlier, the ping would overtake the GOAWAY.
+        nghttp2_submit_ping(session, NGHTTP2_FLAG_NONE, <const uint8_t*>STOP_PING)
+    elif frame.hd.type == NGHTTP2_HEADERS and frame.hd.flags & NGHTTP2_FLAG_END_STREAM:
+        # After a call's last frame, reset the stream if the client is still sending, as gRPC requires.
         found = nghttp2_session_get_stream_user_data(session, frame.hd.stream_id)
         if found != NULL and not (<Call>found).is_complete:
             nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, frame.hd.stream_id, NGHTTP2_NO_ERROR)

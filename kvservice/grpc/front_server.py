@@ -4,8 +4,8 @@ Every call that the fast path does not handle runs its servicer in a task, as wi
 missing or disabled, grpc.aio itself is the fallback (grpc/server).
 
 Guarantees: deadlines, cancellation and status behave as with grpc.aio. A connection over the limit is closed
-immediately. Shutdown is graceful: clients get GOAWAY, running calls get a grace period, and calls that outlast it end
-with CANCELLED.
+immediately. Shutdown is graceful: clients get GOAWAY in two steps, so that calls on their way are answered. Running
+calls get a grace period, and calls that outlast it end with SESSION_ENDED.
 Leaves to the caller: binding the sockets, setting the limits (``front``), and certificates.
 """
 
@@ -19,8 +19,10 @@ from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 import grpc
+from google.protobuf.message import DecodeError
 
 from kvservice.grpc.backend import SessionEnded
+from kvservice.grpc.calls import NotAMessage
 from kvservice.grpc.front_context import DEADLINE_EXCEEDED, Call, FrontContext, ending_of, seconds_of
 from kvservice.observability.logs import Event, Log
 from kvservice.security.client_tls import ClientTls
@@ -35,6 +37,8 @@ BACKLOG: Final = 4096
 ACCEPTS_MAX: Final = 100
 """Connections accepted per event-loop iteration."""
 ACCEPT_AGAIN_SECONDS: Final = 0.1
+NOTICE_SECONDS: Final = 0.5
+"""Time for a client's last calls to arrive at shutdown, if it does not answer the ping: more than a round trip."""
 LINGER_SECONDS: Final = 0.5
 """Time for clients to read their last responses at shutdown, after the grace period."""
 
@@ -171,7 +175,9 @@ class FrontServer:
             await self._handshakes.close()
         if self._ticks is not None:
             self._ticks.cancel()
-        self.front.send_goaway()
+        self.front.announce_stop()
+        await self._wait_for_clients_to_leave(NOTICE_SECONDS)
+        self.front.refuse_new_calls()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=grace)
         running = [*self._tasks]
@@ -179,14 +185,17 @@ class FrontServer:
             task.cancel()
         await asyncio.gather(*running, return_exceptions=True)
         self.front.flush()
-        # After GOAWAY, a connection without calls closes once its client has read the remaining output.
+        await self._wait_for_clients_to_leave(LINGER_SECONDS)
+        self._loop.remove_reader(self.front.fileno())
+        self.front.close()
+
+    async def _wait_for_clients_to_leave(self, seconds: float) -> None:
+        # After the second GOAWAY, a connection without calls closes once its client has read the remaining output.
         if self.front.connections:
             empty = asyncio.Event()
             self.front.on_empty = empty.set
             with suppress(TimeoutError):
-                await asyncio.wait_for(empty.wait(), LINGER_SECONDS)
-        self._loop.remove_reader(self.front.fileno())
-        self.front.close()
+                await asyncio.wait_for(empty.wait(), seconds)
 
     # -- calls
 
@@ -231,6 +240,9 @@ class FrontServer:
         except grpc.aio.AbortError:
             # `context.abort` has already sent the status.
             pass
+        except DecodeError:
+            # Only from the standard services; grpc/calls decodes the requests of all others.
+            call.finish(*ending_of(NotAMessage(f"the request is not a message of {method.path}")))
         except asyncio.CancelledError:
             call.finish(*ending_of(SessionEnded()))
             raise

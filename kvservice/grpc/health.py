@@ -5,8 +5,8 @@ is SERVING while the node is ready and is the leader, so a stock client with rou
 follows the leader automatically. `liveness` and `redan.cluster.v1.ClusterService` are SERVING as long as the event loop
 runs.
 
-Guarantees: ``Check`` returns the current status, and ``Watch`` reports a change within ``POLL_SECONDS``. A client that
-does not read delays no other.
+Guarantees: ``Check`` and ``List`` return the current status, and ``Watch`` reports a change within ``POLL_SECONDS``. A
+client that does not read delays no other.
 Leaves to the caller: the definition of readiness.
 Reference: grpc.health.v1.
 """
@@ -70,6 +70,11 @@ class HealthService(health_pb2_grpc.HealthServicer):  # type: ignore[misc]  # th
         if status is None:
             await end_with(context, UnknownService(f"there is no health of '{request.service:.64}'"))
         return health_pb2.HealthCheckResponse(status=status)
+
+    async def List(self, request: Any, context: HealthContext) -> Any:  # noqa: N802 - the name of the call
+        """Return the status of every service."""
+        names = (*ALWAYS, *WHEN_READY, *WHEN_LEADING)
+        return health_pb2.HealthListResponse(statuses={name: {"status": self.status_of(name)} for name in names})
 
     async def Watch(self, request: Any, context: HealthContext) -> AsyncIterator[Any]:  # noqa: N802 - the name of the call
         """Stream the status of one service, and every change of it."""

@@ -5,7 +5,7 @@ old ones. Releases in between have both, so the exact version threshold does not
 Reference: nghttp2.h.
 """
 
-from libc.stdint cimport int32_t, uint8_t, uint32_t
+from libc.stdint cimport int32_t, uint8_t, uint32_t, uint64_t
 
 cdef extern from *:
     """
@@ -26,6 +26,11 @@ cdef extern from *:
     #else
     #define redan_h2_allow_blanks(option)
     #endif
+    /* New in 1.57, but distributions added it to older releases, so the version does not say whether it exists. */
+    extern void nghttp2_option_set_stream_reset_rate_limit(nghttp2_option *, uint64_t, uint64_t) __attribute__((weak));
+    static inline void redan_h2_limit_resets(nghttp2_option *option, uint64_t burst, uint64_t rate) {
+        if (nghttp2_option_set_stream_reset_rate_limit) nghttp2_option_set_stream_reset_rate_limit(option, burst, rate);
+    }
     """
     ctypedef struct nghttp2_session
     ctypedef struct nghttp2_session_callbacks
@@ -40,8 +45,11 @@ cdef extern from *:
         int32_t stream_id
         uint8_t type
         uint8_t flags
+    ctypedef struct nghttp2_ping:
+        uint8_t opaque_data[8]
     ctypedef union nghttp2_frame:
         nghttp2_frame_hd hd
+        nghttp2_ping ping
     ctypedef union nghttp2_data_source:
         void* ptr
     ctypedef struct nghttp2_settings_entry:
@@ -57,6 +65,7 @@ cdef extern from *:
     ssize_t redan_h2_receive(nghttp2_session*, const uint8_t*, size_t)
     ssize_t redan_h2_send(nghttp2_session*, const uint8_t**)
     void redan_h2_allow_blanks(nghttp2_option*)
+    void redan_h2_limit_resets(nghttp2_option*, uint64_t, uint64_t)
     int redan_h2_respond(nghttp2_session*, int32_t, const nghttp2_nv*, size_t, const redan_h2_provider*)
 
     int nghttp2_session_callbacks_new(nghttp2_session_callbacks**)
@@ -105,10 +114,11 @@ cdef extern from *:
     int nghttp2_submit_trailer(nghttp2_session*, int32_t, const nghttp2_nv*, size_t)
     int nghttp2_submit_rst_stream(nghttp2_session*, uint8_t, int32_t, uint32_t)
     int nghttp2_submit_ping(nghttp2_session*, uint8_t, const uint8_t*)
+    int nghttp2_submit_shutdown_notice(nghttp2_session*)
     int nghttp2_submit_goaway(nghttp2_session*, uint8_t, int32_t, uint32_t, const uint8_t*, size_t)
 
     enum:
-        NGHTTP2_DATA, NGHTTP2_HEADERS, NGHTTP2_SETTINGS
+        NGHTTP2_DATA, NGHTTP2_HEADERS, NGHTTP2_SETTINGS, NGHTTP2_PING, NGHTTP2_GOAWAY
         NGHTTP2_FLAG_NONE, NGHTTP2_FLAG_ACK, NGHTTP2_FLAG_END_STREAM
         NGHTTP2_DATA_FLAG_EOF, NGHTTP2_DATA_FLAG_NO_END_STREAM
         NGHTTP2_NV_FLAG_NONE, NGHTTP2_NV_FLAG_NO_COPY_NAME, NGHTTP2_NV_FLAG_NO_COPY_VALUE

@@ -264,14 +264,78 @@ async def test_a_client_gets_a_slice_of_a_turn(node: Node, monkeypatch: pytest.M
         assert max(sizes) < 500
 
 
+def cancel(stream: int) -> bytes:
+    return frame(RST_STREAM, 0, stream, (8).to_bytes(4, "big"))
+
+
 @needs_front
-async def test_a_stopping_server_says_goodbye(node: Node) -> None:
+async def test_a_client_may_cancel_all_its_streams_several_times_over(node: Node) -> None:
     running, _ = node
+    async with Http2Client.connected(running.api.address.port) as client:
+        headers = request_headers("Get")
+        client.send(b"".join(frame(HEADERS, END_HEADERS, at, headers) + cancel(at) for at in range(1, 10_000, 2)))
+        client.send(call(10_001, "Get", GET))
+        await client.end_of(10_001)
+
+
+@needs_front
+@pytest.mark.parametrize(
+    "frames",
+    [
+        call(1, "Execute", kv_pb2.ExecuteRequest(args=[b"BLPOP", b"jobs", b"0"]).SerializeToString()) + cancel(1),
+        call(1, "Watch", kv_pb2.WatchRequest(key=b"k").SerializeToString()) + cancel(1),
+        opened("Pipeline") + cancel(1),
+        opened("Pipeline") + frame(DATA, END_STREAM, 1, b"\0\0"),
+    ],
+    ids=["blocking", "watch", "pipeline", "refused pipeline"],
+)
+async def test_a_call_that_ends_as_it_arrives_does_not_run(node: Node, frames: bytes) -> None:
+    running, other = node
+    async with Http2Client.connected(running.api.address.port) as client:
+        client.send(frames + call(3, "Get", GET))
+        await client.end_of(3)
+        assert running.api.gate.running == 0
+        await other.execute(b"RPUSH", b"jobs", b"one")
+        assert (await other.execute(b"LLEN", b"jobs")).integer == 1
+
+
+@needs_front
+async def test_a_malformed_health_check_is_the_error_of_the_client(node: Node) -> None:
+    _, client = node
+    failure = await failure_of(client.channel.unary_unary("/grpc.health.v1.Health/Check")(b"\xff"))
+    assert failure.reason == "MALFORMED_MESSAGE"
+
+
+ANY_STREAM = (2**31 - 1).to_bytes(4, "big")
+
+
+@needs_front
+async def test_a_stopping_server_answers_calls_that_cross_its_goaway(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running, _ = node
+    monkeypatch.setattr("kvservice.grpc.front_server.NOTICE_SECONDS", 600)
     async with Http2Client.connected(running.api.address.port) as client:
         client.send(call(1, "Get", GET))
         await client.end_of(1)
         stopped = asyncio.ensure_future(running.api.stop())
-        [goodbye] = await client.read_to_the_end()
-        assert (goodbye.kind, goodbye.payload[:8]) == (GOAWAY, b"\0\0\0\1" + bytes(4))
+        assert await client.read() == (GOAWAY, 0, 0, ANY_STREAM + bytes(4))
+        ping = await client.next_of(PING)
+        # A late answer to a keepalive ping does not show that the client has seen the GOAWAY.
+        client.send(frame(PING, ACK, 0, bytes(8)) + call(3, "Get", GET))
+        await client.end_of(3)
+        client.send(frame(PING, ACK, 0, ping.payload))
+        assert await client.read_to_the_end() == [(GOAWAY, 0, 0, b"\0\0\0\3" + bytes(4))]
         client.close()
         await stopped
+
+
+@needs_front
+async def test_a_client_that_ignores_the_ping_does_not_keep_the_server_from_stopping(node: Node) -> None:
+    running, _ = node
+    async with Http2Client.connected(running.api.address.port) as client:
+        client.send(call(1, "Get", GET))
+        await client.end_of(1)
+        await running.api.stop()
+        frames = await client.read_to_the_end()
+        assert [found.payload[:4] for found in frames if found.kind == GOAWAY] == [ANY_STREAM, b"\0\0\0\1"]

@@ -34,3 +34,25 @@ async def test_each_script_of_a_transaction_has_its_own_outcome() -> None:
         commands = [kv_pb2.Command(args=script(first, ENDINGS[0])) for first in (b"INCR", b"GET")]
         response = await client.kv.Txn(kv_pb2.TxnRequest(success=commands))
         assert [value.error.outcome for value in response.values] == [kv_pb2.OUTCOME_UNKNOWN, kv_pb2.OUTCOME_REJECTED]
+
+
+def nested(depth: int, table: bytes = b"{t}") -> list[bytes]:
+    return [b"EVAL", b"local t = {err='E'} for _ = 1, %d do t = %b end return t" % (depth, table), b"0"]
+
+
+@pytest.mark.parametrize(("table", "depth_max"), [(b"{t}", 49), (b"{map={k=t}}", 32)])
+async def test_a_reply_is_sent_as_deep_as_protobuf_decodes_and_refused_beyond(table: bytes, depth_max: int) -> None:
+    async with serving() as (_node, client):
+        deepest = kv_pb2.Command(args=nested(depth_max, table))
+        value = await client.execute(*deepest.args)
+        assert list((await client.kv.Txn(kv_pb2.TxnRequest(success=[deepest]))).values) == [value]
+        for depth in (depth_max + 1, 900):
+            deep = kv_pb2.Command(args=nested(depth, table))
+            for call in (client.execute(*deep.args), client.kv.Txn(kv_pb2.TxnRequest(success=[deep]))):
+                failure = await failure_of(call)
+                assert (failure.reason, failure.outcome) == ("REPLY_TOO_LARGE", "unknown")
+                assert "nested" in failure.message
+            [batch] = [
+                answer async for answer in client.kv.Pipeline(iter([kv_pb2.PipelineRequest(commands=[deep, deepest])]))
+            ]
+            assert (batch.values[0].error.reason, batch.values[1]) == ("REPLY_TOO_LARGE", value)

@@ -65,6 +65,17 @@ async def test_a_node_that_is_not_ready_is_alive_and_serves_nothing_else(node: N
         assert await health_of(client, name) == SERVING, name
 
 
+@pytest.mark.parametrize("has_front", [True, False])
+async def test_the_health_of_all_services_is_listed(has_front: bool) -> None:
+    async with serving(grpc_front=has_front) as (running, client):
+        running.health.reasons = ["loading"]
+        listed = (await health_pb2_grpc.HealthStub(client.channel).List(health_pb2.HealthListRequest())).statuses
+        assert (listed["liveness"].status, listed[""].status) == (SERVING, NOT_SERVING)
+        assert {"readiness", "leader", "redan.kv.v1.KVService"} < set(listed)
+        for name, answer in listed.items():
+            assert await health_of(client, name) == answer.status, name
+
+
 async def test_the_health_of_a_service_that_does_not_exist_is_not_found(node: Node) -> None:
     _, client = node
     failure = await failure_of(health_of(client, "nothing"))
