@@ -8,6 +8,7 @@ Leaves to the caller: checking permissions for the results (health/answers).
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 from shlex import quote
@@ -32,7 +33,7 @@ from kvservice.health.answers import (
     SnapshotList,
 )
 from kvservice.health.events import Events
-from kvservice.health.facts import Facts, MemberFacts
+from kvservice.health.facts import Facts, MemberFacts, supervisor_of
 from kvservice.health.inspection import Inspection
 from kvservice.health.report import Report
 from kvservice.health.reporter import Reporter
@@ -72,6 +73,7 @@ class Vitals:
     ) -> None:
         self._node = node
         self._members = members
+        self._supervisor = supervisor_of(members.name, os.environ)
         self._is_peer_up = peers.liveness.is_up
         self._roster = Roster(members.name, node.started_s, peers.liveness.is_up)
         self.repairs: Callable[[], Repairs | None] = lambda: None
@@ -199,6 +201,7 @@ class Vitals:
             recent=self._samples.recent,
             usual_ms=self._samples.usual_ms,
             backup_s=backups[0].log_time_ms / 1000 if backups else None,
+            supervisor=self._supervisor,
         )
 
     def _announce(self, alarms: list[Alarm], now_s: float) -> None:
