@@ -1,0 +1,104 @@
+"""A Helm release of the chart, named `keys` as in its README, and what an operator can see of it."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+
+from tests.kubernetes.namespace import ROOT, SECONDS_MAX, Namespace, wait_until
+
+README = ROOT / "helm" / "redan" / "README.md"
+NODES = "--selector app.kubernetes.io/instance=keys,app.kubernetes.io/component=node"
+WAIT = f"--wait --timeout {SECONDS_MAX}s"
+# Shorter waits than the chart's, and requests that leave room for seven pods and their hooks on two cores.
+QUICK = (
+    "minReadySeconds=1,shutdown.waitSeconds=2,probes.startup.periodSeconds=1,probes.readiness.periodSeconds=1,"
+    "resources.requests.cpu=100m,resources.requests.memory=128Mi"
+)
+
+
+def documented(text: str) -> str:
+    """Return the only code block of the chart's README that contains a text."""
+    blocks = re.findall(r"^ *```\w*\n(.*?)^ *```$", README.read_text(), re.MULTILINE | re.DOTALL)
+    found = [block for block in blocks if text in block]
+    assert len(found) == 1, f"{len(found)} code blocks of {README} contain {text!r}"
+    return found[0]
+
+
+def is_ready(pod: dict) -> bool:
+    conditions = {condition["type"]: condition["status"] for condition in pod["status"].get("conditions", ())}
+    return conditions.get("Ready") == "True" and "deletionTimestamp" not in pod["metadata"]
+
+
+def image_values(image: str) -> str:
+    repository, _, tag = image.rpartition(":")
+    return f"--set-string image.repository={repository},image.tag={tag}"
+
+
+class Release:
+    def __init__(self, namespace: Namespace) -> None:
+        self.namespace = namespace
+        self.host = f"keys-redan.{namespace.name}.svc"
+        self.acknowledged: list[str] = []
+        """Every key that a client has written successfully since the release was installed."""
+
+    def install(self, image: str, replicas: int, chart: str = "helm/redan") -> None:
+        values = f"{image_values(image)} --set {QUICK},replicaCount={replicas}"
+        self.namespace.run(f"helm install keys {chart} {values} {WAIT}")
+        self.wait_until_healthy(replicas)
+
+    def upgrade(self, options: str) -> None:
+        self.namespace.run(f"helm upgrade keys helm/redan --reuse-values {WAIT} {options}")
+
+    def resize(self, replicas: int) -> None:
+        self.upgrade(f"--set replicaCount={replicas}")
+        self.wait_until_healthy(replicas)
+
+    def follow(self, commands: str) -> str:
+        """Run commands of the README, in this release's namespace."""
+        return self.namespace.run(re.sub(r"(--namespace| -n)[ =][\w-]+", rf"\1 {self.namespace.name}", commands))
+
+    def replicas(self) -> int:
+        return self.namespace.get("statefulset keys-redan")["spec"]["replicas"]
+
+    def pods(self) -> dict[str, dict]:
+        return {pod["metadata"]["name"]: pod for pod in self.namespace.get(f"pods {NODES}")["items"]}
+
+    def password(self) -> str:
+        values = json.loads(self.namespace.run("helm get values keys --all --output json"))
+        return self.password_in(values["auth"]["existingSecret"] or "keys-redan-auth")
+
+    def password_in(self, secret: str) -> str:
+        return base64.b64decode(self.namespace.get(f"secret {secret}")["data"]["password"]).decode()
+
+    def status(self, pod: str = "keys-redan-0") -> dict:
+        """Return what `redan ctl status` says in a pod. It exits with 1 whenever there is an alarm."""
+        ctl = "redan ctl status --output json --password-file /run/secrets/redan/password"
+        return json.loads(self.namespace.attempt(f"kubectl exec {pod} -- {ctl}").stdout or "{}")
+
+    def leader(self) -> str:
+        return wait_until(lambda: self.status().get("leader"), "a leader")
+
+    def wait_until_healthy(self, replicas: int) -> None:
+        """Wait until exactly so many pods exist, of the newest revision and ready, and they are the voters."""
+        names = {f"keys-redan-{ordinal}" for ordinal in range(replicas)}
+
+        def is_rolled_out() -> bool:
+            stateful_set, pods = self.namespace.get("statefulset keys-redan"), self.pods()
+            revisions = {pod["metadata"]["labels"]["controller-revision-hash"] for pod in pods.values()}
+            return (
+                stateful_set["status"].get("observedGeneration") == stateful_set["metadata"]["generation"]
+                and revisions == {stateful_set["status"]["updateRevision"]}
+                and pods.keys() == names
+                and all(map(is_ready, pods.values()))
+            )
+
+        def do_all_vote() -> bool:
+            nodes = self.status().get("nodes", ())
+            return {node["name"] for node in nodes} == names and all(
+                node.get("voter") and not node.get("quarantined") for node in nodes
+            )
+
+        wait_until(is_rolled_out, f"{replicas} ready pods of the newest revision")
+        wait_until(do_all_vote, f"{replicas} voters and no other member")

@@ -1,0 +1,254 @@
+"""The steps of the drill, in the order in which they run. Each can also run alone: it asks for the release it needs."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+
+from tests.kubernetes.drill import Drill
+from tests.kubernetes.namespace import ROOT, SECONDS_MAX, StepFailed, wait_until
+from tests.kubernetes.release import NODES, Release, image_values, is_ready
+
+RELEASED = "b11048f"
+STEPS = {}
+
+
+def step(function):
+    STEPS[function.__name__.replace("_", "-")] = function
+    return function
+
+
+def expect(condition: object, complaint: str) -> None:
+    if not condition:
+        raise StepFailed(complaint)
+
+
+def containers_of(release: Release) -> dict[str, str]:
+    """Return an id for each pod that changes if the pod is replaced or its container restarts."""
+    return {name: pod["status"]["containerStatuses"][0].get("containerID") for name, pod in release.pods().items()}
+
+
+def expect_refusal(release: Release, options: str) -> None:
+    before = containers_of(release)
+    ended = release.namespace.attempt(f"helm upgrade keys helm/redan --reuse-values {options}")
+    expect(ended.returncode and "pre-upgrade" in ended.stderr, f"no hook refused {options}: {ended.stderr}")
+    expect(containers_of(release) == before, f"{options} was refused, but pods changed")
+
+
+def delete_volumes(release: Release, pods: list[str]) -> None:
+    claims = " ".join(f"data-{pod}" for pod in pods)
+    release.namespace.run(f"kubectl delete pvc {claims} --wait=false; kubectl delete pod {' '.join(pods)}")
+
+
+@step
+def install(drill: Drill) -> None:
+    drill.delete_namespaces()
+    release = drill.running(1)
+    with drill.under_writes("helm test on one node"):
+        release.namespace.run("helm test keys")
+
+
+@step
+def grow(drill: Drill) -> None:
+    release = drill.running(1)
+    for replicas in (3, 5):
+        before = containers_of(release)
+        with drill.under_writes(f"grow to {replicas}"):
+            release.resize(replicas)
+        expect(before.items() <= containers_of(release).items(), "growing restarted a node")
+
+
+@step
+def evict(drill: Drill) -> None:
+    release = drill.running(5)
+
+    def eviction_of(pod: str) -> str:
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        path = f"/api/v1/namespaces/{release.namespace.name}/pods/{pod}/eviction"
+        return f"echo {shlex.quote(json.dumps(eviction))} | kubectl create --raw {path} --filename -"
+
+    # The oldest pods, which would be the majority if the new ones did not vote.
+    with drill.under_writes("evict two of five; a third is refused"):
+        wait_until(lambda: release.namespace.get("pdb keys-redan")["status"]["disruptionsAllowed"] == 2, "the budget")
+        release.namespace.run("\n".join(map(eviction_of, ("keys-redan-0", "keys-redan-1"))))
+        third = release.namespace.attempt(eviction_of("keys-redan-2"))
+        expect("disruption budget" in third.stderr, f"a third eviction was not refused: {third.stderr}")
+        release.wait_until_healthy(5)
+
+
+@step
+def shrink(drill: Drill) -> None:
+    release = drill.running(5)
+    with drill.under_writes("shrink to 3"):
+        release.resize(3)
+
+
+@step
+def grow_again(drill: Drill) -> None:
+    if not drill.running(3).namespace.run("kubectl get pvc data-keys-redan-4 --ignore-not-found"):
+        shrink(drill)
+    release = drill.release
+    with drill.under_writes("grow to 5 on the retained volumes"):
+        release.resize(5)
+    with drill.under_writes("roll back to 3"):
+        release.namespace.run(f"helm rollback keys --wait --timeout {SECONDS_MAX}s")
+        release.wait_until_healthy(3)
+
+
+@step
+def delete_leader(drill: Drill) -> None:
+    release = drill.running(3)
+    leader = release.leader()
+    with drill.under_writes("delete the leader's pod"):
+        release.namespace.run(f"kubectl delete pod {leader}")
+        release.wait_until_healthy(3)
+
+
+@step
+def restart(drill: Drill) -> None:
+    release = drill.running(3)
+    with drill.under_writes("rolling restart"):
+        release.namespace.run("kubectl rollout restart statefulset keys-redan")
+        release.wait_until_healthy(3)
+
+
+@step
+def delete_all(drill: Drill) -> None:
+    release = drill.running(3)
+    with drill.under_writes("delete all pods at once", is_planned=False):
+        release.namespace.run(f"kubectl delete pod {NODES}")
+        release.wait_until_healthy(3)
+
+
+@step
+def bad_upgrade(drill: Drill) -> None:
+    release = drill.running(3)
+    bad_setting = "--set settings.heartbeat_interval_ms=1000"
+
+    def has_crashed() -> bool:
+        containers = release.pods().get("keys-redan-2", {}).get("status", {}).get("containerStatuses", ())
+        return any(container["restartCount"] for container in containers)
+
+    with drill.under_writes("a bad setting and a missing image are refused"):
+        expect_refusal(release, bad_setting)
+        expect_refusal(release, f"{image_values(drill.image + '-missing')},image.pullPolicy=Never --timeout 5s")
+    before = containers_of(release)
+    with drill.under_writes("without hooks, the bad setting stops at the first pod"):
+        release.namespace.run(f"helm upgrade keys helm/redan --reuse-values --no-hooks {bad_setting}")
+        wait_until(has_crashed, "the first pod to crash")
+    del before["keys-redan-2"]
+    expect(before.items() <= containers_of(release).items(), "the bad setting reached a second pod")
+    with drill.under_writes("an old pod is deleted meanwhile, and returns with the old settings", is_planned=False):
+        release.namespace.run("kubectl delete pod keys-redan-0")
+        wait_until(lambda: sum(map(is_ready, release.pods().values())) == 2, "two ready pods")
+    with drill.under_writes("repair"):
+        release.upgrade("--set settings.heartbeat_interval_ms=50")
+        release.wait_until_healthy(3)
+
+
+def upgrade_in_turn(release: Release, *changes: str) -> None:
+    for values in changes:
+        release.upgrade(f"--set {values}")
+        release.wait_until_healthy(3)
+
+
+@step
+def password(drill: Drill) -> None:
+    release = drill.running(3)
+    with drill.under_writes("change the password") as switch_clients:
+        upgrade_in_turn(release, "auth.alternateSecret=pw2")
+        switch_clients(release.password_in("pw2"))
+        upgrade_in_turn(release, "auth.existingSecret=pw2,auth.alternateSecret=")
+
+
+@step
+def cluster_secret(drill: Drill) -> None:
+    release = drill.running(3)
+    with drill.under_writes("change the cluster secret"):
+        upgrade_in_turn(
+            release,
+            "clusterSecret.alternateSecret=cs2",
+            "clusterSecret.existingSecret=cs2,clusterSecret.alternateSecret=",
+        )
+
+
+@step
+def peer_tls(drill: Drill) -> None:
+    release = drill.running(3)
+    with drill.under_writes("turn on TLS between nodes"):
+        expect_refusal(release, "--set peerTls.issuedBy=selfSigned")
+        upgrade_in_turn(release, "peerTls.issuedBy=selfSigned,peerTls.optional=true", "peerTls.optional=false")
+
+
+@step
+def lose_volume(drill: Drill) -> None:
+    release = drill.running(3)
+    leader = release.leader()
+    with drill.under_writes("delete the leader's pod and volume", is_planned=False):
+        delete_volumes(release, [leader])
+        release.wait_until_healthy(3)
+
+
+@step
+def lose_majority(drill: Drill) -> None:
+    release = drill.running(3)
+    # Only the leader is sure to have every acknowledged write.
+    survivor = release.leader()
+    with drill.under_writes("delete two of three volumes, and recover", is_planned=False):
+        delete_volumes(release, [pod for pod in release.pods() if pod != survivor])
+        point = wait_until(
+            lambda: re.search(r"recovery point ([\w.-]+:[0-9a-f]+:\d+)", json.dumps(release.status(survivor))),
+            "a recovery point",
+        )[1]
+        release.namespace.run(f"""
+            helm upgrade keys helm/redan --reuse-values --set recover.from={point}
+            kubectl delete pod {NODES}
+        """)
+        release.wait_until_healthy(3)
+        upgrade_in_turn(release, "recover.from=")
+
+
+@step
+def other_namespace(drill: Drill) -> None:
+    old = drill.running(3)
+    with drill.under_writes("write before the move"):
+        pass
+    old.namespace.run(f"helm uninstall keys; kubectl wait pod {NODES} --for delete --timeout {SECONDS_MAX}s")
+    new = drill.new_release()
+    new.acknowledged = old.acknowledged
+    # tar takes the place of volume snapshots, which need a CSI driver.
+    copiers = {f"copy-{ordinal}": f"data-keys-redan-{ordinal}" for ordinal in range(3)}
+    for pod, claim in copiers.items():
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Gi"}}}
+        new.namespace.create({"kind": "PersistentVolumeClaim", "metadata": {"name": claim}, "spec": spec})
+        for release in (old, new):
+            release.namespace.start_shell_pod(pod, drill.image, claim)
+    for release in (old, new):
+        release.namespace.wait_for_pods(*copiers)
+    for pod in copiers:
+        pack = "sh -c 'cd /data && tar --create --sparse --exclude lost+found *'"
+        old.namespace.run(
+            f"kubectl exec {pod} -- {pack} | "
+            f"kubectl exec --stdin --namespace {new.namespace.name} {pod} -- tar --extract --directory /data"
+        )
+    new.namespace.run(f"kubectl delete pod {' '.join(copiers)}")
+    old.namespace.delete()
+    new.install(drill.image, 3)
+    with drill.under_writes("serve from copies of the volumes in another namespace"):
+        members = json.dumps(new.status())
+        expect(old.namespace.name not in members, f"a member still has its old address: {members}")
+
+
+@step
+def upgrade(drill: Drill) -> None:
+    drill.delete_namespaces()
+    release = drill.new_release()
+    unpack = f"git -C {shlex.quote(str(ROOT))} archive --prefix released/ {RELEASED} helm/redan | tar --extract"
+    release.namespace.run(unpack)
+    release.install(drill.released_image, 3, "released/helm/redan")
+    with drill.under_writes(f"upgrade the chart and the image from {RELEASED}"):
+        release.upgrade(image_values(drill.image))
+        release.wait_until_healthy(3)
+    with drill.under_writes("helm test"):
+        release.namespace.run("helm test keys")
