@@ -8,6 +8,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
+DRILL_ARGS ?=
 # The number of cores to use.
 JOBS ?= 2
 # Each pytest worker begins with a run of neighbouring tests, and takes over those of others later. There are more workers
@@ -174,6 +175,10 @@ bench-tools: ## Put Redis 8.8, Valkey 9.1 and BullMQ into build/bench-tools
 chart-tools: ## Put helm 3 and 4, checkov and the schemas of Kubernetes into build/chart-tools, at pinned versions
 	@.ci/install/chart_tools
 
+.PHONY: kubernetes-tools
+kubernetes-tools: ## Put Kubernetes, containerd and CoreDNS into build/kubernetes/tools, at pinned versions
+	@.ci/install/kubernetes_tools
+
 .PHONY: user-tools
 user-tools: install ## Put packages that users' programs are made of, such as Django, into build/user-tools, at pinned versions
 	@.ci/install/user_tools
@@ -207,10 +212,12 @@ test-helm: debian-tools chart-tools helm-check ## Hold the chart against Helm 3 
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/helm $(PYTEST_ARGS)
 
 .PHONY: test-manifest
-test-manifest: clients chart-tools s3-tools ## The chart's StatefulSet as processes: pods killed, deleted, replaced, under writes of all clients
-	@rm -f build/manifest.txt
+test-manifest: install chart-tools s3-tools ## The chart's pods and jobs as processes: TLS only, backups, a full volume
 	$(BIN)/python -m pytest $(SIDE_BY_SIDE) tests/manifest $(PYTEST_ARGS)
-	@cat build/manifest.txt 2>/dev/null || echo "test-manifest: nothing was measured, because the test was left out"
+
+.PHONY: test-kubernetes
+test-kubernetes: program $(if $(findstring --kubeconfig,$(DRILL_ARGS)),,debian-tools kubernetes-tools) ## Chart and image on a real Kubernetes, under writes; needs root; DRILL_ARGS="grow evict"
+	$(BIN)/python -m tests.kubernetes $(DRILL_ARGS)
 
 .PHONY: image
 image: debian-tools ## Build the image with buildah, where root is, and what reads compose.yaml, into build/image
@@ -233,12 +240,13 @@ test-clients: client-unit-tests ## The clients in all languages, through the dea
 	$(PYTEST) $(SIDE_BY_SIDE) clients/tests $(PYTEST_ARGS)
 
 .PHONY: nightly
-nightly: test-all bench-tools ## Also all tests without compiled modules, long simulations and checkers; hours; RUNS=1000 MINUTES=60
+nightly: test-all bench-tools ## Also all tests without compiled modules, long simulations, checkers and Kubernetes; hours; RUNS=1000 MINUTES=60
 	TEST_NO_SKIPS=1 $(PYTEST) $(SIDE_BY_SIDE) --part=nightly
 	$(MAKE) pytest-python
 	$(BIN)/redan simulate --seed $(SEED) --runs $(RUNS) --hours $(HOURS)
 	$(BIN)/python -m tests.simulation.planted_bugs
 	$(BIN)/python -m tests.checkers --minutes $(MINUTES)
+	$(MAKE) test-kubernetes
 	TEST_FAILOVERS=$(FAILOVERS) $(BIN)/python -m pytest -s tests/system/test_failovers.py
 	TEST_KILLS=$(KILLS) $(BIN)/python -m pytest -s tests/system/test_crash.py
 	TEST_CONVERSATIONS=$(CONVERSATIONS) $(PYTEST) $(SIDE_BY_SIDE) --hypothesis-profile=new-examples --timeout=1800 \

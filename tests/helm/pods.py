@@ -5,7 +5,8 @@ lie in a folder of the test, [::] is its own address, and the names of the headl
 that its mount namespace has in place of /etc/hosts. Probes ask the path and the port of the manifest.
 
 Guarantees: leaving the context leaves no process behind; every wait has a bound and shows the log.
-Leaves to the caller: what a controller would do: which pods there are, and when one is deleted.
+Leaves to the caller: what a controller would do: which pods there are, and when one is deleted. tests/kubernetes
+    has the real controllers.
 """
 
 from __future__ import annotations
@@ -18,7 +19,6 @@ import signal
 import ssl
 import subprocess
 import sys
-import threading
 import time
 from pathlib import Path
 from types import TracebackType
@@ -74,9 +74,6 @@ class Pod:
         (self._container,) = pod_spec["containers"]
         self._grace_seconds = float(pod_spec["terminationGracePeriodSeconds"])
         self._process: subprocess.Popen[bytes] | None = None
-        self._starting = threading.Lock()
-        self.is_wanted = False
-        """False from the moment in which the pod is deleted: then its container is not started again."""
         self.starts = 0
         """How often its container was started."""
         self.log_path = folder / f"{name}.log"
@@ -88,20 +85,6 @@ class Pod:
         text = text.replace("/run/secrets/redan", str(self._folder / "secrets")).replace("$(REDAN_NAME)", self.name)
         return str(self.volume) if text == "/data" else text
 
-    def start(self) -> None:
-        """Start the container, with an empty volume if there is none."""
-        with self._starting:
-            self._start()
-            self.is_wanted = True
-
-    def start_again(self) -> bool:
-        """Start the container if it has ended and the pod was not deleted; True if so."""
-        with self._starting:
-            is_over = self.is_wanted and not self.is_running
-            if is_over:
-                self._start()
-            return is_over
-
     @property
     def environment(self) -> dict[str, str]:
         """The variables of its container."""
@@ -111,7 +94,8 @@ class Pod:
             environment[variable["name"]] = self.name if is_name else self._placed(variable["value"])
         return environment
 
-    def _start(self) -> None:
+    def start(self) -> None:
+        """Start the container, with an empty volume if there is none."""
         self.starts += 1
         self.volume.mkdir(exist_ok=True)
         command = [self._placed(word) for word in (*self._container["command"], *self._container["args"])]
@@ -129,11 +113,6 @@ class Pod:
     def is_running(self) -> bool:
         """Whether its container runs."""
         return self._process is not None and self._process.poll() is None
-
-    def manifest_probe(self, kind: str) -> Manifest:
-        """Return a probe as the manifest has it."""
-        described: Manifest = self._container[f"{kind}Probe"]
-        return described
 
     def probe(self, kind: str) -> bool:
         """Do what the kubelet does for a probe of the manifest; True where it succeeds."""
@@ -176,8 +155,6 @@ class Pod:
         Raises subprocess.TimeoutExpired where the kubelet would kill.
         """
         assert self._process is not None
-        with self._starting:
-            self.is_wanted = False
         deadline = time.monotonic() + self._grace_seconds
         before = self._container["lifecycle"]["preStop"]["exec"]["command"]
         subprocess.run(before, env={"PATH": program_path()}, timeout=self._grace_seconds, check=True)
@@ -186,10 +163,9 @@ class Pod:
 
     def kill(self) -> None:
         """End the container at once; harmless if it has ended."""
-        process = self._process  # whoever watches may start another one at once
-        if process is not None:
-            process.kill()
-            process.wait(READY_SECONDS_MAX)
+        if self._process is not None:
+            self._process.kill()
+            self._process.wait(READY_SECONDS_MAX)
 
     def lose_volume(self) -> None:
         """Remove the volume of a pod that does not run."""
@@ -261,11 +237,6 @@ class PodSet:
     def folder(self) -> Path:
         """Where everything of the pods lies."""
         return self._folder
-
-    @property
-    def min_ready_seconds(self) -> float:
-        """How long a pod has to be ready before an update goes on to the next one."""
-        return float(self._stateful_set["spec"]["minReadySeconds"])
 
     def name_of(self, pod: Pod) -> str:
         """Return the name by which others reach a pod."""

@@ -15,8 +15,6 @@ from tests.harness.certificates import OPENSSL, authority, certificate
 from tests.harness.cluster_processes import store
 from tests.harness.small_disk import needs_mount, small_disk
 from tests.helm.pods import POLL_SECONDS, READY_SECONDS_MAX, Pod, PodSet
-from tests.manifest.kubelet import Kubelet
-from tests.manifest.writers import RedisPyWriter
 
 SMALL = ("--set", "shutdown.waitSeconds=1,settings.wal_segment_bytes=1mb,settings.snapshot_every_bytes=0")
 
@@ -35,37 +33,36 @@ def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tm
     with (
         PodSet(tmp_path, *SMALL) as pods,
         small_disk(tmp_path / "keys-redan-1", 16 * 1024 * 1024) as volume,
-        Kubelet(pods) as kubelet,
     ):
         pods.scale(3)
-        kubelet.wait_until_founded()
+        pods.wait_until_ready()
         full = pods.pods[1]
-        writer = RedisPyWriter(kubelet)
-        writer.start()
-        writer.wait_for(50)
+        acknowledged: dict[str, bytes] = {}
+
+        def write(through: list[Pod], name: str, value: bytes) -> None:
+            clients = [pod.client() for pod in through]
+            for number in range(40):
+                key = f"{name}:{number}"
+                acknowledged[key] = bytes([number]) + value
+                store(clients[number % len(clients)], key, acknowledged[key])
+
+        write(pods.pods, "before", b"")
         filler = volume / "filler"
         # The node writes meanwhile: the room may be gone before all of it is taken.
         with suppress(OSError), filler.open("wb") as file:
             room = shutil.disk_usage(volume).free
             file.write(bytes(room))
-        client = pods.pods[0].client()
-        large = {f"large:{number}": bytes([number]) * 100_000 for number in range(40)}
-        for key, value in large.items():
-            store(client, key, value)
+        write(pods.pods[:1], "large", bytes(100_000))
         wait_for(full, lambda text: "No space left on device" in text, "its disk is not full")
         wait_for(full, lambda text: f'"exit_code": {EXIT_STORAGE}' in text, "it does not end")
-        writer.wait_for(100)
-        assert not kubelet.is_ready(full)
+        write([pods.pods[0], pods.pods[2]], "meanwhile", b"")
+        assert not full.probe("readiness")
         filler.unlink()
-        kubelet.wait_until_ready(full)
-        writer.wait_for(50)
-        writer.stop()
+        full.wait_until_ready()
+        write(pods.pods, "after", b"")
         for pod in pods.pods:
-            asked = pod.client()
-            assert asked.mget(list(large)) == list(large.values()), pod.name
-            assert asked.mget(list(writer.acknowledged)) == list(writer.acknowledged.values()), pod.name
-        assert set(kubelet.restarts) == {full.name}
-        assert kubelet.lost == []
+            assert pod.client().mget(list(acknowledged)) == list(acknowledged.values()), pod.name
+            assert pod.probe("liveness")
         for pod in pods.pods:
             pod.kill()
 
@@ -74,22 +71,23 @@ def test_a_pod_whose_volume_is_full_says_so_and_comes_back_when_there_is_room(tm
 @pytest.mark.timeout(600)
 def test_pods_talk_tls_with_certificates_of_the_secret_that_is_named(tmp_path: Path) -> None:
     options = ("--set", "peerTls.existingSecret=redan-peers,shutdown.waitSeconds=1")  # and the secret, as by default
-    with PodSet(tmp_path, *options) as pods, Kubelet(pods) as kubelet:
+    with PodSet(tmp_path, *options) as pods:
         made = certificate(tmp_path / "made", "pods", authority(tmp_path / "made", "ours"), host=f"DNS:*.{pods.domain}")
         for source, name in ((made.certificate, "tls.crt"), (made.key, "tls.key"), (made.authority, "ca.crt")):
             shutil.copyfile(source, tmp_path / "secrets-peer-tls" / name)
         pods.scale(3)
-        kubelet.wait_until_founded()
+        pods.wait_until_ready()
         store(pods.pods[0].client(), "k", "v")
         assert pods.pods[1].client().get("k") == b"v"
 
 
 @pytest.mark.timeout(600)
 def test_a_pod_with_another_cluster_secret_is_refused_by_name_and_comes_back_with_the_right_one(tmp_path: Path) -> None:
-    with PodSet(tmp_path, "--set", "shutdown.waitSeconds=1") as pods, Kubelet(pods) as kubelet:
+    with PodSet(tmp_path, "--set", "shutdown.waitSeconds=1") as pods:
         pods.scale(3)
-        kubelet.wait_until_founded()
+        pods.wait_until_ready()
         store(pods.pods[0].client(), "k", "v")
+        starts = [pod.starts for pod in pods.pods]
         secret = tmp_path / "secrets-cluster" / "secret"
         right = secret.read_text()
         strayed = pods.pods[2]
@@ -103,12 +101,12 @@ def test_a_pod_with_another_cluster_secret_is_refused_by_name_and_comes_back_wit
             assert f'"peer": "{strayed.name}"' in line
             assert '"text": "cluster secret does not match"' in line
         store(pods.pods[1].client(), "meanwhile", "yes")
-        assert not kubelet.is_ready(strayed)
+        assert not strayed.probe("readiness")
         assert strayed.delete() == 0
         secret.write_text(right)
         strayed.start()
-        kubelet.wait_until_ready()
+        pods.wait_until_ready()
         assert strayed.client().mget("k", "meanwhile") == [b"v", b"yes"]
         texts = "".join(path.read_text() for path in tmp_path.glob("*.log"))
         assert right not in texts
-        assert kubelet.restarts == []
+        assert [pod.starts for pod in pods.pods] == [*starts[:2], starts[2] + 2]

@@ -18,7 +18,6 @@ import redis
 
 from tests.helm.charts import ci_options, one, program
 from tests.helm.pods import READY_SECONDS_MAX, Pod, PodSet
-from tests.manifest.kubelet import Kubelet
 from tests.manifest.namespace import Namespace
 
 OPTIONS = (*ci_options("tls-only-values.yaml"), "--set", "shutdown.waitSeconds=0,settings.election_timeout_ms=2000")
@@ -122,19 +121,19 @@ def assert_hooks_and_jobs_work(pods: PodSet, namespace: Namespace) -> None:
 def assert_a_new_release_restores_and_grows(folder: Path, namespace: Namespace) -> None:
     restoring = one("StatefulSet", *OPTIONS, "--set", "replicaCount=1,restore.existingClaim=keys-redan-backup")
     (folder / "keys-redan-0" / "lost+found").mkdir(parents=True)
-    with PodSet(folder, *OPTIONS) as pods, Kubelet(pods) as kubelet:
+    with PodSet(folder, *OPTIONS) as pods:
         namespace.mount(restoring, folder)
         namespace.run(pods, restoring, "initContainers")
         pods.scale(1)
-        kubelet.wait_until_ready()
+        pods.wait_until_ready()
         with client_of(pods, pods.pods[0], "shop", "second") as shop:
             shop.set("shop:later", "kept")
         assert pods.pods[0].delete() == 0
         namespace.run(pods, restoring, "initContainers")
         pods.pods[0].start()
-        kubelet.wait_until_ready()
+        pods.wait_until_ready()
         pods.scale(3)
-        kubelet.wait_until_ready()
+        pods.wait_until_ready()
         assert "keys-redan-1" in ctl_in(pods, pods.pods[2], "promote", "keys-redan-1")
         with client_of(pods, pods.pods[2], "shop", "second") as shop:
             assert shop.mget("shop:cart", "shop:later") == [b"full", b"kept"]
@@ -145,16 +144,16 @@ def test_a_release_serves_by_tls_alone_and_a_new_one_begins_from_its_backup(tmp_
     program("openssl")
     namespace = Namespace(tmp_path)
     namespace.secrets |= {"redan-users": {"users.acl": USERS}, "keys-redan-auth": {"password": b"operator-password"}}
-    namespace.make_secrets(one("Job", *OPTIONS))
+    namespace.make_secrets(one("Job", *OPTIONS, ends="-secrets"))
     assert namespace.secrets["keys-redan-tls"]["ca.crt"] != namespace.secrets["keys-redan-peer-tls"]["ca.crt"]
-    with PodSet(tmp_path, *OPTIONS) as pods, Kubelet(pods) as kubelet:
+    with PodSet(tmp_path, *OPTIONS) as pods:
         namespace.mount(one("StatefulSet", *OPTIONS), tmp_path)
         pods.scale(3)
-        kubelet.wait_until_founded()
+        pods.wait_until_ready()
         assert all(pod.probe("liveness") for pod in pods.pods)
         assert_only_tls_is_offered(pods)
         assert_users_follow_their_secret(pods, namespace)
         assert_monitor_and_console_get_in(pods, namespace)
         assert_hooks_and_jobs_work(pods, namespace)
-        assert kubelet.restarts == []
+        assert all(pod.is_running for pod in pods.pods)
     assert_a_new_release_restores_and_grows(tmp_path / "restored", namespace)
