@@ -3,7 +3,7 @@ without it: no pod template and no secret may depend on it. */ -}}
 
 {{- /* Takes (list CONTEXT API-VERSION KIND NAME); returns the object as YAML, an empty map if there is none. */ -}}
 {{- define "redan.installedObject" -}}
-{{- lookup (index . 1) (index . 2) (index . 0).Release.Namespace (index . 3) | toYaml -}}
+{{- lookup (index . 1) (index . 2) (index . 0).Release.Namespace (index . 3) | toJson -}}
 {{- end -}}
 
 {{- /* The StatefulSet as it is before this upgrade. */ -}}

@@ -23,6 +23,5 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "redan.labels" (list . "node") | nindent 4 }}
-data:
-  {{- toYaml $old.data | nindent 2 }}
+data: {{ toJson $old.data }}
 {{- end }}

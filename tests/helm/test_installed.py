@@ -1,0 +1,61 @@
+"""What the chart makes of the objects that it finds in the cluster. Here a file stands in for Helm's `lookup`."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.helm.charts import CHART, RELEASE, Manifest, one, ran, tool
+
+OLD_SETTINGS = {"data": {"redan.toml": 'maxmemory = "1gb"\n', "start.py": "pass\n"}}
+
+
+def upgrade(folder: Path, installed: dict[str, Manifest], values: str) -> tuple[int, str]:
+    """Render the chart in a cluster that has these objects, by their kinds."""
+    chart = shutil.copytree(CHART, folder / "redan")
+    (chart / "installed.yaml").write_text(yaml.safe_dump(installed))
+    template = chart / "templates" / "_installed.tpl"
+    found = 'get ((index . 0).Files.Get "installed.yaml" | fromYaml) (index . 2) | default dict | toJson'
+    template.write_text(re.sub(r"lookup .* \| toJson", found, template.read_text()))
+    return ran(tool("helm4"), "template", RELEASE, str(chart), "--set", values)
+
+
+@pytest.mark.parametrize(
+    ("values", "words"),
+    [
+        ("persistence.size=8Gi", ""),
+        ("persistence.size=8192Mi", ""),  # Kubernetes stores this as 8Gi
+        ("persistence.size=16Gi", "Grow the volumes"),
+        ("persistence.size=8G", "Grow the volumes"),
+        ("persistence.storageClassName=fast", "persistence.storageClassName"),
+        ("persistence.enabled=false", "persistence.enabled"),
+    ],
+)
+def test_other_volumes_are_refused_before_any_hook_runs(values: str, words: str, tmp_path: Path) -> None:
+    code, text = upgrade(tmp_path, {"StatefulSet": one("StatefulSet")}, values)
+    assert (bool(code), words in text) == (bool(words), True), text
+
+
+@pytest.mark.parametrize(
+    ("annotation", "update", "is_kept"),
+    [("checksum/settings", "a", True), ("redan/settings", "b", True), ("redan/settings", "a", False)],
+)
+def test_the_settings_of_an_earlier_chart_stay_as_long_as_its_pods(
+    annotation: str, update: str, is_kept: bool, tmp_path: Path
+) -> None:
+    stateful_set = one("StatefulSet") | {"status": {"currentRevision": "a", "updateRevision": update}}
+    stateful_set["spec"]["template"]["metadata"]["annotations"] = {annotation: "x"}
+    code, text = upgrade(tmp_path, {"StatefulSet": stateful_set, "ConfigMap": OLD_SETTINGS}, "settings.maxmemory=2gb")
+    assert code == 0, text
+    kept = [found["data"] for found in yaml.safe_load_all(text) if found["metadata"]["name"] == "keys-redan-settings"]
+    assert kept == [OLD_SETTINGS["data"]] * is_kept
+
+
+@pytest.mark.parametrize("phase", ["Pending", "Bound"])
+def test_a_first_backup_runs_only_until_the_claim_is_bound(phase: str, tmp_path: Path) -> None:
+    code, text = upgrade(tmp_path, {"PersistentVolumeClaim": {"status": {"phase": phase}}}, "backup.enabled=true")
+    assert (code, "first-backup" in text) == (0, phase == "Pending")
