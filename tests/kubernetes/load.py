@@ -14,6 +14,7 @@ import socket
 import sys
 import threading
 import time
+from contextlib import closing
 
 PORT = 6379
 SECONDS_MAX = 1800
@@ -31,7 +32,15 @@ class Connection:
     def __init__(self, host, password, timeout=TIMEOUT_SECONDS):
         self.socket = socket.create_connection((host, PORT), timeout)
         self.file = self.socket.makefile("rb")
-        self.call("AUTH", password)
+        try:
+            self.call("AUTH", password)
+        except (OSError, ReplyError):
+            self.close()
+            raise
+
+    def close(self):
+        self.file.close()
+        self.socket.close()
 
     def call(self, *words):
         request = f"*{len(words)}\r\n" + "".join(f"${len(word.encode())}\r\n{word}\r\n" for word in words)
@@ -61,6 +70,7 @@ def write(host, password, prefix):
         while not stopping.wait(PAUSE_SECONDS) and time.monotonic() < begin + SECONDS_MAX:
             number += 1
             key = f"{prefix}:{name}:{number}"
+            is_kept = KEEPS_CONNECTION[name]
             try:
                 connection = connection or Connection(address, password)
                 if connection.call("SET", key, key) == "OK":
@@ -68,10 +78,12 @@ def write(host, password, prefix):
             except (OSError, ReplyError) as error:
                 errors.append((time.monotonic() - begin, f"{type(error).__name__}: {error}"))
                 # Like a connection pool, keep a connection that has answered, even with an error.
-                if isinstance(error, OSError):
-                    connection = None
-            if not KEEPS_CONNECTION[name]:
+                is_kept = is_kept and isinstance(error, ReplyError)
+            if connection and not is_kept:
+                connection.close()
                 connection = None
+        if connection:
+            connection.close()
 
     threads = [threading.Thread(target=run, args=(name,), daemon=True) for name in KEEPS_CONNECTION]
     for thread in threads:
@@ -89,9 +101,9 @@ def write(host, password, prefix):
 def read(hosts, password, keys):
     missing = {}
     for name, host in hosts.items():
-        connection = Connection(host, password, timeout=60)
         batches = (keys[start : start + KEYS_AT_ONCE] for start in range(0, len(keys), KEYS_AT_ONCE))
-        values = [value for batch in batches for value in connection.call("MGET", *batch)]
+        with closing(Connection(host, password, timeout=60)) as connection:
+            values = [value for batch in batches for value in connection.call("MGET", *batch)]
         missing[name] = [key for key, value in zip(keys, values, strict=True) if key != value]
     return missing
 
