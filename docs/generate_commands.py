@@ -33,6 +33,7 @@ GROUPS: Final = {
     "connection": "Connections",
     "server": "The node",
     "cluster": "Cluster",
+    "sentinel": "Sentinel",
 }
 """Groups in the order of the page; a group that is not named here comes last, under its own name."""
 

@@ -87,6 +87,8 @@ def schema_of(setting: Setting) -> dict[str, Any]:
     match setting.kind:
         case "switch":
             return {"type": "boolean", **described}
+        case "switch or never":
+            return {"enum": [True, False, "yes", "no", "never"], **described}
         case "whole":
             bounds = {"minimum": setting.least, "maximum": setting.most}
             kept = {name: max(-EXACT_MAX, min(EXACT_MAX, bound)) for name, bound in bounds.items() if bound is not None}

@@ -1,11 +1,11 @@
-"""The members of the cluster as Redis Cluster would show them: one shard with all slots, a master and its replicas.
+"""The members of the cluster as Redis Cluster and Redis Sentinel would show them: a master and its replicas.
 
 The leader is shown as the master, because commands sent there need no forwarding, and the other members as its
-replicas. While no leader is known, the node that is asked shows itself as the master: it queues commands until there is
-a leader, whereas a cluster client gives up if no slot has a master.
+replicas. While no leader is known, CLUSTER shows the node that is asked as the master: it queues commands until there
+is a leader, whereas a cluster client gives up if no slot has a master.
 
 Guarantees: the ids of the members and of the shard depend only on names, so all nodes show the same ids at any time.
-Leaves to the caller: formatting the reply (node/commands/cluster, info, server).
+Leaves to the caller: formatting the reply (node/commands/cluster, sentinel, info, server).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from __future__ import annotations
 from hashlib import sha1
 from typing import NamedTuple
 
-from kvservice.node.components import GroupPort, MemberView, PeerView
+from kvservice.node.components import GroupPort, MemberView, PeerView, Sighting
 from kvservice.node.this_node import ThisNode
 
 
@@ -32,8 +32,9 @@ class Shape(NamedTuple):
 
 
 def is_clustered(node: ThisNode) -> bool:
-    """Return whether clients should see a Redis Cluster: there are several members, or ``cluster_enabled`` is set."""
-    return node.config.cluster_enabled or len(node.group.members()) > 1
+    """Return whether clients should see a Redis Cluster: by default, if there are several members."""
+    wanted = node.config.cluster_enabled
+    return wanted != "never" and (wanted or len(node.group.members()) > 1)
 
 
 def endpoint_of(address: str) -> Endpoint:
@@ -51,6 +52,24 @@ def shape_of(node: ThisNode, *, is_tls: bool = False) -> Shape:
     reachable = {member.name: member for member in members if member.resp_address}
     master = next((reachable[name] for name in (leader, own) if name in reachable), members[0])
     return Shape(master, [member for member in members if member is not master])
+
+
+def known_shape(node: ThisNode, *, is_tls: bool) -> Shape | None:
+    """Return the shape if its master is the leader; None while the leader or its address is unknown."""
+    shape = shape_of(node, is_tls=is_tls)
+    return shape if shape.master.name == node.consensus.leader_id and shape.master.resp_address else None
+
+
+def is_connected(node: ThisNode, member: MemberView) -> bool:
+    """Return whether a member is up, as far as this node knows, and has an address for clients."""
+    return endpoint_of(member.resp_address).port > 0 and sighting_of(node, member).is_active
+
+
+def sighting_of(node: ThisNode, member: MemberView) -> Sighting:
+    """Return what this node knows of a member, which may be itself."""
+    if member.name == node.config.name:
+        return Sighting(True, node.consensus.applied_index)
+    return node.group.sighting(member.name)
 
 
 def followers(group: GroupPort) -> list[tuple[Endpoint, PeerView]]:

@@ -41,6 +41,7 @@ from kvservice.keyspace.database import TooFewDatabases
 from kvservice.keyspace.lazy_free import LongValues, free_slice, has_pending_frees
 from kvservice.node.acl.file import BadUserFile
 from kvservice.node.commands.registry import TABLE
+from kvservice.node.master_switches import MasterSwitches
 from kvservice.observability import allocator
 from kvservice.observability.logs import Event, Log, configure, set_level
 from kvservice.observability.loop_lag import LoopLag
@@ -237,6 +238,9 @@ class Server:
         value_limit = ValueLimit(self.config, self.replica)
         value_limit.check()
         snapshots = self.group.snapshots
+        switches = MasterSwitches(self.replica.this_node, self.connections.pubsub.announce)
+        switches.check()
+        self.replica.status.on_leader_change.add(switches.check)
         self.housekeeping.each_tick += [
             snapshots.start_if_due,
             limit.tick,
@@ -246,6 +250,7 @@ class Server:
             self.connections.watches.tidy,
             self.replica.blocked.tidy,
             self.connections.pubsub.tidy,
+            switches.check,
             self._tidy_orders,
         ]
         if self.replica.this_node.client_tls is not None:

@@ -37,6 +37,7 @@ from kvservice.settings.values import (
     parse_permissions,
     parse_size,
     parse_switch,
+    parse_switch_or_never,
 )
 
 KB: Final = 1024
@@ -58,6 +59,7 @@ Permissions = Annotated[str, PlainValidator(parse_permissions)]
 Size = Annotated[int, BeforeValidator(parse_size)]
 Whole = Annotated[int, BeforeValidator(parse_integer)]
 Switch = Annotated[bool, BeforeValidator(parse_switch)]
+SwitchOrNever = Annotated[bool | Literal["never"], PlainValidator(parse_switch_or_never)]
 NodeName = Annotated[str, PlainValidator(parse_member_name)]
 Members = Annotated[tuple[ClusterMember, ...], PlainValidator(parse_members)]
 Directory = Annotated[Path, BeforeValidator(lambda value: parse_directory(value))]
@@ -163,10 +165,14 @@ class Config(BaseModel):
         mutable=True, aliases=("shutdown-timeout",), ge=0, le=3600,
     )  # fmt: skip
 
-    cluster_enabled: Switch = _node(
-        False, "Whether a single node presents itself as a Redis Cluster, so that clients can use the same "
-        "configuration as with several members. A cluster of several members always does.",
+    cluster_enabled: SwitchOrNever = _node(
+        False, "Whether the node presents itself as a Redis Cluster: never = as a standalone server, however many "
+        "members there are, which suits ordinary clients; yes = as a cluster, even if it is alone; no = as a cluster "
+        "only if there are several members. Use the same on every node.",
     )  # fmt: skip
+    sentinel_master_name: NodeName = _node(
+        "mymaster", "The name by which clients of Redis Sentinel ask for the master; use the same on every node."
+    )
     cluster_name: Label = _cluster("", "Cluster name shown in the console; use the same on every node.")
     initial_cluster: Members = _cluster(
         (), "Members of a new cluster, including this node, as name=host:port,… with their peer addresses; use the "

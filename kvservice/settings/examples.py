@@ -71,7 +71,7 @@ def print_json(loaded: Loaded, *, with_origin: bool) -> str:
     """Return the effective settings as a JSON object. With `with_origin`, each item holds a value and its source."""
     printed: dict[str, object] = {}
     for setting, value in _effective(loaded):
-        plain = value if setting.kind in ("size", "whole", "switch") else setting.format(value)
+        plain = value if isinstance(value, int) else setting.format(value)
         printed[setting.field] = {"value": plain, "origin": loaded.origins[setting.field]} if with_origin else plain
     return printable_json(printed, indent=2) + "\n"
 
@@ -95,7 +95,7 @@ def _comment(setting: Setting) -> list[str]:
 def _toml_value(setting: Setting, value: object) -> str:
     if setting.kind == "whole":
         return str(value)
-    if setting.kind == "switch":
+    if isinstance(value, bool):
         return "true" if value else "false"
     # JSON escapes are valid in a basic TOML string, except for the surrogate pairs of characters beyond U+FFFF.
     text = json.dumps(setting.format(value), ensure_ascii=False)

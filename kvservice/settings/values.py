@@ -10,7 +10,7 @@ Reference: Redis `memtoull` for sizes ("64mb" = 64 * 1024 * 1024, "64m" = 64 * 1
 import ipaddress
 import re
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 # Redis's own units: with a "b" they are powers of 1024, without it powers of 1000.
 SIZE_UNITS = {
@@ -104,6 +104,16 @@ def parse_switch(value: object) -> bool:
     if word in _FALSE:
         return False
     raise ValueError("neither yes nor no")
+
+
+def parse_switch_or_never(value: object) -> bool | Literal["never"]:
+    """Read a switch that has the third value never."""
+    if str(value).strip().lower() == "never":
+        return "never"
+    try:
+        return parse_switch(value)
+    except ValueError:
+        raise ValueError("neither yes, no nor never") from None
 
 
 def format_switch(on: bool) -> str:

@@ -52,6 +52,7 @@ SpecMaker = Callable[[CommandTable], Iterable[CommandSpec]]
 
 CATEGORY_OF_GROUP: Final = {
     "sorted-set": "sortedset", "generic": "keyspace", "transactions": "transaction", "server": "", "cluster": "",
+    "sentinel": "",
 }  # fmt: skip
 """Every other group has the ACL category of its own name."""
 CATEGORIES_OF_FLAG: Final = {

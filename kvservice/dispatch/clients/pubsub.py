@@ -241,6 +241,14 @@ class PubSub:
                 self._timers.soon(self.send_messages)
             self._messages.append((kind, channel, message))
 
+    def announce(self, channel: bytes, message: bytes, is_tls: bool) -> None:
+        """Send a message of this node, which is not in the log, to the subscribers that use TLS or to the others."""
+        self.send_messages()
+        audiences = [([b"message"], self._subscribers.get(CHANNEL + channel, {}))]
+        audiences += [([b"pmessage", pattern], sessions) for pattern, sessions in self._patterns.matching(channel)]
+        for head, sessions in audiences:
+            _send([each for each in sessions if each.is_tls == is_tls], [[*head, channel, message]])
+
     def _subscribed_prefixes(self, head: bytes | None, channels: list[bytes]) -> tuple[bytes, ...]:
         """Return the prefixes of the keys whose notifications have a subscriber here (tables/notifications)."""
         if len(self._subscribers) > FILTERED_NAMES_MAX:

@@ -1,8 +1,9 @@
 """CLUSTER, ASKING, READONLY and READWRITE: how Redis Cluster clients discover the members.
 
 A single node answers like a Redis server without cluster mode, so clients use it as one server with all its databases.
-With more members, cluster clients see one shard with all slots. Its master is the leader, and they follow it after a
-failover. No node ever answers MOVED: any command may be sent to any node, also with keys of several slots.
+So does any node with ``cluster_enabled = never``. Otherwise cluster clients see one shard with all slots. Its master is
+the leader, and they follow it after a failover. No node ever answers MOVED: any command may be sent to any node, also
+with keys of several slots.
 
 Each node reports the other members as up or down according to its own view. Without a known leader, a node shows itself
 as the master. As in Redis, that only says where to send a slot's commands; CLUSTER INFO says that the slots are not
@@ -20,8 +21,17 @@ from kvservice.commands.base.declare import CommandGroup
 from kvservice.commands.internal.cluster_reads import COUNT_IN_SLOT, KEYS_IN_SLOT
 from kvservice.errors import RequestError
 from kvservice.keyspace.slots import SLOTS, slot_of
-from kvservice.node.cluster_shape import Shape, endpoint_of, is_clustered, node_id, shape_of, shard_id
-from kvservice.node.components import MemberView, Sighting
+from kvservice.node.cluster_shape import (
+    Shape,
+    endpoint_of,
+    is_clustered,
+    is_connected,
+    node_id,
+    shape_of,
+    shard_id,
+    sighting_of,
+)
+from kvservice.node.components import MemberView
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
 from kvservice.protocol.reply import OK, Pending, Reply, Verbatim
@@ -135,24 +145,13 @@ def _line(node: ThisNode, shape: Shape, member: MemberView) -> str:
     if not resp.port:
         flags.append("noaddr")
     master_id = "-" if is_master else node_id(group, shape.master.name)
-    link = "connected" if _is_connected(node, member) else "disconnected"
+    link = "connected" if is_connected(node, member) else "disconnected"
     slots = f" 0-{SLOTS - 1}" if is_master else ""
     # The two zeros are times of the last ping and pong, which Redis gives in ms and which members here do not send.
     return (
         f"{node_id(group, member.name)} {resp.host}:{resp.port}@{peer.port} {','.join(flags)} {master_id} 0 0 "
         f"{node.consensus.term} {link}{slots}"
     )
-
-
-def _is_connected(node: ThisNode, member: MemberView) -> bool:
-    """Return whether a member is up, as far as this node knows, and has an address for clients."""
-    return endpoint_of(member.resp_address).port > 0 and _sighting(node, member).is_active
-
-
-def _sighting(node: ThisNode, member: MemberView) -> Sighting:
-    if member.name == node.config.name:
-        return Sighting(True, node.consensus.applied_index)
-    return node.group.sighting(member.name)
 
 
 @command("cluster|slots", "stale", since="3.0.0", complexity=_OF_MEMBERS, tips="nondeterministic_output")
@@ -163,7 +162,7 @@ def slots(call: ServerCall, _args: Args) -> Reply:
     members: list[Reply] = []
     for member in (shape.master, *shape.replicas):
         host, port = endpoint_of(member.resp_address)
-        if member is shape.master or _is_connected(node, member):
+        if member is shape.master or is_connected(node, member):
             members.append([host.encode(), port, node_id(node.group, member.name).encode(), []])
     return [[0, SLOTS - 1, *members]]
 
@@ -190,8 +189,8 @@ def shards(call: ServerCall, _args: Args) -> Reply:
                 b"ip": host.encode(),
                 b"endpoint": host.encode(),
                 b"role": b"master" if member is shape.master else b"replica",
-                b"replication-offset": _sighting(node, member).index,
-                b"health": b"online" if _is_connected(node, member) else b"failed",
+                b"replication-offset": sighting_of(node, member).index,
+                b"health": b"online" if is_connected(node, member) else b"failed",
             }
         )
     return [{b"slots": [0, SLOTS - 1], b"nodes": members}]

@@ -23,6 +23,7 @@ from kvservice.errors import NewerVersionNeeded, RequestError
 from kvservice.keyspace.encoding_limits import THRESHOLDS
 from kvservice.keyspace.events import NOTIFY, letters_of, shown
 from kvservice.keyspace.lazy_free import reset_freed_count
+from kvservice.node.cluster_shape import is_clustered
 from kvservice.node.config_names import DECIDED_BY_LEADER, FIXED, OLD_NAMES, TUNING, WHY
 from kvservice.node.ports import ServerCall
 from kvservice.node.this_node import ThisNode
@@ -38,7 +39,7 @@ from kvservice.settings.redis_names import (
     is_same,
     redis_settings,
 )
-from kvservice.settings.values import parse_size
+from kvservice.settings.values import format_switch, parse_size
 
 PERCENTILES: Final = "latency-tracking-info-percentiles"
 
@@ -96,6 +97,7 @@ def current_settings(node: ThisNode) -> dict[str, str]:
     shared = {name: decided.get(name, default) for name, default in THRESHOLDS.items()}
     shared[NOTIFY] = shown(decided.get(NOTIFY, ""))
     values = {**TUNING, **FIXED, **shared, PERCENTILES: percentiles, **redis_settings(node.config)}
+    values["cluster-enabled"] = format_switch(is_clustered(node))
     return values | {old: values[name] for old, name in OLD_NAMES.items()}
 
 

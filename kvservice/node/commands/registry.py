@@ -56,6 +56,7 @@ from kvservice.node.commands import (
     lock_waits,
     lolwut,
     memory,
+    sentinel,
     server,
     slowlog,
     subscribing,
@@ -72,7 +73,7 @@ DATA_MODULES: Final = (
 )  # fmt: skip
 NODE_MODULES: Final = (
     connection, acl, client, introspection, info, config, slowlog, latency, memory, debug, lolwut, server, cluster,
-    node_transactions, subscribing, lock_waits,
+    sentinel, node_transactions, subscribing, lock_waits,
 )  # fmt: skip
 # blocked_clients wraps the commands of blocked_request_ids, so it must come later.
 INTERNAL_MODULES: Final = (

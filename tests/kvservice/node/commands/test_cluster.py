@@ -84,6 +84,27 @@ def test_a_node_alone_is_a_cluster_where_the_settings_say_so() -> None:
     assert (first, last, host) == (0, 16383, b"127.0.0.1")
 
 
+@pytest.mark.parametrize(
+    ("setting", "alone", "with_others"),
+    [
+        ("no", False, True),
+        ("yes", True, True),
+        ("never", False, False),
+        (" Never ", False, False),
+        (False, False, True),
+    ],
+)
+def test_every_command_agrees_on_whether_this_is_a_cluster(setting: str, alone: bool, with_others: bool) -> None:
+    for caller, is_cluster in ((Caller(), alone), (follower(), with_others)):
+        caller.node.config = Config(cluster_enabled=setting)
+        mode, word = ("cluster", "yes") if is_cluster else ("standalone", "no")
+        told = fields_of(caller.text("INFO"))
+        assert (told["redis_mode"], told["cluster_enabled"]) == (mode, str(int(is_cluster)))
+        assert caller.map("HELLO")[b"mode"] == mode.encode()
+        assert caller.map("CONFIG GET cluster-enabled") == {b"cluster-enabled": word.encode()}
+        assert (caller.text("CLUSTER INFO") == "-ERR This instance has cluster support disabled") != is_cluster
+
+
 def test_slots_name_the_leader_first_and_leave_out_who_cannot_be_reached() -> None:
     ids = {line[1].partition("@")[0]: line[0].encode() for line in node_lines(leader())}
     assert leader().array("CLUSTER SLOTS") == [

@@ -14,7 +14,12 @@ from kvservice.protocol.reply import SetReply, Status
 from kvservice.protocol.syntax import Argument
 from tests.harness.oracle import Oracle
 
-ROWS = {spec.name: spec for parent in TABLE.specs for spec in (parent, *parent.subcommands.values())}
+ROWS = {
+    spec.name: spec
+    for parent in TABLE.specs
+    for spec in (parent, *parent.subcommands.values())
+    if parent.name != "sentinel"  # Only a Sentinel has it: tests/system/test_sentinel.py compares with one.
+}
 DESCRIBED = {name for name, spec in ROWS.items() if spec.arguments or not spec.summary.startswith(REFUSED)}
 """What is refused takes no arguments that a client could complete."""
 UNKNOWN_TO_7_0 = {"client|no-touch", "client|setinfo", "cluster|myshardid", "waitaof"}

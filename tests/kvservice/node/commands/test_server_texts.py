@@ -230,7 +230,7 @@ def every_spec() -> list[CommandSpec]:
 def test_command_info_of_a_spec_is_the_one_of_a_real_server(spec: CommandSpec, oracle: Oracle, caller: Caller) -> None:
     theirs = oracle.send([[b"COMMAND", b"INFO", spec.name.encode()]])[0]
     if theirs in (b"*1\r\n*-1\r\n", b"*1\r\n$-1\r\n"):
-        assert spec.name in LATER_THAN_7_0
+        assert spec.name in LATER_THAN_7_0 or spec.group == "sentinel"
         return
     reply = caller.run([b"COMMAND", b"INFO", spec.name.encode()])
     assert not isinstance(reply, Pending)

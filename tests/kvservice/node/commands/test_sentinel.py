@@ -1,0 +1,113 @@
+"""What clients of Redis Sentinel learn: SENTINEL, and the message +switch-master."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvservice.node.commands.registry import TABLE
+from kvservice.node.components import Sighting
+from kvservice.node.master_switches import MasterSwitches
+from kvservice.protocol.reply import NULL_ARRAY, Pending
+from kvservice.protocol.table import leaf
+from kvservice.settings.config import Config
+from tests.kvservice.node.commands.test_cluster import FOLLOWER, LEADER, follower, leader
+
+
+def of_n2(*members):
+    """Return a caller of n1, whose leader is n2."""
+    caller = follower(*members)
+    caller.node.consensus.leader_id = "n2"
+    return caller
+
+
+def column(described, *fields):
+    return [tuple(each[field.encode()].decode() for field in fields) for each in described]
+
+
+def test_the_master_is_the_leader():
+    caller = of_n2()
+    assert caller.say("SENTINEL get-master-addr-by-name mymaster") == [b"node2.example", b"7002"]
+    master = caller.map("SENTINEL MASTER mymaster")
+    assert caller.say("SENTINEL MASTERS") == [master]
+    assert column([master], "name", "ip", "port", "flags", "num-slaves", "num-other-sentinels", "quorum") == [
+        ("mymaster", "node2.example", "7002", "master", "2", "2", "2")
+    ]
+    assert leader().say("SENTINEL get-master-addr-by-name mymaster") == [b"127.0.0.1", b"7001"]
+
+
+def test_replicas_and_sentinels_are_the_other_members_that_have_an_address():
+    caller = of_n2()
+    caller.node.group.sightings["n3"] = Sighting(False, 5)
+    replicas = caller.say("SENTINEL REPLICAS mymaster")
+    assert caller.say("SENTINEL SLAVES mymaster") == replicas
+    assert column(replicas, "ip", "port", "flags", "master-link-status", "master-port", "slave-priority") == [
+        ("127.0.0.1", "7001", "slave", "ok", "7002", "100"),
+        ("::1", "7003", "s_down,slave,disconnected", "err", "7002", "0"),
+    ]
+    assert column(caller.say("SENTINEL SENTINELS mymaster"), "port", "flags") == [
+        ("7002", "sentinel"),
+        ("7003", "s_down,sentinel,disconnected"),
+    ]
+
+
+def test_only_the_configured_name_is_known():
+    caller = of_n2()
+    caller.node.config = Config(sentinel_master_name="orders")
+    assert column(caller.say("SENTINEL MASTERS"), "name") == [("orders",)]
+    assert caller.say("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster") is NULL_ARRAY
+    for question in ("MASTER", "REPLICAS", "SENTINELS", "CKQUORUM"):
+        assert caller.text(f"SENTINEL {question} mymaster") == "-ERR No such master with that name"
+
+
+@pytest.mark.parametrize("is_elected", [True, False])
+def test_without_a_leader_the_answer_waits_for_one(is_elected):
+    caller = of_n2()
+    caller.node.consensus.leader_id = None
+    pending, replies, waited_s = caller.say("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), [], 0.0
+    assert isinstance(pending, Pending)
+    pending.then(replies.append)
+    while caller.service.timers:
+        assert replies == []
+        seconds, act = caller.service.timers.pop()
+        waited_s += seconds
+        if is_elected and waited_s > 0.1:
+            caller.node.consensus.leader_id = "n2"
+        act()
+    if is_elected:
+        assert replies == [[b"node2.example", b"7002"]]
+    else:
+        assert replies[0].cause.resp_prefix == "CLUSTERDOWN"
+        assert waited_s == pytest.approx(caller.node.config.leader_wait_ms / 1000, abs=0.02)
+
+
+def test_the_quorum_is_a_majority_of_the_voters():
+    caller = of_n2()
+    assert caller.text("SENTINEL CKQUORUM mymaster").startswith("OK 2 usable")
+    caller.node.group.sightings["n2"] = Sighting(False, 11)
+    assert caller.text("SENTINEL CKQUORUM mymaster").startswith("-NOQUORUM 1 usable")
+
+
+def test_a_switch_is_published_once_with_the_addresses_that_each_kind_of_client_uses():
+    first, second = LEADER._replace(resp_tls_address="a:1"), FOLLOWER._replace(resp_tls_address="b:2")
+    node, published = follower(first, second._replace(resp_address="", resp_tls_address="")).node, []
+    switches = MasterSwitches(node, lambda *message: published.append(message))
+    for leader_id in (None, "n1", None, "n1", "n2"):
+        node.consensus.leader_id = leader_id
+        switches.check()
+    assert published == [], "the new leader has not announced its addresses yet"
+    node.group.all_members = [first, second]
+    switches.check()
+    switches.check()
+    assert published == [
+        (b"+switch-master", b"mymaster 127.0.0.1 7001 node2.example 7002", False),
+        (b"+switch-master", b"mymaster a 1 b 2", True),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("rule", "level"),
+    [("+sentinel", 3), ("-SENTINEL|masters", 3), ("(~a +sentinel)", 3), ("~+sentinel", 1), (">sentinel", 1)],
+)
+def test_a_rule_that_names_sentinel_waits_until_every_node_can_read_it(rule, level):
+    args = [b"ACL", b"SETUSER", b"app", b"on", rule.encode()]
+    assert leaf(TABLE.find(b"ACL"), args).find_level(args) == level
