@@ -37,6 +37,7 @@ OWNED = {
     "aclfile",
     "admin_hosts",
     "cluster_name",
+    "peer_alias_domain",
 }
 OWNED_ENDINGS = ("_addr",)
 # Where certificates lie follows from peerTls and clientTls, whose secrets the chart mounts.

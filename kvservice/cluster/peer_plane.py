@@ -37,6 +37,7 @@ from replication.core import membership
 from replication.core.membership import Configuration
 from replication.feature_level import OLDEST_LEVEL
 from replication.leased_node import LeasedNode
+from replication.peer_aliases import Aliases
 from replication.peer_channel import Dialer, PeerOptions
 from replication.peer_greeting import Introduction, NodeIdentity, too_old
 from replication.peer_secret import ClusterSecret
@@ -100,7 +101,8 @@ class PeerPlane:
             config.name, incarnation, read_mode=config.read_mode, election_timeout_ms=config.election_timeout_ms
         )
         secret = ClusterSecret(config.cluster_secret) if config.cluster_secret else None
-        self.dialer = Dialer(options, tls, name=config.name, secret=secret)
+        aliases = Aliases(config.peer_domain, config.peer_alias_domain) if config.peer_alias_domain else None
+        self.dialer = Dialer(options, tls, name=config.name, secret=secret, aliases=aliases)
         self._refused: dict[str, str] = {}
         """The reason for each caller's last refusal, by the name it gave, until it is accepted."""
         self._refused_lines = 0

@@ -25,6 +25,7 @@ from kvservice.settings.values import (
     ClusterMember,
     HostPort,
     parse_addresses,
+    parse_domain,
     parse_host_names,
     parse_integer,
     parse_label,
@@ -53,6 +54,7 @@ OptionalListening = Annotated[HostPort | None, PlainValidator(parse_optional_lis
 OptionalAddress = Annotated[HostPort | None, PlainValidator(parse_optional_address)]
 Addresses = Annotated[tuple[HostPort, ...], PlainValidator(parse_addresses)]
 HostNames = Annotated[tuple[str, ...], PlainValidator(parse_host_names)]
+Domain = Annotated[str, PlainValidator(parse_domain)]
 Label = Annotated[str, PlainValidator(parse_label)]
 OptionalFile = Annotated[Path | None, PlainValidator(parse_optional_file)]
 Permissions = Annotated[str, PlainValidator(parse_permissions)]
@@ -190,6 +192,10 @@ class Config(BaseModel):
     advertise_peer_addr: OptionalAddress = _cluster(
         None, "Address at which other nodes reach this one, if it differs from peer_addr. A host name is resolved "
         "again for each connection.",
+    )  # fmt: skip
+    peer_alias_domain: Domain = _cluster(
+        "", "Domain with a second name for each node, which leads to it even while DNS caches hold an old IP address. "
+        "A node at HOST.DOMAIN, with the domain of advertise_peer_addr, is dialed first at HOST in this domain.",
     )  # fmt: skip
     advertise_resp_addr: OptionalAddress = _cluster(
         None, "Address at which Redis clients reach this node, if it differs from resp_addr. CLUSTER NODES and "
@@ -398,6 +404,8 @@ class Config(BaseModel):
             raise ValueError(
                 f"join: the members would be told that this node is at {self.peer_addr}; set advertise_peer_addr"
             )
+        if self.peer_alias_domain and not self.peer_domain:
+            raise ValueError("peer_alias_domain needs an advertise_peer_addr of the form HOST.DOMAIN:PORT")
         if self.election_timeout_ms < 2 * self.heartbeat_interval_ms:
             raise ValueError(
                 f"election_timeout_ms ({self.election_timeout_ms}) is less than twice heartbeat_interval_ms "
@@ -429,6 +437,12 @@ class Config(BaseModel):
         assert changes.keys() <= MUTABLE_FIELDS, f"not mutable: {changes.keys() - MUTABLE_FIELDS}"
         changed = Config.model_validate({**self.__dict__, **changes})
         self.__dict__.update(changed.__dict__)
+
+    @property
+    def peer_domain(self) -> str:
+        """The domain of the host name in ``advertise_peer_addr``; empty if there is none."""
+        domain = self.advertise_peer_addr.host.partition(".")[2] if self.advertise_peer_addr else ""
+        return "" if domain.replace(".", "").isdigit() else domain
 
     @property
     def members(self) -> tuple[ClusterMember, ...]:

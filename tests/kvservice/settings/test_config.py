@@ -106,6 +106,18 @@ def test_an_address_that_others_connect_to_has_a_host_and_a_port(setting: str) -
             Config.model_validate({setting: unreachable})
 
 
+def test_aliases_need_a_domain_and_a_host_name_with_a_domain() -> None:
+    named = {"advertise_peer_addr": "n1.pods.test:7401"}
+    config = Config.model_validate({**named, "peer_alias_domain": "services.test."})
+    assert (config.peer_domain, config.peer_alias_domain) == ("pods.test", "services.test.")
+    for wrong in (".test", "services.test:7401", "a b"):
+        with pytest.raises(ValueError, match="not a domain"):
+            Config.model_validate({**named, "peer_alias_domain": wrong})
+    for address in ("", "n1:7401", "127.0.0.1:7401", "[::ffff:127.0.0.1]:7401"):
+        with pytest.raises(ValueError, match="peer_alias_domain needs an advertise_peer_addr"):
+            Config.model_validate({"advertise_peer_addr": address, "peer_alias_domain": "services.test"})
+
+
 def test_a_node_that_joins_says_where_it_is_reached() -> None:
     joining = {"join": "127.0.0.1:7401", "peer_addr": "0.0.0.0:7401"}
     with pytest.raises(ValueError, match=r"this node is at 0\.0\.0\.0:7401; set advertise_peer_addr"):
